@@ -56,6 +56,20 @@ async fn every_command_prints_what_a_script_wants_and_exits_as_documented() {
 }
 
 #[tokio::test]
+async fn a_lease_from_the_queue_has_its_whole_ttl_when_acquire_ends() {
+    let cluster = steady_cluster(1).await;
+    // A pause of the command also shortens what it prints, so one good attempt is enough.
+    for resource in ["a", "b", "c", "d", "e"] {
+        assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "3s"]).await), 0);
+        let waiting = ["--output=json", "acquire", resource, "--ttl", "30s", "--wait", "5m"];
+        if json(&cluster.cli(&waiting).await)["valid_for_ms"].as_u64().unwrap() > 29_000 {
+            return;
+        }
+    }
+    panic!("the time in the queue was taken from the ttl");
+}
+
+#[tokio::test]
 async fn the_data_commands_are_fenced() {
     let cluster = Cluster::start(1).await;
     let run = async |arguments: &[&str]| cluster.cli(arguments).await;

@@ -194,5 +194,6 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         slots,
         time_ms: 0,
         is_forced: event.details.is_forced,
+        proof: None,
     }
 }

@@ -10,7 +10,7 @@ use leasehold_types::{BadField, NodeId, RequestId};
 
 pub use crate::lease::claim::{ClaimEvent, Settings};
 pub use crate::lease::claims::{ClaimKey, Claims};
-pub use crate::lease::message::{Command, Reply};
+pub use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::lease::wire;
 pub use crate::transport::timeouts::Timeouts;
 
@@ -25,7 +25,7 @@ pub enum NodeMessage {
 pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadField> {
     Ok(match wire::node_message(response)? {
         wire::NodeMessage::Answered(attempt, answer) => NodeMessage::Answered(attempt, answer),
-        wire::NodeMessage::Pushed(request) => NodeMessage::Pushed(request),
+        wire::NodeMessage::Pushed(request, _) => NodeMessage::Pushed(request),
         wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_memory, .. }) => {
             NodeMessage::Welcome { leader_id, request_memory }
         }

@@ -7,7 +7,8 @@ use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
 use leasehold_net::{CallInfo, LoadError, Reloaded};
 use leasehold_types::{
-    AccessRefusal, BadField, ClaimAnswer, ClusterId, GrantProof, LeaseKind, RequestId, Standing,
+    AccessRefusal, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseKind,
+    RequestId, ResourceName, Standing,
 };
 use tonic::Request;
 
@@ -50,17 +51,27 @@ impl Protection {
     /// Adds the proof to a lease that a node grants. A client that has not presented the request id
     /// gets none.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
-        if let (Standing::Held { token }, Some(cluster_id)) = (claim.standing, cluster_id)
-            && let Some(keys) = &self.grant_keys
+        if let Standing::Held { token } = claim.standing
             && claim.request != RequestId::HIDDEN
         {
-            claim.proof = Some(keys.get().prove(&Grant {
-                cluster_id: cluster_id.as_str(),
-                resource: claim.fenced_as().as_str(),
-                token: token.get(),
-                is_shared: claim.kind == LeaseKind::Shared,
-            }));
+            claim.proof = self.proof(cluster_id, || claim.fenced_as(), token, claim.kind);
         }
+    }
+
+    /// The proof of a grant. `None` without keys.
+    pub fn proof(
+        &self,
+        cluster_id: Option<&ClusterId>,
+        fenced_as: impl FnOnce() -> ResourceName,
+        token: FencingToken,
+        kind: LeaseKind,
+    ) -> Option<GrantProof> {
+        Some(self.grant_keys.as_ref()?.get().prove(&Grant {
+            cluster_id: cluster_id?.as_str(),
+            resource: fenced_as().as_str(),
+            token: token.get(),
+            is_shared: kind == LeaseKind::Shared,
+        }))
     }
 
     /// Checks a write to a store, before it reaches the high-water mark of its resource.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use arbitrary::Arbitrary;
 use leasehold_api::Problem;
 use leasehold_client::Random;
-use leasehold_client::fuzz::{ClaimEvent, ClaimKey, Claims, Command, Reply, Settings};
+use leasehold_client::fuzz::{ClaimEvent, ClaimKey, Claims, Command, PushedGrant, Reply, Settings};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, BadField, Caller, ClaimAnswer, EndReason, Fault, FencingToken, HeldBy, Holder,
@@ -188,8 +188,13 @@ impl World {
                 }
             }
             Step::Push { which } => {
-                let request = RequestId::from_bytes(u128::from(*which).to_le_bytes());
-                self.claims.pushed(request, now);
+                let request = RequestId::from_bytes(u128::from(*which % 128).to_le_bytes());
+                let grant = self.about.get(&request).filter(|_| *which >= 128).map(|resource| {
+                    let (token, ttl) = (token_of(4), LeaseTtl::from_ms(10_000).expect("a ttl"));
+                    self.tokens.insert((resource.clone(), token));
+                    PushedGrant { token, slot: None, ttl, proof: None }
+                });
+                self.claims.pushed(request, grant, now);
             }
             Step::Opened { memory } => self.claims.stream_opened(*memory, now),
             Step::Lost { for_a_better: true } => _ = self.claims.stream_left(now),

@@ -883,6 +883,9 @@ pub struct Event {
     /// For RELEASED: whether an operator has ended the lease with ForceRelease.
     #[prost(bool, tag = "14")]
     pub is_forced: bool,
+    /// For GRANTED, in a Session that has presented the request id: `Lease.proof`. Present even if it is empty.
+    #[prost(bytes = "bytes", optional, tag = "15")]
+    pub proof: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -951,8 +954,8 @@ pub mod session_response {
         /// this stream is not pushed, because its answer reports it. If the stream has presented only the token, and the client
         /// may not inspect the resource, then resource and holder are "(hidden)", and there is no note.
         ///
-        /// A push can get lost, and it does not say how long a lease is valid. After a pushed grant, renew the
-        /// claim before you act on it.
+        /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a claim, so the
+        /// last `valid_for` of the waiting claim still holds. If little of it is left, renew the claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(super::Event),
         /// Answers `set_note`.

@@ -1,5 +1,8 @@
 //! `leasehold acquire`: takes a lease that the calling script renews itself.
 
+use std::time::Duration;
+
+use leasehold_client::{Client, Error, LeaseGuard, Moment, proven_until};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;
@@ -66,6 +69,10 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         ClaimResult::Held(lease) => lease,
         ClaimResult::GivenUp(exit) => return Ok(exit),
     };
+    let bound = match args.claim.wait.is_zero() {
+        true => lease.bound(),
+        false => renew_if_aged(&client, &lease).await?,
+    };
     let line = LeaseLine {
         resource: lease.resource().to_owned(),
         token: lease.token().get(),
@@ -74,7 +81,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         fenced_as: lease.fenced_as().to_owned(),
         request_id: lease.request_id().to_string(),
         ttl_ms: ms(lease.ttl()),
-        valid_for_ms: ms(lease.bound().remaining(&MachineClock.read())),
+        valid_for_ms: ms(bound.remaining(&MachineClock.read())),
         cluster_id: lease.cluster_id().to_owned(),
         proof: lease.proof().map(|proof| proof.to_string()),
     };
@@ -101,6 +108,17 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
     }
     lease.leave();
     Ok(Exit::Done)
+}
+
+/// A lease from the queue can have used up half of its ttl there, but the script counts on all of
+/// it. Returns until when the lease is valid.
+async fn renew_if_aged(client: &Client, lease: &LeaseGuard) -> Result<Moment, Error> {
+    let now = MachineClock.read();
+    if lease.bound().remaining(&now) >= lease.ttl() * 99 / 100 {
+        return Ok(lease.bound());
+    }
+    let renewed = client.renew(&[], &[lease.request_id()]).await?.remove(0)?;
+    Ok(proven_until(now, Duration::from_millis(renewed.valid_for_ms)))
 }
 
 /// Prints the lease on another thread, because a full pipe blocks the write.

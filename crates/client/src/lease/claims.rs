@@ -17,7 +17,7 @@ use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
 use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
-use crate::lease::message::{Command, Reply};
+use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
 
@@ -37,7 +37,7 @@ pub struct Claims {
     started: Reading,
     /// Time from the start of the client to the latest call. It never decreases.
     at: Duration,
-    entries: BTreeMap<ClaimKey, IndexedClaim>,
+    entries: BTreeMap<ClaimKey, Box<IndexedClaim>>,
     by_request: BTreeMap<RequestId, ClaimKey>,
     sends: BTreeSet<(Duration, ClaimKey)>,
     ticks: BTreeSet<(Duration, ClaimKey)>,
@@ -106,7 +106,8 @@ impl Claims {
         let mut events = Vec::new();
         let claim = Claim::new(acquire, &self.step(now, &mut events));
         let request = claim.request();
-        self.entries.insert(key, IndexedClaim { claim, request, send_at: None, tick_at: None });
+        let entry = IndexedClaim { claim, request, send_at: None, tick_at: None };
+        self.entries.insert(key, Box::new(entry));
         self.by_request.insert(request, key);
         self.touch(key, now, |_, _| {});
     }
@@ -223,10 +224,10 @@ impl Claims {
     }
 
     /// Handles a pushed event about a claim.
-    pub fn pushed(&mut self, request: RequestId, now: Reading) {
+    pub fn pushed(&mut self, request: RequestId, grant: Option<PushedGrant>, now: Reading) {
         self.heard(now);
         if let Some(key) = self.by_request.get(&request) {
-            self.touch(*key, now, |claim, step| claim.ask_soon(step));
+            self.touch(*key, now, |claim, step| claim.pushed(grant, step));
         }
     }
 
@@ -283,9 +284,8 @@ impl Claims {
         for number in self.attempts.take_timed_out(self.at) {
             self.timed_out(number, now);
         }
-        let later = self.ticks.split_off(&(self.at + Duration::from_nanos(1), ClaimKey(0)));
-        let due = std::mem::replace(&mut self.ticks, later);
-        for (_, key) in due {
+        let due = self.ticks.range(..=(self.at, ClaimKey(u64::MAX))).map(|(_, key)| *key);
+        for key in Vec::from_iter(due) {
             self.touch(key, now, |claim, step| claim.tick(step));
         }
     }
@@ -449,24 +449,31 @@ impl Claims {
         now: Reading,
         change: impl FnOnce(&mut Claim, &mut Step<'_>),
     ) -> bool {
-        let Some(mut entry) = self.entries.remove(&key) else { return false };
-        let known = |at: Option<Duration>| at.map(|at| (at, key));
-        known(entry.send_at).inspect(|known| _ = self.sends.remove(known));
-        known(entry.tick_at).inspect(|known| _ = self.ticks.remove(known));
-        self.by_request.remove(&entry.request);
-        let mut events = Vec::new();
-        let mut step = self.step(now, &mut events);
+        let Self { entries, sends, ticks, by_request, at, settings, random, unreachable, .. } =
+            self;
+        let Some(entry) = entries.get_mut(&key) else { return false };
+        let (mut events, unreachable) = (Vec::new(), unreachable.as_ref());
+        let mut step =
+            Step { now, at: *at, settings, random: &**random, unreachable, events: &mut events };
         change(&mut entry.claim, &mut step);
-        entry.request = entry.claim.request();
-        entry.send_at = entry.claim.send_at();
-        entry.tick_at = entry.claim.tick_at(&step);
-        self.events.extend(events.into_iter().map(|event| (key, event)));
-        if entry.claim.to_send().is_some() {
-            self.sends.extend(known(entry.send_at));
-            self.ticks.extend(known(entry.tick_at));
-            self.by_request.insert(entry.request, key);
-            self.entries.insert(key, entry);
+        let (send_at, tick_at) = (entry.claim.send_at(), entry.claim.tick_at(&step));
+        for (index, known, new) in
+            [(sends, &mut entry.send_at, send_at), (ticks, &mut entry.tick_at, tick_at)]
+        {
+            if *known != new {
+                known.inspect(|at| _ = index.remove(&(*at, key)));
+                index.extend(new.map(|at| (at, key)));
+                *known = new;
+            }
         }
+        if entry.claim.to_send().is_none() {
+            by_request.remove(&entry.request);
+            entries.remove(&key);
+        } else if entry.request != entry.claim.request() {
+            by_request.remove(&std::mem::replace(&mut entry.request, entry.claim.request()));
+            by_request.insert(entry.request, key);
+        }
+        self.events.extend(events.into_iter().map(|event| (key, event)));
         true
     }
 }

@@ -168,8 +168,8 @@ impl LeaseGuard {
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
-    /// the moment until which it is valid. For programs that pass the token to another process and
-    /// exit.
+    /// the moment until which it is valid, which can be only half a ttl away. For programs that
+    /// pass the token to another process and exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         self.lease.view.lose(LostReason::Released);

@@ -1,7 +1,9 @@
 //! Messages between the client and the cluster, as checked types without the wire format.
 
 use leasehold_api::Problem;
-use leasehold_types::{Acquire, ClaimAnswer, Fault, FencingToken, RequestId, ResourceName};
+use leasehold_types::{
+    Acquire, ClaimAnswer, Fault, FencingToken, GrantProof, LeaseTtl, RequestId, ResourceName,
+};
 use std::time::Duration;
 
 /// A request to the cluster. Each attempt carries one.
@@ -63,4 +65,14 @@ impl Reply {
             _ => None,
         }
     }
+}
+
+/// A grant that a node has pushed. It says nothing about how long the lease is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "fuzz", expect(missing_docs, reason = "the fields are those of a lease"))]
+pub struct PushedGrant {
+    pub token: FencingToken,
+    pub slot: Option<u32>,
+    pub ttl: LeaseTtl,
+    pub proof: Option<GrantProof>,
 }

@@ -203,11 +203,14 @@ impl Session {
         while !self.is_done() {
             let (runtime, pause) = (Arc::clone(&self.config.runtime), self.wake_in());
             let event = self.next_event(async move { runtime.sleep(pause).await }).await;
-            self.on_event(event);
+            // One reading for all events that are ready. Validity counts from the reading in
+            // `step`.
+            let now = self.config.clock.read();
+            self.on_event(event, now);
             for _ in 1..EVENTS_TOGETHER {
                 match self.next_event(ready(())).await {
                     Event::Woken => break,
-                    event => self.on_event(event),
+                    event => self.on_event(event, now),
                 }
             }
             self.step();
@@ -252,8 +255,7 @@ impl Session {
         }
     }
 
-    fn on_event(&mut self, event: Event) {
-        let now = self.config.clock.read();
+    fn on_event(&mut self, event: Event, now: Reading) {
         match event {
             Event::Requested(Some(request)) => self.requested(request, now),
             Event::Requested(None) => self.requests = None,
@@ -272,8 +274,8 @@ impl Session {
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
                 self.answered(attempt, answer, now)
             }
-            Event::NodeMessage(Ok(NodeMessage::Pushed(request))) => {
-                self.claims.pushed(request, now)
+            Event::NodeMessage(Ok(NodeMessage::Pushed(request, grant))) => {
+                self.claims.pushed(request, grant, now)
             }
             Event::NodeMessage(Ok(NodeMessage::Welcome(welcome))) => {
                 self.claims.heard(now);

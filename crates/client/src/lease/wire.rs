@@ -8,16 +8,17 @@ use leasehold_api::{
     std_from_duration,
 };
 use leasehold_types::{
-    Acquire, Address, BadField, ClaimAnswer, ClusterId, NodeId, RequestId, Terms,
+    Acquire, Address, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseTtl, NodeId,
+    RequestId, Terms,
 };
 
-use crate::lease::message::{Command, Reply};
+use crate::lease::message::{Command, PushedGrant, Reply};
 
 /// A message that a node sent on the Session stream.
 #[derive(Debug)]
 pub(crate) enum NodeMessage {
     Answered(u64, Reply),
-    Pushed(RequestId),
+    Pushed(RequestId, Option<PushedGrant>),
     Welcome(Welcome),
 }
 
@@ -86,7 +87,16 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
                 true => RequestId::HIDDEN,
                 false => RequestId::from_slice(&event.request_id)?,
             };
-            return Ok(NodeMessage::Pushed(request));
+            let grant = match (&event.proof, &event.ttl) {
+                (Some(proof), Some(ttl)) => Some(PushedGrant {
+                    token: FencingToken::from_wire(event.token)?,
+                    slot: event.slot,
+                    ttl: LeaseTtl::from_duration(std_from_duration("ttl", ttl)?)?,
+                    proof: GrantProof::if_given(proof)?,
+                }),
+                _ => None,
+            };
+            return Ok(NodeMessage::Pushed(request, grant));
         }
         Message::Acquired(raw) => {
             Reply::Acquired(answer_from_claim(&raw.claim.unwrap_or_default())?)

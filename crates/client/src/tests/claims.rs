@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use crate::lease::claim::{ClaimEvent, GAP_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
-use crate::lease::message::{Command, Reply};
-use crate::{Error, LostReason};
+use crate::lease::message::{Command, PushedGrant, Reply};
+use crate::{Error, LostReason, Validity};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, HeldBy, Holder, LeaseTtl,
-    Refusal, RequestId, ResourceName, Standing, WaitLimit,
+    Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, GrantProof, HeldBy, Holder,
+    LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
 };
 
 use super::support::plain::{Counting, at};
@@ -278,12 +278,38 @@ fn renewals_that_are_due_nearly_together_go_in_one_message() {
 }
 
 #[test]
-fn a_wait_becomes_a_lease_only_after_a_renewal_proved_the_pushed_grant() {
+fn a_pushed_grant_is_held_at_once_only_if_the_waiting_claim_has_proven_enough_time() {
+    let proof = GrantProof::if_given(&[7; 20]).unwrap();
+    // When the push comes, the ttl of the lease, whether it is held, and whether it is renewed now.
+    for (ms, ttl, is_held, is_renewed) in [
+        (1_000, TTL, true, false),
+        (1_000, TTL + 1_000, true, true),
+        (1_000, 2 * TTL, false, true),
+        (TTL / 3, TTL, false, true),
+    ] {
+        let mut desk = Desk::asking(60_000);
+        let (attempt, command) = desk.one_at(0);
+        desk.answer(attempt, acquired(&command, WAITING, TTL));
+        let ttl = LeaseTtl::from_ms(ttl).unwrap();
+        let grant = PushedGrant { token: token(6), slot: Some(2), ttl, proof };
+        desk.claims.pushed(id_of(&command), Some(grant), at(ms));
+        let validity =
+            Validity::proven(at(0), Duration::from_millis(TTL), Duration::from_millis(TTL));
+        let (request, validity) = (id_of(&command), validity.with_proof(proof));
+        let granted =
+            ClaimEvent::Granted { token: token(6), slot: Some(2), request, ttl, validity };
+        assert_eq!(desk.changes(), Vec::from_iter(is_held.then_some(granted)), "{ms} {ttl:?}");
+        assert_eq!(desk.at(ms).len(), usize::from(is_renewed), "{ms} {ttl:?}");
+    }
+}
+
+#[test]
+fn a_push_without_the_whole_grant_causes_a_renewal() {
     let mut desk = Desk::asking(60_000);
     let (attempt, command) = desk.one_at(0);
     assert_eq!(desk.answer(attempt, acquired(&command, WAITING, TTL)), []);
     desk.now = at(1_000);
-    desk.claims.pushed(id_of(&command), desk.now);
+    desk.claims.pushed(id_of(&command), None, desk.now);
     assert_eq!(desk.changes(), [], "a push is a hint");
     let (attempt, command) = desk.one_at(1_000);
     let changes = desk.answer(attempt, renewed(&command, held(6), TTL));
@@ -308,7 +334,7 @@ fn a_push_that_overtakes_the_answer_to_a_renewal_causes_another_one() {
     let (attempt, command) = desk.one_at(0);
     desk.answer(attempt, acquired(&command, WAITING, TTL));
     let (sent_at, (attempt, command)) = desk.next_message();
-    desk.claims.pushed(id_of(&command), desk.now);
+    desk.claims.pushed(id_of(&command), None, desk.now);
     desk.answer(attempt, renewed(&command, WAITING, TTL));
     let (again_at, _) = desk.next_message();
     assert!(again_at - sent_at <= TTL / 30);
@@ -764,7 +790,7 @@ fn a_node_that_answers_nonsense_or_pushes_without_end_gets_a_bounded_number_of_m
     desk.answer(attempt, acquired(&first, WAITING, TTL));
     let mut sent = 0;
     for ms in 1..=1_000 {
-        desk.claims.pushed(id_of(&first), at(ms));
+        desk.claims.pushed(id_of(&first), None, at(ms));
         for (attempt, command) in desk.at(ms) {
             sent += 1;
             desk.answer(attempt, renewed(&command, WAITING, TTL));

@@ -286,7 +286,7 @@ async fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
 }
 
 #[tokio::test]
-async fn a_pushed_grant_is_renewed_before_it_is_a_lease() {
+async fn a_grant_that_is_pushed_without_its_proof_is_renewed_before_it_is_a_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&foreign("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);

@@ -149,6 +149,7 @@ async fn a_waiting_claim_is_answered_at_once_and_its_grant_and_its_end_are_pushe
     let event = session.pushed().await;
     assert_eq!((event.kind(), &event.request_id), (pb::EventKind::Granted, &request.request_id));
     assert!(event.token > held.token);
+    assert_eq!(event.proof.as_deref(), Some(&[][..]), "this cluster has no keys");
     // The lease expires because the test does not renew it.
     let end = session.pushed().await;
     assert_eq!((end.kind(), end.token), (pb::EventKind::Expired, event.token));

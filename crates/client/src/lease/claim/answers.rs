@@ -8,6 +8,7 @@ use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
 use crate::error::{Error, LostReason};
 use crate::lease::claim::{Claim, ClaimEvent, Phase, Step};
+use crate::lease::message::PushedGrant;
 use crate::lease::validity::Validity;
 
 impl Claim {
@@ -110,6 +111,25 @@ impl Claim {
             }
             // A late fault says nothing about the attempts that have followed.
             _ => {}
+        }
+    }
+
+    /// Handles a pushed event. A grant never moves a deadline, so the validity that the waiting
+    /// claim has proven holds for its lease.
+    pub(crate) fn pushed(&mut self, grant: Option<PushedGrant>, step: &mut Step<'_>) {
+        let (Some(grant), Some(validity), Phase::Accepted) = (grant, self.validity, &self.phase)
+        else {
+            return self.ask_soon(step);
+        };
+        let is_fresh = !validity.is_doubted() && !validity.renew_at().has_come(&step.now);
+        if !is_fresh || validity.bound().remaining(&step.now) < grant.ttl.as_duration() / 2 {
+            return self.ask_soon(step);
+        }
+        self.validity = Some(validity.with_proof(grant.proof));
+        let has_short_deadline = std::mem::replace(&mut self.ttl, grant.ttl) != grant.ttl;
+        self.hold(grant.token, grant.slot, step.now, step);
+        if has_short_deadline {
+            self.ask_soon(step);
         }
     }
 

@@ -20,9 +20,9 @@
 //! * Renewals begin only after the Acquire was answered. Before that, the answer "unknown id" could
 //!   also mean that the Acquire has not arrived yet.
 //! * A granted claim becomes `Held` only when an answer shows that at least half of the ttl is
-//!   left. If less is left, or if only a pushed event reported the grant, the claim is renewed
-//!   first. An answer that has lost so much time on its way causes only one renewal, because the
-//!   link may always be so slow.
+//!   left. For a pushed grant, this is an answer from the time in the queue. If less is left, the
+//!   claim is renewed first. An answer that has lost so much time on its way causes only one
+//!   renewal, because the link may always be so slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
 //!   acquire of this program need not wait for it to expire.
@@ -42,7 +42,7 @@ use leasehold_types::{Acquire, Fault, FencingToken, LeaseTtl, Refusal, RequestId
 use crate::error::{Error, LostReason, outcome_unknown};
 use crate::lease::message::Command;
 use crate::lease::validity::Validity;
-use crate::random::{Random, number_below};
+use crate::random::Random;
 use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
@@ -404,7 +404,9 @@ impl Claim {
         } else {
             self.backoff.reset();
             let most = u64::try_from((self.ttl() / 30).as_nanos()).unwrap_or(u64::MAX);
-            due.saturating_sub(Duration::from_nanos(number_below(step.random, most)))
+            // The request id is random, too, and needs no system call.
+            let jitter = u128::from_le_bytes(*self.acquire.request.as_bytes()) as u64 % most.max(1);
+            due.saturating_sub(Duration::from_nanos(jitter))
         };
         self.send_at = if self.must_ask_again { step.at } else { step.at + pause };
         let wait_over = self.asked_at + wait_of(&self.acquire) + WAIT_OVER_MARGIN;

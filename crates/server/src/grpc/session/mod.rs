@@ -28,7 +28,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Request;
 use leasehold_api::pb::lease::v1::session_response::Message;
-use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire};
+use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire, proof_to_wire};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
 use leasehold_limits::table::BURST_ITEMS;
@@ -391,6 +391,12 @@ impl Session {
         let mut pushed = event_to_wire(&event);
         if is_known == Some(true) {
             pushed.request_id = id_to_wire(event.request);
+            if let EventKind::Granted { token, .. } = event.kind {
+                let (Pipeline { node, protection, .. }, kind) = (&*self.pipeline, event.lease_kind);
+                let fenced_as = || event.resource.fenced_as(event.slot);
+                let proof = protection.proof(node.cluster_id().as_ref(), fenced_as, token, kind);
+                pushed.proof = Some(proof.map(proof_to_wire).unwrap_or_default());
+            }
         } else if !self.context.may(Right::Inspect, &pushed.resource) {
             (pushed.resource, pushed.holder) = (HIDDEN_NAME.into(), HIDDEN_NAME.into());
             pushed.note.clear();

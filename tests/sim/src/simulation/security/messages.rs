@@ -282,7 +282,24 @@ fn message(message: Message) -> Reply {
         Message::Released(released) => reply.items.extend(released.was_held.then(String::new)),
         Message::Failed(failure) => reply.reason = failure.reason,
         Message::Welcome(welcome) => reply.cluster_id = welcome.cluster_id,
-        Message::Cancelled(_) | Message::NoteSet(_) | Message::Pushed(_) => {}
+        Message::Pushed(event) => {
+            let lease::Event {
+                resource,
+                holder,
+                token,
+                request_id,
+                slot,
+                lease_kind: kind,
+                proof,
+                ..
+            } = event;
+            reply.leases.extend(proof.map(|proof| {
+                let fenced_as = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
+                let lease = lease::Lease { resource, fenced_as, token, slot, ..Default::default() };
+                lease::Lease { holder, request_id, kind, proof, ..lease }
+            }));
+        }
+        Message::Cancelled(_) | Message::NoteSet(_) => {}
     }
     for standing in claims.into_iter().filter_map(|claim| claim.standing) {
         match standing {
