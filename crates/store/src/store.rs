@@ -71,20 +71,27 @@ impl Store {
 
     /// Reads one page of keys.
     pub async fn list(&self, list: CheckedStoreList) -> Result<Page, Problem> {
-        Ok(self.read(Source::NODE, list.into(), || ready(Ok(()))).await?.0)
+        Ok(self.read(Source::NODE, list.into(), |_| ready(Ok(()))).await?.0)
     }
 
     /// Reads with a permit from `admit`, and returns the permit, too. While the engine raises the
-    /// high-water mark, the read has no permit, because a sync can be slow.
-    pub(crate) async fn read<P, F: Future<Output = Result<P, Fault>>>(
+    /// high-water mark, the read has no permit, because a sync can be slow. `admit` gets the number
+    /// of bytes that wait for the permit.
+    pub(crate) async fn read<P, F: Future<Output = Result<P, Problem>>>(
         &self,
         source: Source,
         query: Query,
-        admit: impl Fn() -> F,
+        admit: impl Fn(usize) -> F,
     ) -> Result<(Page, P), Problem> {
         let query = Arc::new(query);
+        if let Some(page) = self.engine.read_in_group(source, &query).await? {
+            let bytes =
+                page.entries.iter().map(|it| size_of_val(it) + it.key.len() + it.value.len());
+            let permit = admit(bytes.sum()).await?;
+            return Ok((page, permit));
+        }
         loop {
-            let permit = admit().await?;
+            let permit = admit(0).await?;
             match self.engine.read(source, query.clone()).await? {
                 Lookup::Page(page) => return Ok((page, permit)),
                 Lookup::RaiseFirst(raise) => {

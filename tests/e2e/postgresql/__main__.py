@@ -91,6 +91,7 @@ def locks(folder):
         yield replicas.a_write_without_a_sequence_waits_for_a_locked_resource, primary, first
         yield replicas.a_transaction_of_an_application_holds_up_only_its_own_resource, primary, first.stub()
         yield replicas.a_busy_old_holder_does_not_starve_its_successor, primary, first.stub()
+        yield replicas.reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes, primary, first.stub(), second.stub()
         yield replicas.adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody, primary, (first, second)
 
 

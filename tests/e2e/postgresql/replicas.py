@@ -374,6 +374,30 @@ def a_busy_old_holder_does_not_starve_its_successor(primary, store):
         assert reason(lambda: append(store, name, 1, 2, "late")) == "STALE_TOKEN"
 
 
+def reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, *stores):
+    """Each client appends its number, and reads with its token. In the end, the value is too long for a read in a group."""
+    append(stores[0], "crowded", 1, 0, "")
+    next_transaction = lambda: primary.sql("select pg_current_xact_id()::text::int8")[0][0]
+
+    def work(number):
+        store, text = stores[number % len(stores)], f"<{number:40}>"
+        append(store, "crowded", 1, 0, text)
+        assert text in log_of(store, "crowded", token=1), "a read has missed an acknowledged write"
+
+    with ThreadPoolExecutor(32) as threads:
+        list(threads.map(work, range(300)))
+        # The reads gather while an application holds the resource.
+        with primary.connect() as app:
+            app.execute("select leasehold.fence('crowded', 1)")
+            reads = [stores[0].Get.future(store_pb.GetRequest(resource="crowded", key=key, token=1)) for key in 50 * ["log", "none"]]
+            wait_for(lambda: primary.sql("select 1 from pg_stat_activity where wait_event_type = 'Lock'"), "the store to wait for the mark")
+            before = next_transaction()
+        assert [len(read.result().entry.value) for read in reads] == 50 * [300 * 42, 0]
+        assert next_transaction() - before < 50, "each read had a commit of its own"
+        list(threads.map(work, range(300, 450)))
+    assert len(log_of(stores[-1], "crowded", token=2)) == 450 * 42
+
+
 def a_stream_of_appends_to_a_long_value_has_no_gap(store):
     append(store, "long", 1, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))

@@ -56,6 +56,12 @@ pub(crate) trait Engine: Debug + Send + Sync {
 
     async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem>;
 
+    /// Tries a read in the next group of the writer. `None` if [`Self::read`] must do it, for
+    /// example because its page is large.
+    async fn read_in_group(&self, _: Source, _: &Arc<Query>) -> Result<Option<Page>, Problem> {
+        Ok(None)
+    }
+
     async fn counters(&self, source: Source) -> Result<Counters, Fault>;
 
     /// Checks that a read would succeed now, or a write. Changes nothing.

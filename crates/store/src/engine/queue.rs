@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::debts::Debts;
 use super::health::Health;
 use crate::fault::StorageFault;
-use crate::rules::{Outcome, Request, WriteResult};
+use crate::rules::{Outcome, Page, Query, Request, WriteResult};
 
 /// A request with more bytes is large.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -47,6 +47,8 @@ pub(super) struct Job {
     pub(super) request: Request,
     /// How often the writer has found the resource locked.
     pub(super) tries: u32,
+    /// For a read with a token: the query that follows `request`, and the sender for its page.
+    pub(super) read: Option<(Arc<Query>, oneshot::Sender<Page>)>,
     is_large: bool,
     stream: Option<Unanswered>,
     reply: oneshot::Sender<Result<WriteResult, Problem>>,
@@ -56,7 +58,10 @@ impl Job {
     fn new(source: Source, request: Request) -> (Self, Pending) {
         let (reply, outcome) = oneshot::channel();
         let is_large = request.bytes() > SMALL_BYTES_MAX;
-        (Self { source, request, tries: 0, is_large, stream: None, reply }, Pending(outcome))
+        (
+            Self { source, request, tries: 0, read: None, is_large, stream: None, reply },
+            Pending(outcome),
+        )
     }
 
     /// If the client has gone, its write stays applied.
@@ -160,8 +165,19 @@ impl Sender {
     /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
     /// calls of a connection that has more bytes in the queue.
     pub(super) fn call(&self, source: Source, request: Request) -> Result<Pending, Fault> {
+        self.call_and_read(source, request, None)
+    }
+
+    /// Like [`Self::call`], with [`Job::read`].
+    pub(super) fn call_and_read(
+        &self,
+        source: Source,
+        request: Request,
+        read: Option<(Arc<Query>, oneshot::Sender<Page>)>,
+    ) -> Result<Pending, Fault> {
         let (bytes, mut displaced) = (request.bytes(), Vec::new());
-        let (job, pending) = Job::new(source, request);
+        let (mut job, pending) = Job::new(source, request);
+        job.read = read;
         let pushed =
             self.lock_open()?.queue(job.is_large, false).push(source, bytes, job, &mut displaced);
         self.wake_writer();

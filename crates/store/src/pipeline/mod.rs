@@ -227,7 +227,10 @@ impl Operation for Query {
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
         let reads = if self.token.is_some() { &pipeline.fenced_reads } else { &pipeline.reads };
-        let permit = || context.call.permit_to_answer(reads);
+        let permit = |bytes| async move {
+            let _held = context.call.hold(bytes)?;
+            Ok(context.call.permit_to_answer(reads).await?)
+        };
         let (page, permit) = pipeline.store.read(context.source(), self, permit).await?;
         context.call.keep_until_answered(permit);
         Ok(page)

@@ -9,7 +9,7 @@ use leasehold_types::{
 use super::request::Request;
 
 /// The first keys of a resource that are at least `from`, above `after` and below `end`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Query {
     pub(crate) resource: ResourceName,
     pub(crate) token: Option<FencingToken>,

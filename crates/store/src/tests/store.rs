@@ -42,7 +42,7 @@ async fn get(
     key: &str,
     token: Option<u64>,
 ) -> Result<Page, Problem> {
-    Ok(store.read(Source::NODE, query(resource, key, token), || async { Ok(()) }).await?.0)
+    Ok(store.read(Source::NODE, query(resource, key, token), |_| async { Ok(()) }).await?.0)
 }
 
 async fn commits(store: &Store) -> u64 {
@@ -117,7 +117,7 @@ async fn what_gathers_while_the_disk_syncs_shares_the_next_commit() {
 async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
     let (backend, store) = store(100);
     let (permits, (entered, mut count)) = (Semaphore::new(1), watch::channel(0));
-    let enter = || async {
+    let enter = |_| async {
         let permit = permits.acquire().await.expect("open");
         entered.send_modify(|count| *count += 1);
         Ok(permit)

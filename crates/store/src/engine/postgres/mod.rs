@@ -29,7 +29,7 @@ use leasehold_limits::table::STORE_READS_WAITING;
 use leasehold_limits::{FairSemaphore, Limit};
 use leasehold_types::{BadField, Fault, Source};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tracing::warn;
 
 use crate::engine::health::Health;
@@ -39,8 +39,8 @@ use crate::rules::{Page, Query, Request, WriteResult, check_cluster};
 use connection::{Connection, number};
 use connector::Connector;
 use error::TransactionError;
-use rows::{read_metadata, read_page};
-use transaction::{BACKOFF, TRIES_MAX, WAIT_AFTER, busy, transact, wait_for_mark};
+use rows::{WHOLE_PAGE, read_metadata, read_page};
+use transaction::{BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, transact, wait_for_mark};
 
 /// Limit on concurrent reads of each kind. Each has a connection.
 const READS_MAX: usize = 8;
@@ -128,11 +128,24 @@ impl Engine for Postgres {
         }
         let presented = query.cluster_id.clone();
         let read = self.run(source, false, |connection| async move {
-            connection.read(read_page(&connection, &query)).await
+            connection.read(read_page(&connection, &query, WHOLE_PAGE)).await
         });
         let (page, pinned) = read.await.map_err(Fault::from)?;
         check_cluster(pinned.as_ref(), presented.as_ref())?;
         Ok(Lookup::Page(page))
+    }
+
+    /// In a transaction of its own, each read would lock the mark for a whole commit.
+    async fn read_in_group(
+        &self,
+        source: Source,
+        query: &Arc<Query>,
+    ) -> Result<Option<Page>, Problem> {
+        let Some(raise) = query.raise() else { return Ok(None) };
+        check_numbers(&raise)?;
+        let (reply, page) = oneshot::channel();
+        self.queue.call_and_read(source, raise, Some((query.clone(), reply)))?.outcome().await?;
+        Ok(page.await.ok().filter(|page| !page.more || page.entries.len() == query.page_size))
     }
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault> {
@@ -188,14 +201,13 @@ impl Engine for Postgres {
 }
 
 impl Postgres {
-    /// Raises the mark and reads, in one transaction.
+    /// Raises the mark and reads a large page, in a transaction of its own.
     async fn raise_and_read(
         &self,
         source: Source,
         raise: Request,
         query: Arc<Query>,
     ) -> Result<Page, Problem> {
-        check_numbers(&raise)?;
         let (mut errors, mut has_waited, began) = (0, false, Instant::now());
         for _ in 0..TRIES_MAX {
             let may_wait = began.elapsed() >= WAIT_AFTER && !has_waited;
@@ -206,14 +218,14 @@ impl Postgres {
                 if let Some(_permit) = wait {
                     wait_for_mark(&connection, raise.resource()).await?;
                 }
-                transact(&connection, &[&raise], Some(&query)).await
+                transact(&connection, &[(&raise, Some(&query))], WHOLE_PAGE).await
             });
             match done.await {
-                Ok((mut outcomes, page, _)) => match (outcomes.pop(), page) {
-                    (Some(Ok(Ok(raised))), Some(page)) => {
-                        return Ok(Page { mark: raised.mark, ..page });
+                Ok(mut results) => match results.pop() {
+                    Some(StepResult { page: Some(page), .. }) => return Ok(page),
+                    Some(StepResult { outcome: Ok(Err(refusal)), .. }) => {
+                        return Err(refusal.into());
                     }
-                    (Some(Ok(Err(refusal))), _) => return Err(refusal.into()),
                     _ => {}
                 },
                 Err(TransactionError::RolledBack(_)) if errors < ERRORS_MAX => errors += 1,
@@ -260,8 +272,8 @@ async fn adopt(
     connection: Connection,
     request: Request,
 ) -> Result<Result<WriteResult, Problem>, TransactionError> {
-    let outcome = transact(&connection, &[&request], None).await?.0.pop();
-    let Some(Ok(outcome)) = outcome else { return Ok(Err(busy().into())) };
+    let result = transact(&connection, &[(&request, None)], WHOLE_PAGE).await?.pop();
+    let Some(Ok(outcome)) = result.map(|it| it.outcome) else { return Ok(Err(busy().into())) };
     let (client, sql) = (&connection.client, &connection.sql);
     let begun: Vec<String> = connection.read(client.query_one(&sql.writers, &[])).await?.get(0);
     for _ in 0..ADOPT_TRIES {

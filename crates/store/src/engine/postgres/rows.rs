@@ -26,14 +26,21 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
     })
 }
 
+/// Limits on the entries and the bytes of a page.
+pub(super) type PageLimits = (usize, usize);
+/// The limits of the API.
+pub(super) const WHOLE_PAGE: PageLimits = (usize::MAX, PAGE_BYTES_MAX);
+
 /// Reads a page, and the cluster that the store belongs to at that time.
 pub(super) async fn read_page(
     session: &Session,
     query: &Query,
+    (entries_max, bytes_max): PageLimits,
 ) -> Result<(Page, Option<ClusterId>), Error> {
     let Query { resource, from, after, end, page_size, .. } = query;
+    let page_size = entries_max.min(*page_size);
     // One more shows whether the page is the last one.
-    let (limit, bytes) = (*page_size as i64 + 1, PAGE_BYTES_MAX as i64);
+    let (limit, bytes) = (page_size as i64 + 1, bytes_max as i64);
     let wanted: [&(dyn ToSql + Sync); 6] = [&resource.as_str(), from, after, end, &limit, &bytes];
     let rows = session.client.query(&session.sql.read, &wanted).await?;
     let Some(first) = rows.first() else { return Ok(Default::default()) };
@@ -41,7 +48,7 @@ pub(super) async fn read_page(
     let mut page = Page { mark, ..Page::default() };
     for row in &rows {
         let Some(key) = row.get(3) else { break };
-        let (Some(value), true) = (row.get(6), page.entries.len() < *page_size) else {
+        let (Some(value), true) = (row.get(6), page.entries.len() < page_size) else {
             page.more = true;
             break;
         };

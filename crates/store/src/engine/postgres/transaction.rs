@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future;
+use futures_util::{FutureExt, future};
 use leasehold_types::{CheckedMutation, ClusterId, Fault, MutationKind, with_causes};
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
 use super::connection::{SETTINGS, Session, begin, signed};
 use super::error::{ConnectError, TransactionError, explain};
-use super::rows::{Columns, LockedRows, read_metadata, read_page};
+use super::rows::{Columns, LockedRows, PageLimits, read_metadata, read_page};
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
 use crate::rules::{Decision, Outcome, Page, Query, Request};
@@ -20,15 +21,27 @@ use crate::rules::{Decision, Outcome, Page, Query, Request};
 /// three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const BACKOFF: Duration = Duration::from_millis(2);
-/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this
-/// time.
-pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
+/// A request uses [`wait_for_mark`] after its first try. It does so again after this many tries or,
+/// if the database is slow, after this time.
+pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
 /// A request that writes no more than this always has room, so that large ones cannot hold it up.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
+/// Limit on the different reads of a transaction, because its writes wait for them. Further reads
+/// get no page.
+const QUERIES_MAX: usize = 48;
 
-/// For each request its outcome, or why the transaction left it out.
-pub(super) type Outcomes = Vec<Result<Outcome, Skip>>;
+/// A request, and what to read at the end of the transaction if the request is accepted.
+pub(super) type Step<'a> = (&'a Request, Option<&'a Query>);
+
+/// The result of a [`Step`].
+pub(super) struct StepResult {
+    /// The outcome, or why the transaction left the request out.
+    pub(super) outcome: Result<Outcome, Skip>,
+    pub(super) page: Option<Page>,
+    /// The bytes that were written for the request beyond its size.
+    pub(super) extra_bytes: u64,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Skip {
@@ -80,15 +93,14 @@ async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Res
     Ok(client.execute(&sql.lock_one, &[&resource]).await? == 1)
 }
 
-/// Applies requests in one transaction. Also reads a page, if all were accepted. The connection can
-/// be used again, unless the error is [`TransactionError::Lost`]. The numbers are the bytes that
-/// were written for each request beyond its size.
+/// Applies requests in one transaction. Those with a read must come last. The connection can be
+/// used again, unless the error is [`TransactionError::Lost`].
 pub(super) async fn transact(
     session: &Session,
-    requests: &[&Request],
-    query: Option<&Query>,
-) -> Result<(Outcomes, Option<Page>, Vec<u64>), TransactionError> {
-    let done = attempt(session, requests, query).await;
+    steps: &[Step<'_>],
+    limits: PageLimits,
+) -> Result<Vec<StepResult>, TransactionError> {
+    let done = attempt(session, steps, limits).await;
     if let Err(TransactionError::RolledBack(_)) = done {
         let ended = session.client.batch_execute("rollback").await;
         ended.map_err(|error| TransactionError::not_applied(with_causes(&error)))?;
@@ -98,34 +110,45 @@ pub(super) async fn transact(
 
 async fn attempt(
     session: &Session,
-    requests: &[&Request],
-    query: Option<&Query>,
-) -> Result<(Outcomes, Option<Page>, Vec<u64>), TransactionError> {
-    let (mut group, mut skips) = lock(session, requests).await?;
-    let (mut outcomes, mut extra) = (Vec::new(), vec![0; requests.len()]);
-    for (request, extra) in requests.iter().zip(&mut extra) {
-        if let Some(skip) = skips.get(request.resource()) {
-            outcomes.push(Err(*skip));
-            continue;
+    steps: &[Step<'_>],
+    limits: PageLimits,
+) -> Result<Vec<StepResult>, TransactionError> {
+    let requests = Vec::from_iter(steps.iter().map(|(request, _)| *request));
+    let (mut group, mut skips) = lock(session, &requests).await?;
+    let (mut results, mut queries) = (Vec::new(), Vec::new());
+    for (request, query) in steps {
+        let mut extra_bytes = 0;
+        let outcome = match skips.get(request.resource()) {
+            Some(skip) => Err(*skip),
+            None => match group.decide(request)? {
+                Decision::Answer(outcome) => Ok(outcome),
+                Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
+                    extra_bytes = group.growth(&effect).saturating_sub(request.bytes() as u64);
+                    Ok(group.apply(request, effect))
+                }
+                // The later requests of this resource, too, so that they keep their order.
+                Decision::Effect(_) => {
+                    Err(*skips.entry(request.resource().into()).or_insert(Skip::NoRoom))
+                }
+            },
+        };
+        if matches!(outcome, Ok(Ok(_))) && queries.len() < QUERIES_MAX {
+            queries.extend(query.filter(|query| !queries.contains(query)));
         }
-        outcomes.push(match group.decide(request)? {
-            Decision::Answer(outcome) => Ok(outcome),
-            Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
-                *extra = group.growth(&effect).saturating_sub(request.bytes() as u64);
-                Ok(group.apply(request, effect))
-            }
-            // The later requests of this resource, too, so that they keep their order.
-            Decision::Effect(_) => {
-                Err(*skips.entry(request.resource().into()).or_insert(Skip::NoRoom))
-            }
-        });
+        results.push(StepResult { outcome, page: None, extra_bytes });
     }
     let adopts = requests.iter().any(|request| matches!(request, Request::Adopt { .. }));
     if !write_metadata(session, &group, adopts).await.map_err(not_applied)? {
         return Err(TransactionError::RolledBack("another store was faster".into()));
     }
-    let query = query.filter(|_| outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(_)))));
-    Ok((outcomes, commit(session, &Columns::of(&group), query).await?, extra))
+    let pages = commit(session, &Columns::of(&group), &queries, limits).await?;
+    for (result, (_, query)) in results.iter_mut().zip(steps) {
+        let found = queries.iter().zip(&pages).find(|(read, _)| Some(**read) == *query);
+        if let (Ok(Ok(raised)), Some((_, page))) = (&result.outcome, found) {
+            result.page = Some(Page { mark: raised.mark, ..page.clone() });
+        }
+    }
+    Ok(results)
 }
 
 fn has_room(bytes: u64, more: u64) -> bool {
@@ -216,17 +239,28 @@ async fn write_metadata(
     Ok(from == to || client.execute(&sql.set_resets, &[&to, &from]).await? > 0)
 }
 
-/// Writes the rows, reads the page, and commits.
+/// Writes the rows, reads the pages, and commits.
 async fn commit(
     session: &Session,
     columns: &Columns<'_>,
-    query: Option<&Query>,
-) -> Result<Option<Page>, TransactionError> {
+    queries: &[&Query],
+    limits: PageLimits,
+) -> Result<Vec<Page>, TransactionError> {
     columns.write_rare(session).await.map_err(not_applied)?;
     let warnings = session.warnings.load(Ordering::SeqCst);
-    let (written, page, committed, standbys) = future::join4(
+    // The first poll of each future sends its statement, which must come before the commit.
+    // `join_all` does not promise to poll many futures at once.
+    let mut reads = Vec::from_iter(
+        queries.iter().map(|query| Box::pin(future::maybe_done(read_page(session, query, limits)))),
+    );
+    let all_read = future::poll_fn(|context| {
+        let pending =
+            reads.iter_mut().map(|read| read.poll_unpin(context)).filter(Poll::is_pending);
+        if pending.count() == 0 { Poll::Ready(()) } else { Poll::Pending }
+    });
+    let (written, (), committed, standbys) = future::join4(
         columns.write(session),
-        future::OptionFuture::from(query.map(|query| read_page(session, query))),
+        all_read,
         session.client.batch_execute("commit"),
         // If an operator empties this setting, PostgreSQL ends the wait for a standby without a
         // warning. So it is read again, in a message of its own, because a server process reloads
@@ -234,8 +268,10 @@ async fn commit(
         session.client.query_one(&session.sql.standbys, &[]),
     )
     .await;
-    let page = written.and(page.transpose());
-    let page = page.map_err(|it| TransactionError::of_statement(&it, TransactionError::unknown))?;
+    let pages = reads.iter_mut().filter_map(|read| read.as_mut().take_output());
+    let pages = written.and(pages.map(|read| read.map(|(page, _)| page)).collect());
+    let pages =
+        pages.map_err(|it| TransactionError::of_statement(&it, TransactionError::unknown))?;
     let standbys = committed.and(standbys);
     let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
     let is_safe = session.waits_for_standby(standbys.get(0));
@@ -243,7 +279,7 @@ async fn commit(
         let why = "the database has committed it, but perhaps no standby has it; see its log";
         return Err(TransactionError::unknown(why.into()));
     }
-    Ok(page.map(|(page, _)| page))
+    Ok(pages)
 }
 
 fn not_applied(error: Error) -> TransactionError {

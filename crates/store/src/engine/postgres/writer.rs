@@ -12,16 +12,18 @@ use tokio::task::JoinSet;
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::TransactionError;
+use super::rows::PageLimits;
 use super::transaction::{
-    BACKOFF, Outcomes, Skip, TRIES_BEFORE_WAIT, TRIES_MAX, WAIT_AFTER, busy, transact,
+    BACKOFF, Skip, StepResult, TRIES_BETWEEN_WAITS, TRIES_MAX, WAIT_AFTER, busy, transact,
     wait_for_mark,
 };
 use crate::engine::health::SlowLog;
 use crate::engine::queue::{GROUP_REQUESTS_MAX, Job, Receiver};
-use crate::rules::Outcome;
 
 /// Limit on the extra connections that wait for locked high-water marks.
 const LOCK_WAITS_MAX: usize = 4;
+/// Limits on a page that is read in a group, because all requests of the group wait for it.
+const SMALL_PAGE: PageLimits = (64, 16 << 10);
 
 struct Writer {
     connector: Connector,
@@ -32,24 +34,33 @@ struct Writer {
     lock_waits: JoinSet<(String, Option<Connection>)>,
     /// The resources of these tasks.
     awaited: BTreeSet<String>,
+    /// Open connections for the next such tasks.
+    spare: Vec<Connection>,
 }
 
 pub(super) fn start(queue: Receiver, connector: Connector) {
-    let (lock_waits, awaited) = Default::default();
-    tokio::spawn(Writer { connector, connection: None, queue, lock_waits, awaited }.run());
+    let (lock_waits, awaited, spare) = Default::default();
+    tokio::spawn(Writer { connector, connection: None, queue, lock_waits, awaited, spare }.run());
 }
 
 impl Writer {
     async fn run(mut self) {
         let (mut slow_log, mut requests_max) = (SlowLog::default(), GROUP_REQUESTS_MAX);
+        let mut backs_off = false;
         loop {
+            let next_jobs = async {
+                if std::mem::take(&mut backs_off) {
+                    tokio::time::sleep(BACKOFF).await;
+                }
+                self.queue.wait().await
+            };
             let with_lock = tokio::select! {
                 biased;
                 Some(Ok((resource, connection))) = self.lock_waits.join_next() => {
                     self.awaited.remove(&resource);
                     connection
                 }
-                is_open = self.queue.wait() => if is_open { None } else { return },
+                is_open = next_jobs => if is_open { None } else { return },
             };
             let (mut jobs, mut bytes) = (Vec::new(), 0);
             while jobs.len() < requests_max
@@ -62,18 +73,18 @@ impl Writer {
                 // Dropping the connection releases its lock.
                 continue;
             }
-            self.connection = with_lock.or(self.connection.take());
+            // Reads come last, because they see all changes of their transaction.
+            jobs.sort_by_key(|job| job.read.is_some());
+            self.spare.extend(with_lock.and_then(|locked| self.connection.replace(locked)));
             let began = Instant::now();
             match self.transact(&jobs).await {
-                Ok(outcomes) => {
+                Ok(results) => {
                     slow_log.record(&self.queue.health, "the database", began);
                     requests_max = (2 * requests_max).min(GROUP_REQUESTS_MAX);
-                    if outcomes.iter().all(Result::is_err) {
-                        tokio::time::sleep(BACKOFF).await;
-                    }
+                    backs_off = results.iter().all(|result| result.outcome.is_err());
                     // In reverse, because each job that is given back comes before the last one.
-                    for (job, outcome) in jobs.into_iter().zip(outcomes).rev() {
-                        self.finish(job, outcome, began);
+                    for (job, result) in jobs.into_iter().zip(results).rev() {
+                        self.finish(job, result, began);
                     }
                 }
                 Err(TransactionError::RolledBack(_)) if jobs.len() > 1 => {
@@ -88,28 +99,35 @@ impl Writer {
         }
     }
 
-    async fn transact(&mut self, jobs: &[Job]) -> Result<Outcomes, TransactionError> {
+    async fn transact(&mut self, jobs: &[Job]) -> Result<Vec<StepResult>, TransactionError> {
         let connection = self.connector.connect(self.connection.take(), true).await?;
-        let requests: Vec<_> = jobs.iter().map(|job| &job.request).collect();
-        let began = Instant::now();
-        let done = self.connector.watch(&connection, transact(&connection, &requests, None)).await;
+        let steps = jobs.iter().map(|job| (&job.request, job.read.as_ref().map(|it| &*it.0)));
+        let (steps, began) = (Vec::from_iter(steps), Instant::now());
+        let done =
+            self.connector.watch(&connection, transact(&connection, &steps, SMALL_PAGE)).await;
         if !matches!(done, Err(TransactionError::Lost(_))) {
             self.connection = Some(connection);
         }
-        let (outcomes, _, extra) = done?;
+        let results = done?;
+        let extra = Vec::from_iter(results.iter().map(|result| result.extra_bytes));
         self.queue.charge(jobs, &extra, began.elapsed());
-        Ok(outcomes)
+        Ok(results)
     }
 
-    fn finish(&mut self, mut job: Job, outcome: Result<Outcome, Skip>, began: Instant) {
-        match outcome {
-            Ok(outcome) => job.answer(outcome),
+    fn finish(&mut self, mut job: Job, result: StepResult, began: Instant) {
+        match result.outcome {
+            Ok(outcome) => {
+                if let (Some((_, reply)), Some(page)) = (job.read.take(), result.page) {
+                    let _hung_up = reply.send(page);
+                }
+                job.answer(outcome);
+            }
             Err(Skip::Busy) if job.tries == TRIES_MAX => job.fail(busy()),
             Err(Skip::Busy) => {
-                job.tries += 1;
-                if job.tries.is_multiple_of(TRIES_BEFORE_WAIT) || began.elapsed() >= WAIT_AFTER {
+                if job.tries.is_multiple_of(TRIES_BETWEEN_WAITS) || began.elapsed() >= WAIT_AFTER {
                     self.start_lock_wait(job.request.resource());
                 }
+                job.tries += 1;
                 self.queue.give_back(job);
             }
             Err(Skip::NoRoom) => self.queue.give_back(job),
@@ -121,10 +139,11 @@ impl Writer {
         if self.awaited.len() == LOCK_WAITS_MAX || !self.awaited.insert(resource.to_owned()) {
             return;
         }
-        let (connector, resource) = (self.connector.clone(), resource.to_owned());
+        let (connector, resource, spare) =
+            (self.connector.clone(), resource.to_owned(), self.spare.pop());
         self.lock_waits.spawn(async move {
             let locked = async {
-                let connection = connector.connect(None, true).await?;
+                let connection = connector.connect(spare, true).await?;
                 let wait = wait_for_mark(&connection, &resource);
                 let is_locked = connector.watch(&connection, wait).await?;
                 Ok(is_locked.then_some(connection))
