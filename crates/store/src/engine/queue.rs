@@ -277,6 +277,14 @@ impl Receiver {
         !state.is_empty()
     }
 
+    /// Blocks until a request can be served, or the queues are closed. Returns true if `time`
+    /// passes first.
+    pub(super) fn stays_idle(&self, time: Duration) -> bool {
+        let is_idle =
+            |state: &mut State| !state.is_closed && (state.is_empty() || state.is_paused());
+        self.pushed.wait_while_for(&mut self.state.lock(), is_idle, time).timed_out()
+    }
+
     fn is_idle(&self) -> bool {
         let state = self.state.lock();
         state.is_empty() && !state.is_closed

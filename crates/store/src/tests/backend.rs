@@ -28,6 +28,7 @@ struct Disk {
     is_dead: bool,
     /// Syncs wait while this is set.
     is_held: bool,
+    has_held_sync: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +78,11 @@ impl Backend {
         self.0.0.lock().is_held = true;
     }
 
+    /// Waits until [`Self::hold`] has stopped a sync.
+    pub(super) fn wait_for_held_sync(&self) {
+        self.0.1.wait_while(&mut self.0.0.lock(), |disk| !disk.has_held_sync);
+    }
+
     /// Ends [`Self::hold`].
     pub(super) fn release(&self) {
         self.0.0.lock().is_held = false;
@@ -88,13 +94,21 @@ impl Backend {
         self.0.0.lock().live.clone()
     }
 
-    /// The disk after a power cut. Each unsynced change survives or is lost, at random.
+    /// The disk after a power cut. Each unsynced change survives, is lost or is torn, at random.
     pub(super) fn after_power_cut(&self, random: &mut Random) -> Self {
         let disk = self.0.0.lock();
         let mut image = disk.durable.clone();
         for change in &disk.unsynced {
-            if random.flip() {
-                change.apply(&mut image);
+            match (change, random.below(3)) {
+                (Unsynced::Write { offset, bytes }, 0) => {
+                    for (offset, sector) in (*offset..).step_by(512).zip(bytes.chunks(512)) {
+                        if random.flip() {
+                            Unsynced::Write { offset, bytes: sector.to_vec() }.apply(&mut image);
+                        }
+                    }
+                }
+                (_, 1) => {}
+                _ => change.apply(&mut image),
             }
         }
         Self::holding(image)
@@ -137,6 +151,8 @@ impl StorageBackend for Backend {
     fn sync_data(&self) -> io::Result<()> {
         let mut disk = self.0.0.lock();
         while disk.is_held {
+            disk.has_held_sync = true;
+            self.0.1.notify_all();
             self.0.1.wait(&mut disk);
         }
         disk.syncs += 1;

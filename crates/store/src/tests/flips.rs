@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::random::Random;
 use super::*;
+use crate::engine::redb::database_file::WAL_BYTES;
 
 /// How opening the store dealt with a flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,6 +20,10 @@ enum Verdict {
 fn image(closed: bool) -> (Vec<u8>, Contents, LastCommit) {
     let (backend, mut store) = new_store();
     for round in 1..=20 {
+        if round == 12 {
+            // A checkpoint, so that the data is partly in pages and partly in the log.
+            apply(&mut store, from_cluster("c", raise("other", 1))).expect("accepted");
+        }
         let resource = format!("resource {}", round % 7);
         let long = "x".repeat(300 * round);
         let value = put(&format!("key {}", round % 3), &long);
@@ -62,7 +67,7 @@ fn check(closed: bool) {
         Verdict::Harmless => harmless += 1,
     };
     // Tests every bit of the header, because the header is small and selects the current commit.
-    (0..320 * 8).for_each(&mut judge);
+    (WAL_BYTES * 8..(WAL_BYTES + 320) * 8).for_each(&mut judge);
     let used = used_bytes(&image);
     let mut random = Random::new(7);
     for _ in 0..600 {

@@ -5,9 +5,13 @@ use std::fs::File;
 use std::sync::Arc;
 use std::thread;
 
+use redb::StorageBackend;
+
 use super::*;
+use crate::engine::redb::database_file::reading;
 use crate::engine::redb::directory;
 use crate::engine::redb::open::open_directory;
+use crate::engine::redb::verify::{open_file, verify_directory};
 
 #[path = "../../tests/all/support/small_disk.rs"]
 mod small_disk;
@@ -88,4 +92,41 @@ fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_ol
     assert_eq!(value_of(&store, "r", "k").as_deref(), Some("kept"));
     assert_eq!(value_of(&store, "r", "large"), None);
     assert_eq!(contents(&store).marks[0].1, 7);
+}
+
+#[test]
+fn a_write_that_a_read_causes_leaves_the_reserve_alone() {
+    let Some(disk) = SmallDisk::mount(32) else { return };
+    let dir = disk.path().join("store");
+    let store = open_directory(&dir, &options()).expect("opens");
+    let file = open_file(&directory::database(&dir), store.reserve.clone()).expect("opens");
+    let grow = || file.write(file.len().expect("has one"), &[1; 64 << 10]);
+    disk.fill();
+    reading(grow).expect_err("the disk is full");
+    grow().expect("a commit gets the space of the reserve");
+}
+
+#[test]
+fn a_killed_store_is_verified_and_starts_again_and_again_on_a_full_disk() {
+    let Some(disk) = SmallDisk::mount(32) else { return };
+    let dir = disk.path().join("store");
+    let mut store = open_directory(&dir, &options()).expect("opens");
+    for key in 0..25 {
+        apply(&mut store, write("r", 7, 0, [put(&key.to_string(), &"x".repeat(15_000))]))
+            .expect("accepted");
+    }
+    // A copy of the running store is what a kill leaves.
+    let killed = disk.path().join("killed");
+    std::fs::create_dir(&killed).expect("has room");
+    for file in [directory::database, directory::commit_marker, directory::reserve] {
+        std::fs::copy(file(&dir), file(&killed)).expect("has room");
+    }
+    disk.fill();
+    assert_eq!(verify_directory(&killed).expect("is well").keys, 25);
+    for _ in 0..3 {
+        let again = open_directory(&killed, &options()).expect("opens");
+        assert_eq!(contents(&again), contents(&store));
+        disk.fill();
+        assert!(std::fs::metadata(directory::reserve(&killed)).expect("is there").len() > 4 << 20);
+    }
 }

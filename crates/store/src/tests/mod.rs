@@ -13,6 +13,7 @@ mod random;
 mod rules;
 mod store;
 mod usage;
+mod wal;
 
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
@@ -90,10 +91,18 @@ fn start(storage: Storage, queue_max: usize) -> Store {
     Store::start(storage, &config, Execution::Threads).expect("starts")
 }
 
-/// The same store after a clean stop and a restart.
+/// A copy of the store, as it would be after a kill and a restart.
+fn killed(backend: &Backend, options: &Options) -> Storage {
+    open(&Backend::holding(backend.live()), options).expect("opens after a kill")
+}
+
+/// The same store after a clean stop and a restart. A kill would have left the same.
 fn restarted(backend: &Backend, storage: Storage) -> Storage {
+    let after_kill = contents(&killed(backend, &options()));
     storage.close().expect("closes");
-    open(backend, &options()).expect("opens again")
+    let storage = open(backend, &options()).expect("opens again");
+    assert_eq!(contents(&storage), after_kill);
+    storage
 }
 
 fn apply(storage: &mut Storage, request: Request) -> Outcome {

@@ -11,6 +11,7 @@ use super::*;
 use crate::engine::redb::directory;
 use crate::engine::redb::open::open_directory;
 use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
+use crate::engine::redb::verify::open_file;
 use crate::offline::verify;
 
 fn config(dir: &Path) -> Config {
@@ -177,12 +178,13 @@ fn an_old_copy_of_the_database_is_refused_by_the_commit_marker() {
 }
 
 #[test]
-fn a_database_of_a_later_format_or_another_program_is_refused() {
+fn a_database_of_another_format_or_another_program_is_refused() {
     let dir = temporary();
     open_directory(dir.path(), &options()).expect("opens").close().expect("closes");
     let path = directory::database(dir.path());
     let set_format = |format: Option<u64>| {
-        let database = Database::open(&path).expect("opens");
+        let file = open_file(&path, Default::default()).expect("opens");
+        let database = Database::builder().create_with_backend(file).expect("opens");
         let txn = database.begin_write().expect("begins");
         let mut numbers = txn.open_table(NUMBERS).expect("opens");
         match format {
@@ -200,6 +202,10 @@ fn a_database_of_a_later_format_or_another_program_is_refused() {
     set_format(None);
     let other = open_directory(dir.path(), &options()).expect_err("is no store");
     assert!(matches!(other, OpenError::NotAStore { .. }), "{other}");
+    fs::remove_file(&path).expect("is there");
+    drop(Database::create(&path).expect("creates"));
+    let earlier = open_directory(dir.path(), &options()).expect_err("has no log");
+    assert!(matches!(earlier, OpenError::Format { found: 3, .. }), "{earlier}");
     fs::write(&path, b"hello, I am a letter to my aunt").expect("writes");
     let letter = open_directory(dir.path(), &options()).expect_err("is no database");
     assert!(matches!(letter, OpenError::Storage { .. }), "{letter}");
@@ -211,7 +217,7 @@ fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let txn = store.database.begin_write().expect("begins");
     spoil(&txn);
-    crate::engine::redb::storage::commit(txn).expect("commits");
+    crate::engine::redb::storage::checkpoint(txn).expect("commits");
     store.close().expect("closes");
     open(&backend, &options()).expect_err("is damaged")
 }

@@ -4,17 +4,19 @@
 use super::model::Model;
 use super::random::Random;
 use super::*;
+use crate::engine::redb::database_file::DatabaseFile;
 
-/// Groups of requests with growing and shrinking data, stale writes and retries.
+/// Groups of requests with growing and shrinking data, stale writes and retries. They fill the
+/// write-ahead log more than once.
 fn script() -> Vec<Vec<Request>> {
-    let long = "x".repeat(20_000);
+    let long = "x".repeat(50_000);
     let mut groups = vec![
         vec![write("r", 1, 1, [put("k", "v")])],
         vec![write("r", 1, 2, [append("k", "w")]), write("s", 2, 1, [put("k", "of s")])],
         vec![raise("r", 3), write("r", 1, 3, [put("k", "late")])],
         vec![from_cluster("home", write("r", 3, 1, [at_version(9, delete("k"))]))],
     ];
-    for round in 0..12 {
+    for round in 0..14 {
         let token = 4 + round;
         groups.push(vec![
             write("r", token, 1, [put("k", &long), delete("old"), append("log", "line ")]),
@@ -50,7 +52,7 @@ fn a_power_cut_at_any_sync_loses_nothing_acknowledged_and_splits_no_group() {
     run(&mut store);
     store.close().expect("closes");
     let syncs = backend.syncs();
-    assert!(syncs > opened + 30, "the script is worth its name: {opened}..{syncs}");
+    assert!(syncs > opened + 20, "the script is worth its name: {opened}..{syncs}");
 
     let (mut lost, mut kept) = (0, 0);
     for (at, seed) in (opened + 1..=syncs).flat_map(|at| (0..6).map(move |seed| (at, seed))) {
@@ -77,7 +79,8 @@ fn a_power_cut_at_any_sync_loses_nothing_acknowledged_and_splits_no_group() {
 /// state, so no earlier state needs a test.
 fn empty_database() -> Backend {
     let backend = Backend::default();
-    let database = redb::Database::builder().create_with_backend(backend.clone());
+    let file = DatabaseFile::on(backend.clone(), Default::default()).expect("has room");
+    let database = redb::Database::builder().create_with_backend(file);
     database.expect("makes one").close().expect("closes");
     backend
 }

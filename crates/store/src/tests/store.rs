@@ -276,11 +276,12 @@ async fn a_read_with_a_token_raises_the_mark_once_and_then_costs_no_sync() {
     assert_eq!((read.entries[0].version, read.entries[0].token), (1, 5));
     let stale = store.write(checked("r", 5, 2, [])).await.expect_err("7 was here");
     assert_eq!(Problem::from(stale_token(5, 7, 0).expect_err("a refusal")), stale);
-    let syncs = backend.syncs();
-    get(&store, "r", "nothing", Some(7)).await.expect("is the newest");
+    backend.hold();
+    let read = timeout(BOUND, get(&store, "r", "nothing", Some(7))).await;
+    read.expect("waits for no sync").expect("is the newest");
     let stale = get(&store, "r", "k", Some(6)).await.expect_err("7 was here");
     assert_eq!(Problem::from(stale_token(6, 7, 0).expect_err("a refusal")), stale);
-    assert_eq!(backend.syncs(), syncs);
+    backend.release();
     let untold = get(&store, "r", "k", None).await.expect("asks for nothing");
     assert_eq!(untold.mark, mark(7, 0));
     store.stop().await.expect("closes");

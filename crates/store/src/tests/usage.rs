@@ -144,8 +144,8 @@ proptest! {
 
     #[test]
     fn data_counts_for_its_first_writer_under_a_limit_until_all_of_it_is_deleted(runs in runs()) {
-        let (backend, mut model) = (Backend::default(), Model::default());
-        for (has_limit, transactions) in runs {
+        let (mut backend, mut model) = (Backend::default(), Model::default());
+        for (run, (has_limit, transactions)) in runs.into_iter().enumerate() {
             let mut store = opened(&backend, &if has_limit { limited(10) } else { options() });
             model.owners.retain(|_, _| has_limit);
             for steps in transactions {
@@ -158,7 +158,10 @@ proptest! {
                 let expected: Vec<_> = steps.iter().map(accepts).collect();
                 prop_assert_eq!(writes(&mut store, &requests), expected);
             }
-            store.close().expect("closes");
+            match run % 2 {
+                0 => backend = Backend::holding(backend.live()),
+                _ => store.close().expect("closes"),
+            }
         }
     }
 }

@@ -9,19 +9,24 @@
 //! and before its requests are answered. A database that is behind its marker is refused (F1). The
 //! marker holds the store's id too, because the database of another store could be ahead.
 //!
-//! The marker is not synced after each commit, because that would cost as much as the commit. It
-//! still survives a crash of the process. After a power cut it may be behind the database, which is
-//! harmless. A damaged marker is ignored and written anew.
+//! Damage to the end of the write-ahead log loses commits, too, because it looks like a torn write.
+//!
+//! The marker is not synced before the answers, because that would cost as much as the commit. It
+//! still survives a crash of the process. The writer syncs it soon afterwards. So commits are lost
+//! unnoticed only if the power fails before that, and the file is damaged as well. A damaged marker
+//! is ignored and written anew.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read};
 use std::path::Path;
+
+use leasehold_disk::DiskFile;
 
 const MAGIC: [u8; 4] = *b"LHW2";
 const BYTES: usize = 24;
 
 #[derive(Debug)]
-pub(super) struct CommitMarker(File);
+pub(crate) struct CommitMarker(pub(crate) Box<dyn DiskFile>);
 
 /// The content of a commit marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +48,11 @@ impl CommitMarker {
     pub(super) fn open(path: &Path) -> io::Result<(Self, LastCommit)> {
         let file = leasehold_disk::open_private(path)?;
         file.try_lock()?;
-        read(&file).map(|last| (Self(file), last))
+        let last = read(&file)?;
+        if file.metadata()?.len() > BYTES as u64 {
+            file.set_len(BYTES as u64)?;
+        }
+        Ok((Self(Box::new(file)), last))
     }
 
     /// Reads a marker without locking it.
@@ -56,14 +65,12 @@ impl CommitMarker {
 
     /// Records the last durable commit, without a sync.
     pub(super) fn record(&mut self, store: u64, commits: u64) -> io::Result<()> {
-        self.0.rewind()?;
-        self.0.write_all(&encode(store, commits))
+        self.0.write_at(0, &encode(store, commits))
     }
 
     pub(super) fn record_durably(&mut self, store: u64, commits: u64) -> io::Result<()> {
         self.record(store, commits)?;
-        self.0.set_len(BYTES as u64)?;
-        self.0.sync_all()
+        self.0.sync()
     }
 }
 

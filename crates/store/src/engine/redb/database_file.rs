@@ -1,57 +1,108 @@
-//! The database's file. On a full disk its writes wait for space instead of failing: see
-//! [`Reserve`].
+//! The database's file: the write-ahead log, and after it the pages of redb. On a full disk its
+//! writes wait for space instead of failing: see [`Reserve`].
 
+use std::cell::Cell;
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
 use super::reserve::Reserve;
 
-/// redb's own file backend, except that writes go through [`Reserve::write`].
-#[derive(Debug)]
-pub(super) struct DatabaseFile {
-    file: FileBackend,
-    reserve: Arc<Reserve>,
+/// The size of the write-ahead log.
+pub(crate) const WAL_BYTES: usize = 512 << 10;
+
+thread_local! {
+    static IS_READING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a read of the database. A read can make redb write changed pages early, to free its cache.
+/// On a full disk such a write just fails, because redb then keeps the page. It must neither use up
+/// the reserve nor wait.
+pub(crate) fn reading<T>(read: impl FnOnce() -> T) -> T {
+    IS_READING.set(true);
+    let found = read();
+    IS_READING.set(false);
+    found
+}
+
+/// The part of the file that redb uses. Writes go through [`Reserve::write`].
+#[derive(Clone, Debug)]
+pub(crate) struct DatabaseFile {
+    file: Arc<dyn StorageBackend>,
+    /// Where this part begins.
+    start: u64,
+    pub(super) reserve: Arc<Reserve>,
+    /// Whether a sync has failed. A later one could report success although data was lost.
+    has_failed: Arc<AtomicBool>,
 }
 
 impl DatabaseFile {
-    /// Opens an existing database. Refuses an empty file, because redb would silently create a new
-    /// database in it.
+    /// Opens an existing database. Refuses a file without pages, because redb would silently create
+    /// a new database in it.
     pub(super) fn open(path: &Path, reserve: Arc<Reserve>) -> Result<Self, DatabaseError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        if file.metadata()?.len() == 0 {
-            return Err(io::Error::new(ErrorKind::InvalidData, "the file is empty").into());
+        if file.metadata()?.len() <= WAL_BYTES as u64 {
+            return Err(io::Error::new(ErrorKind::InvalidData, "the file is too short").into());
         }
-        Ok(Self { file: FileBackend::new(file)?, reserve })
+        Ok(Self::on(FileBackend::new(file)?, reserve)?)
+    }
+
+    /// Uses any backend. An empty one gets an empty log.
+    pub(crate) fn on(file: impl StorageBackend, reserve: Arc<Reserve>) -> io::Result<Self> {
+        if file.len()? == 0 {
+            file.set_len(WAL_BYTES as u64)?;
+            // Zeros are written, because a sync is slower if it must allocate space.
+            file.write(0, &vec![0; WAL_BYTES])?;
+        }
+        let (file, start) = (Arc::new(file), WAL_BYTES as u64);
+        Ok(Self { file, start, reserve, has_failed: Arc::default() })
+    }
+
+    /// The same file from its first byte on.
+    pub(super) fn whole(&self) -> Self {
+        Self { start: 0, ..self.clone() }
+    }
+
+    /// Fails after a sync has failed.
+    pub(super) fn check(&self) -> io::Result<()> {
+        match self.has_failed.load(Ordering::Relaxed) {
+            true => Err(io::Error::other("an earlier sync has failed")),
+            false => Ok(()),
+        }
     }
 }
 
 impl StorageBackend for DatabaseFile {
     fn len(&self) -> io::Result<u64> {
-        self.file.len()
+        Ok(self.file.len()?.saturating_sub(self.start))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        self.file.read(self.start + offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.reserve.write(|| self.file.set_len(len))
+        self.reserve.write(|| self.file.set_len(self.start + len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.check()?;
+        self.file.sync_data().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.check()?;
+        if IS_READING.get() {
+            return self.file.write(self.start + offset, data);
+        }
         self.reserve.written.fetch_add(data.len() as u64, Ordering::Relaxed);
-        self.reserve.write(|| self.file.write(offset, data))
+        self.reserve.write(|| self.file.write(self.start + offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

@@ -1,13 +1,14 @@
 //! The engine "embedded": redb, in the data directory.
 //!
 //! * `writer` is the one thread that changes the database, through `storage` and `transaction`.
+//! * `wal` makes small commits durable, until the next checkpoint of redb.
 //! * Reads run in parallel on blocking threads, each on its own `snapshot`.
 //! * `tables`, `commit_marker` and `directory` define the files. `open`, `verify` and `restore`
 //!   check and make them.
 //! * `reserve` keeps disk space, so that a full disk makes writes fail but does not stop the store.
 
 pub(crate) mod commit_marker;
-mod database_file;
+pub(crate) mod database_file;
 pub(crate) mod directory;
 pub(crate) mod open;
 pub(crate) mod open_error;
@@ -19,6 +20,7 @@ pub(crate) mod tables;
 mod transaction;
 mod usage;
 pub(crate) mod verify;
+mod wal;
 mod writer;
 
 use std::sync::{Arc, Weak};
@@ -166,7 +168,7 @@ impl Reader {
             // when no read uses it.
             let _permit = permit;
             let database = database.upgrade().ok_or_else(|| health.stopped())?;
-            read(&database).map_err(|fault| health.fail(&fault))
+            database_file::reading(|| read(&database)).map_err(|fault| health.fail(&fault))
         });
         done.await.unwrap_or_else(|_| Err(self.health.fail(&StorageFault::Panicked)))
     }

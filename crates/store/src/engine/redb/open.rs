@@ -18,10 +18,11 @@ use super::database_file::DatabaseFile;
 use super::directory;
 use super::open_error::OpenError;
 use super::reserve::Reserve;
-use super::storage::{Storage, commit};
+use super::storage::{Storage, checkpoint};
 use super::tables::{Tables, number, read_number, rows_of};
 use super::usage::{Creators, Usage};
-use super::verify::{builder, check, check_last_commit};
+use super::verify::{builder, check_last_commit, open_file, recover};
+use super::wal::Wal;
 use crate::fault::StorageFault;
 
 /// The settings of [`crate::Config`] that only this engine uses.
@@ -60,10 +61,7 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
         check_last_commit(&path, None, 0, last)?;
         finish_database(dir, begin_database(dir)?)?;
     }
-    let database = DatabaseFile::open(&path, reserve.clone())
-        .and_then(|file| builder(options.verify).create_with_backend(file))
-        .map_err(OpenError::database(&path))?;
-    let mut storage = prepare(database, &path, options, last, reserve)?;
+    let mut storage = prepare(open_file(&path, reserve)?, &path, options, last)?;
     // Reserves disk space now, so that the first write need not wait for it. On a full disk the
     // store still opens, and refuses writes.
     let _has_room = storage.reserve.hold(0);
@@ -80,8 +78,8 @@ pub(crate) fn open_backend(
     last: LastCommit,
 ) -> Result<Storage, OpenError> {
     let path = Path::new("(a backend)");
-    let database = builder(options.verify).create_with_backend(backend);
-    prepare(database.map_err(OpenError::database(path))?, path, options, last, Arc::default())
+    let file = DatabaseFile::on(backend, Arc::default()).map_err(OpenError::directory(path))?;
+    prepare(file, path, options, last)
 }
 
 /// Creates the directory if it is missing, and opens the commit marker. The marker's lock keeps
@@ -101,6 +99,7 @@ pub(super) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
     let unfinished = directory::unfinished(dir);
     let file = directory::discard_unfinished(dir).and_then(|()| open_private(&unfinished));
     FileBackend::new(file.map_err(OpenError::directory(dir))?)
+        .and_then(|file| Ok(DatabaseFile::on(file, Arc::default())?))
         .and_then(|file| builder(false).create_with_backend(file))
         .map_err(OpenError::database(&unfinished))
 }
@@ -115,25 +114,28 @@ pub(super) fn finish_database(dir: &Path, database: Database) -> Result<(), Open
 
 /// All checks come before the first transaction, so that a refused start changes nothing.
 fn prepare(
-    database: Database,
+    file: DatabaseFile,
     path: &Path,
     options: &Options,
     last: LastCommit,
-    reserve: Arc<Reserve>,
 ) -> Result<Storage, OpenError> {
     let at_path = OpenError::database(path);
+    let database = builder(options.verify).create_with_backend(file.clone());
+    let database = database.map_err(OpenError::database(path))?;
     let (store_id, commits) = if is_empty(&database).map_err(at_path)? {
         check_last_commit(path, None, 0, last)?;
         (getrandom::u64().map_err(StorageFault::Random).map_err(at_path)?, 1)
     } else {
-        let counters = check(&database, path, last, options.verify)?;
+        let counters = recover(&database, &file, path, last, options.verify)?;
         options.check_cluster(path, counters.cluster_id)?;
         (counters.store_id, counters.commits.saturating_add(1))
     };
-    let numbers = [(number::STORE_ID, store_id), (number::COMMITS, commits)];
+    let salt = getrandom::u32().map_err(StorageFault::Random).map_err(at_path)?;
+    let numbers =
+        [(number::STORE_ID, store_id), (number::COMMITS, commits), (number::WAL_SALT, salt.into())];
     let (creators, usage) = first_transaction(&database, options, &numbers).map_err(at_path)?;
-    let database = Arc::new(database);
-    Ok(Storage { database, store_id, commits, reserve, creators, marker: None, usage })
+    let (database, wal, reserve) = (Arc::new(database), Wal::new(&file, salt), file.reserve);
+    Ok(Storage { database, store_id, commits, reserve, wal, creators, marker: None, usage })
 }
 
 fn is_empty(database: &Database) -> Result<bool, StorageFault> {
@@ -151,7 +153,7 @@ fn first_transaction(
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;
     let creators = Creators::open(&txn, options.resources_max, options.resources_per_client_max)?;
-    commit(txn).map(|()| (creators, usage))
+    checkpoint(txn).map(|()| (creators, usage))
 }
 
 /// Raises the stored floor. A smaller setting does not lower it.

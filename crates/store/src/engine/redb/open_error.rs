@@ -52,7 +52,7 @@ pub enum OpenError {
     #[error("{path} is damaged: {}; {ADVICE}", .broken.join("; "))]
     Damaged { path: PathBuf, broken: Vec<String> },
     #[error(
-        "the disk is full, but the store cannot start without writing to {path} (free 4 MiB there)"
+        "the disk is full, but the store cannot start without writing to {path} (free 8 MiB there)"
     )]
     DiskFull { path: PathBuf, source: StorageFault },
     #[error("the database {path} cannot be used (if it is damaged, {ADVICE})")]

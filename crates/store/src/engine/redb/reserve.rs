@@ -21,9 +21,9 @@ use tracing::{error, info, warn};
 use super::directory;
 use crate::fault::is_disk_full;
 
-/// Allowance for what a transaction writes besides its values: tree pages, and other values on the
-/// same pages.
-const OVERHEAD_BYTES: u64 = 3 << 20;
+/// Allowance for what a checkpoint writes besides the values of its own transaction: tree pages,
+/// other values on the same pages, and the commits of the write-ahead log.
+const OVERHEAD_BYTES: u64 = 7 << 20;
 /// The reserve grows in steps of this size, so that it seldom has to grow.
 const STEP_BYTES: u64 = 1 << 20;
 /// How often a commit that waits for space tries again.
@@ -64,8 +64,10 @@ impl Reserve {
         match fill(file, reserved, needed) {
             Ok(()) => self.reserved.store(needed, Ordering::Relaxed),
             Err(error) if is_disk_full(&error) => {
-                // Free the part that was added, because it is too small for this transaction.
-                let _stays_as_long = file.set_len(reserved);
+                // Free the part that was added, because it is too small for this transaction. Keep
+                // as much as a restart may need.
+                let kept = file.metadata().map_or(0, |it| it.len()).min(self::needed(0));
+                let _stays_as_long = file.set_len(reserved.max(kept));
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     warn!(
                         directory = %self.directory, needed,

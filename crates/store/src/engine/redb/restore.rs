@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::{ClusterId, FencingToken};
-use redb::{Database, Durability, ReadableTable};
+use redb::{Database, ReadableTable};
 
 use super::directory;
 use super::open::{Options, begin_database, finish_database, lock_directory};
 use super::open_error::OpenError;
-use super::storage::commit;
+use super::storage::{checkpoint, publish};
 use super::tables::{Tables, number};
 use crate::backup_file::{BackupReader, BadBackup};
 use crate::engine::AnyError;
@@ -97,7 +97,7 @@ pub(crate) fn restore_directory(
     ];
     let committed = database.begin_write().map_err(StorageFault::from).and_then(|txn| {
         Tables::open(&txn)?.set(&numbers, cluster_id)?;
-        commit(txn)
+        checkpoint(txn)
     });
     committed.map_err(at_path)?;
     finish_database(dir, database)?;
@@ -118,8 +118,7 @@ impl Drop for Cleanup<'_> {
 /// Stores values, and for each resource the high-water mark of its newest one. The last transaction
 /// makes them durable.
 fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(), StorageFault> {
-    let mut txn = database.begin_write()?;
-    txn.set_durability(Durability::None)?;
+    let txn = database.begin_write()?;
     let (mut tables, answer) = (Tables::open(&txn)?, StoredAnswer::Nothing.to_bytes());
     for pb::BackupEntry { resource, entry, creator } in entries {
         let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
@@ -133,5 +132,5 @@ fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(
         tables.write_value((&resource, &key), Value { stat, token, tail: value.into() })?;
     }
     drop(tables);
-    Ok(txn.commit()?)
+    publish(txn)
 }

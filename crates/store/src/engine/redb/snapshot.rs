@@ -19,7 +19,7 @@ const PART_BYTES: usize = 1 << 20;
 /// What an entry of a backup takes beside its names and its value.
 const ROW_BYTES: usize = 32;
 
-/// A read transaction. It sees only durable data, because the database shows a commit to readers
+/// A read transaction. It sees only durable data, because the writer shows a commit to readers
 /// only after its sync.
 pub(crate) struct Snapshot {
     numbers: ReadOnlyTable<&'static str, u64>,

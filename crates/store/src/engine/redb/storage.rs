@@ -1,9 +1,4 @@
-//! The open database, with its commit marker and its reserve of disk space.
-//!
-//! Every commit has two phases and two syncs. After a crash, redb decides only by checksums whether
-//! a one-phase commit is complete. So one flipped bit would silently undo the last commit, and a
-//! high-water mark could decrease. The second sync makes a single write a third slower, but costs a
-//! busy store almost nothing, because a whole group of requests shares it.
+//! The open database, with its write-ahead log, its commit marker and its reserve of disk space.
 
 use std::sync::Arc;
 
@@ -12,9 +7,11 @@ use redb::{Database, Durability, WriteTransaction};
 use tracing::warn;
 
 use super::commit_marker::CommitMarker;
+use super::database_file::reading;
 use super::reserve::Reserve;
 use super::transaction::Transaction;
 use super::usage::{Creators, Usage};
+use super::wal::Wal;
 use crate::fault::StorageFault;
 
 #[derive(Debug)]
@@ -24,9 +21,10 @@ pub(crate) struct Storage {
     pub(crate) store_id: u64,
     pub(crate) commits: u64,
     pub(crate) reserve: Arc<Reserve>,
+    pub(super) wal: Wal,
     pub(super) creators: Creators,
     /// `None` for a database that is not a file.
-    pub(super) marker: Option<CommitMarker>,
+    pub(crate) marker: Option<CommitMarker>,
     /// `None` without the limit `bytes_per_client_max`.
     pub(super) usage: Option<Usage>,
 }
@@ -41,14 +39,20 @@ impl Storage {
         &mut self,
         fill: impl FnOnce(&mut Transaction<'_>) -> Result<T, StorageFault>,
     ) -> Result<T, StorageFault> {
+        self.wal.check()?;
         let txn = self.database.begin_write()?;
         let usage = self.usage.as_mut();
         let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve, usage)?;
-        let filled = fill(&mut open)?;
+        let filled = reading(|| fill(&mut open))?;
+        let rows = open.encode(&mut self.wal)?;
         match open.finish()? {
             None => txn.abort()?,
             Some(commits) => {
-                commit(txn)?;
+                match rows {
+                    // In this order, because readers see the commit at once.
+                    Some(rows) => self.wal.append(commits, &rows).and_then(|()| publish(txn))?,
+                    None => checkpoint(txn).map(|()| self.wal.clear())?,
+                }
                 self.commits = commits;
                 if let Some(marker) = &mut self.marker {
                     self.reserve.write(|| marker.record(self.store_id, commits))?;
@@ -58,24 +62,13 @@ impl Storage {
         Ok(filled)
     }
 
-    /// Closes the database, so that the next start need not repair it. If the disk is full, the
-    /// next start must repair it. That is not an error, because the repair loses no data.
+    /// Closes the database, so that the next start need not repair it.
     pub(crate) fn close(mut self) -> Result<(), StorageFault> {
         let closed = self.sync_marker().map_err(StorageFault::from).and_then(|()| {
             // If a reader still uses the database, it is closed when that reader drops its handle.
             Ok(Arc::into_inner(self.database).map_or(Ok(()), Database::close)?)
         });
-        match closed {
-            Err(fault) if fault.is_disk_full() => {
-                warn!(
-                    why = with_causes(&fault),
-                    "the disk is full, so the database was not closed cleanly; the next start \
-                     repairs it"
-                );
-                Ok(())
-            }
-            closed => closed,
-        }
+        closed.or_else(tolerate_full_disk)
     }
 
     pub(super) fn sync_marker(&mut self) -> std::io::Result<()> {
@@ -94,8 +87,28 @@ impl Storage {
     }
 }
 
-/// Commits durably, in two phases. The module's documentation explains why.
-pub(crate) fn commit(mut txn: WriteTransaction) -> Result<(), StorageFault> {
+/// Handles a fault of closing the database. A full disk is no error, because the repair at the next
+/// start loses no data.
+pub(super) fn tolerate_full_disk(fault: StorageFault) -> Result<(), StorageFault> {
+    if !fault.is_disk_full() {
+        return Err(fault);
+    }
+    warn!(
+        why = with_causes(&fault),
+        "the disk is full, so the database was not closed cleanly; the next start repairs it"
+    );
+    Ok(())
+}
+
+/// Commits in memory only. The next [`checkpoint`] makes this commit durable, too.
+pub(super) fn publish(mut txn: WriteTransaction) -> Result<(), StorageFault> {
+    txn.set_durability(Durability::None)?;
+    Ok(txn.commit()?)
+}
+
+/// Commits durably, in two phases with a sync each. After a crash, redb decides only by checksums
+/// whether a one-phase commit is complete. So one flipped bit would silently undo it.
+pub(crate) fn checkpoint(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     txn.set_durability(Durability::Immediate)?;
     txn.set_two_phase_commit(true);
     Ok(txn.commit()?)

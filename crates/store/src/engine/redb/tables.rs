@@ -1,4 +1,4 @@
-//! The tables of the database, in format 3.
+//! The tables of the database, in format 4.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -25,7 +25,7 @@ use crate::rules::mutations::ValueStat;
 use crate::rules::{Metadata, Record};
 
 /// The version of this layout. The store refuses to open a database with a later version.
-pub(crate) const FORMAT: u64 = 3;
+pub(crate) const FORMAT: u64 = 4;
 
 /// A row of `values` has at most this many bytes of its value, so that it fits into one page.
 const TAIL_BYTES_MAX: usize = 3 << 10;
@@ -53,6 +53,8 @@ pub(crate) mod number {
     /// Commits since the store was created. The commit marker has this number too, so that the
     /// store notices an old copy of the database.
     pub(crate) const COMMITS: &str = "commits";
+    /// The salt of the write-ahead log.
+    pub(crate) const WAL_SALT: &str = "wal_salt";
     /// Accepted writes since the store was created.
     pub(crate) const REVISION: &str = "revision";
     /// The revision of a resource without a row in `marks`.

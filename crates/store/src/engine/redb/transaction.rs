@@ -1,16 +1,32 @@
 //! One write transaction: applies requests to a [`Group`], and writes its changes to the tables.
 
 use leasehold_types::Caller;
-use redb::{ReadableTable, Table, WriteTransaction};
+use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
 use super::reserve::Reserve;
 use super::tables::{
-    OWNERS, OwnerRow, Tables, ValueKey, ValueRow, name, number, read_metadata, read_number, rows_of,
+    MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
+    read_metadata, read_number, rows_of,
 };
 use super::usage::{Creators, Usage};
-use crate::engine::group::Group;
+use super::wal::{RECORD_BYTES_MAX, Wal};
+use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
-use crate::rules::{Decision, Outcome, Record, Request};
+use crate::rules::mutations::ValueStat;
+use crate::rules::{Decision, Metadata, Outcome, Record, Request};
+
+/// A request with more mutations needs a checkpoint. Only that shows how many pages the request has
+/// changed, and its caller pays for these.
+const LOGGED_MUTATIONS_MAX: usize = 8;
+
+/// A commit in the write-ahead log: the number of accepted writes, the changed resources, and the
+/// changed values. A value has its version and length unless it is deleted, its token, and its
+/// [`Value::tail`].
+type LoggedRows = (
+    u64,
+    Vec<(&'static str, MarkRow, Option<OwnerRow>)>,
+    Vec<(ValueKey, Option<(u64, u64)>, u64, &'static [u8])>,
+);
 
 pub(crate) struct Transaction<'txn> {
     group: Group<Tables<'txn>>,
@@ -18,6 +34,7 @@ pub(crate) struct Transaction<'txn> {
     /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
     /// much or more are refused without another attempt.
     no_room_for: u64,
+    needs_checkpoint: bool,
     creators: &'txn mut Creators,
     usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
@@ -33,7 +50,8 @@ impl<'txn> Transaction<'txn> {
         let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
         let usage = usage.map(|usage| txn.open_table(OWNERS).map(|owners| (usage, owners)));
         let group = Group::new(tables, metadata, creators.resources_max);
-        Ok(Self { group, reserve, no_room_for: u64::MAX, creators, usage: usage.transpose()? })
+        let usage = usage.transpose()?;
+        Ok(Self { group, reserve, no_room_for: u64::MAX, needs_checkpoint: false, creators, usage })
     }
 
     /// Bytes of values that the commit will write.
@@ -72,52 +90,105 @@ impl<'txn> Transaction<'txn> {
             record.creator = caller.number();
             self.creators.count(record.creator);
         }
+        self.needs_checkpoint |= request.mutations().len() > LOGGED_MUTATIONS_MAX;
         Ok(self.group.apply(request, effect))
+    }
+
+    /// Encodes the changes for the write-ahead log. `None` if they need a checkpoint, as all
+    /// changes of the whole store do.
+    pub(super) fn encode(&self, wal: &mut Wal) -> Result<Option<Vec<u8>>, StorageFault> {
+        let Group { before, metadata, records, values, writes, bytes, .. } = &self.group;
+        let is_local = *metadata == Metadata { resources: metadata.resources, ..before.clone() };
+        if self.needs_checkpoint || !is_local || *bytes > RECORD_BYTES_MAX as u64 {
+            return Ok(None);
+        }
+        let answers = Vec::from_iter(records.values().map(|record| record.answer.to_bytes()));
+        let mut rows = (*writes, Vec::new(), Vec::new());
+        for ((resource, record), answer) in records.iter().zip(&answers) {
+            let owner = match &self.usage {
+                Some((_, owners)) => owners.get(&**resource)?.map(|row| row.value()),
+                None => None,
+            };
+            let (token, sequence) = record.mark.to_parts();
+            let mark = (token, sequence, record.revision, record.creator, &**answer);
+            rows.1.push((&**resource, mark, owner));
+            wal.count_row(resource);
+            for (key, Value { stat, token, tail }) in values.get(resource).into_iter().flatten() {
+                let stat = stat.map(|stat| (stat.version, stat.bytes));
+                rows.2.push(((&**resource, &**key), stat, *token, &**tail));
+                wal.count_row((resource, key));
+            }
+        }
+        Ok(Some(LoggedRows::as_bytes(&rows)).filter(|rows| wal.has_room(rows)))
     }
 
     /// Writes all changes to the tables. Returns the number of the new commit, or `None` if nothing
     /// changed.
     pub(super) fn finish(self) -> Result<Option<u64>, StorageFault> {
-        let Group { mut base, before, metadata, records, values: changes, resets, writes, .. } =
-            self.group;
-        for (resource, token) in &resets {
-            lower_tokens(&mut base.values, resource, *token)?;
-        }
-        for (resource, keys) in changes {
-            for (key, value) in keys {
-                base.write_value((&resource, &key), value)?;
-            }
-        }
-        let Tables { mut numbers, mut names, mut marks, .. } = base;
-        if metadata != before {
-            numbers.insert(number::FLOOR, metadata.floor.get())?;
-            numbers.insert(number::MARK_RESETS, metadata.resets)?;
-            if let Some(id) = metadata.cluster_id {
-                names.insert(name::CLUSTER_ID, id.as_str())?;
-            }
-        } else if records.is_empty() {
-            return Ok(None);
-        }
-        let mut highest = read_number(&numbers, number::HIGHEST_TOKEN)?;
-        for (resource, Record { mark, revision, answer, creator }) in records {
-            let (token, sequence) = mark.to_parts();
-            marks.insert(&*resource, (token, sequence, revision, creator, &*answer.to_bytes()))?;
-            highest = highest.max(token);
-        }
-        if !resets.is_empty() {
-            // Reads all high-water marks, which takes long in a large store. But this is rare, and
-            // the old value would refuse each later restore.
-            highest =
-                marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
-        }
-        let revision = read_number(&numbers, number::REVISION)? + writes;
-        let commits = read_number(&numbers, number::COMMITS)?.checked_add(1);
-        let commits = commits.ok_or(StorageFault::Exhausted(number::COMMITS))?;
-        numbers.insert(number::COMMITS, commits)?;
-        numbers.insert(number::REVISION, revision)?;
-        numbers.insert(number::HIGHEST_TOKEN, highest)?;
-        Ok(Some(commits))
+        write(self.group)
     }
+}
+
+/// Repeats a commit of the write-ahead log.
+pub(super) fn replay(txn: &WriteTransaction, rows: &[u8]) -> Result<(), StorageFault> {
+    let (tables, mut owners) = (Tables::open(txn)?, txn.open_table(OWNERS)?);
+    let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
+    let mut group = Group::new(tables, metadata, usize::MAX);
+    let (writes, marks, values) = LoggedRows::from_bytes(rows);
+    group.writes = writes;
+    for (resource, mark, owner) in marks {
+        group.records.insert(resource.to_owned(), decode_record(resource, mark)?);
+        match owner {
+            Some(owner) => owners.insert(resource, owner)?,
+            None => owners.remove(resource)?,
+        };
+    }
+    for ((resource, key), stat, token, tail) in values {
+        let stat = stat.map(|(version, bytes)| ValueStat { version, bytes });
+        let value = Value { stat, token, tail: tail.to_vec() };
+        group.values.entry(resource.to_owned()).or_default().insert(key.to_owned(), value);
+    }
+    write(group).map(drop)
+}
+
+fn write(group: Group<Tables<'_>>) -> Result<Option<u64>, StorageFault> {
+    let Group { mut base, before, metadata, records, values: changes, resets, writes, .. } = group;
+    for (resource, token) in &resets {
+        lower_tokens(&mut base.values, resource, *token)?;
+    }
+    for (resource, keys) in changes {
+        for (key, value) in keys {
+            base.write_value((&resource, &key), value)?;
+        }
+    }
+    let Tables { mut numbers, mut names, mut marks, .. } = base;
+    if metadata != before {
+        numbers.insert(number::FLOOR, metadata.floor.get())?;
+        numbers.insert(number::MARK_RESETS, metadata.resets)?;
+        if let Some(id) = metadata.cluster_id {
+            names.insert(name::CLUSTER_ID, id.as_str())?;
+        }
+    } else if records.is_empty() {
+        return Ok(None);
+    }
+    let mut highest = read_number(&numbers, number::HIGHEST_TOKEN)?;
+    for (resource, Record { mark, revision, answer, creator }) in records {
+        let (token, sequence) = mark.to_parts();
+        marks.insert(&*resource, (token, sequence, revision, creator, &*answer.to_bytes()))?;
+        highest = highest.max(token);
+    }
+    if !resets.is_empty() {
+        // Reads all high-water marks, which takes long in a large store. But this is rare, and
+        // the old value would refuse each later restore.
+        highest = marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
+    }
+    let revision = read_number(&numbers, number::REVISION)? + writes;
+    let commits = read_number(&numbers, number::COMMITS)?.checked_add(1);
+    let commits = commits.ok_or(StorageFault::Exhausted(number::COMMITS))?;
+    numbers.insert(number::COMMITS, commits)?;
+    numbers.insert(number::REVISION, revision)?;
+    numbers.insert(number::HIGHEST_TOKEN, highest)?;
+    Ok(Some(commits))
 }
 
 /// Values that were written under a forged token stay, and count as written under `token`.

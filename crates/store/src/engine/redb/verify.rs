@@ -1,15 +1,23 @@
-//! The checks of a database, at each start and for `leasehold store --verify`. They change nothing.
+//! The checks of a database, at each start and for `leasehold store --verify`. They change no data.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableError};
 use tracing::{info, warn};
 
 use super::commit_marker::{CommitMarker, LastCommit};
+use super::database_file::DatabaseFile;
 use super::directory;
 use super::open_error::OpenError;
+use super::reserve::Reserve;
 use super::snapshot::Snapshot;
+use super::storage::{publish, tolerate_full_disk};
 use super::tables::{FORMAT, NUMBERS, decode_record, number, read_number, read_record};
+use super::transaction::replay;
+use super::wal::Wal;
 use crate::engine::Counters;
 use crate::fault::StorageFault;
 use crate::rules::Record;
@@ -29,22 +37,39 @@ pub(super) fn builder(verify: bool) -> Builder {
     builder
 }
 
+/// Opens the file of an existing database.
+pub(crate) fn open_file(path: &Path, reserve: Arc<Reserve>) -> Result<DatabaseFile, OpenError> {
+    // Format 3 had no log, so it began with the magic number of redb.
+    let mut start = [0; 9];
+    let read = File::open(path).and_then(|file| file.read_exact_at(&mut start, 0));
+    if read.is_ok() && start == *b"redb\x1a\n\xa9\r\n" {
+        return Err(OpenError::Format { path: path.to_owned(), found: 3 });
+    }
+    DatabaseFile::open(path, reserve).map_err(OpenError::database(path))
+}
+
 /// See [`crate::verify()`].
 pub(crate) fn verify_directory(dir: &Path) -> Result<Counters, OpenError> {
     let path = directory::database(dir);
     if !path.exists() {
         return Err(OpenError::Missing { path });
     }
-    let database = builder(true).open(&path).map_err(OpenError::database(&path))?;
+    let file = open_file(&path, Arc::default())?;
+    let database = builder(true).create_with_backend(file.clone());
+    let database = database.map_err(OpenError::database(&path))?;
     let last = CommitMarker::read(&directory::commit_marker(dir));
-    let counters = check(&database, &path, last.map_err(OpenError::database(&path))?, true)?;
-    database.close().map_err(OpenError::database(&path))?;
+    let last = last.map_err(OpenError::database(&path))?;
+    let counters = recover(&database, &file, &path, last, true)?;
+    let closed = database.close().or_else(|error| tolerate_full_disk(error.into()));
+    closed.map_err(OpenError::database(&path))?;
     Ok(counters)
 }
 
-/// Checks the format, the last commit and, with `all_rows`, the invariants.
-pub(super) fn check(
+/// Checks the format, and replays the write-ahead log. Then checks the last commit and, with
+/// `all_rows`, the invariants.
+pub(super) fn recover(
     database: &Database,
+    file: &DatabaseFile,
     path: &Path,
     last: LastCommit,
     all_rows: bool,
@@ -55,6 +80,7 @@ pub(super) fn check(
         0 => return Err(OpenError::NotAStore { path: path.to_owned() }),
         found => return Err(OpenError::Format { path: path.to_owned(), found }),
     }
+    replay_log(database, file).map_err(at_path)?;
     let snapshot = Snapshot::take(database).map_err(at_path)?;
     let counters = snapshot.counters().map_err(at_path)?;
     check_last_commit(path, Some(counters.store_id), counters.commits, last)?;
@@ -63,6 +89,16 @@ pub(super) fn check(
         true => Ok(counters),
         false => Err(OpenError::Damaged { path: path.to_owned(), broken }),
     }
+}
+
+fn replay_log(database: &Database, file: &DatabaseFile) -> Result<(), StorageFault> {
+    let numbers = database.begin_read()?.open_table(NUMBERS)?;
+    let wal = Wal::new(file, read_number(&numbers, number::WAL_SALT)? as u32);
+    for rows in wal.read(read_number(&numbers, number::COMMITS)?)? {
+        let txn = database.begin_write()?;
+        replay(&txn, &rows).and_then(|()| publish(txn))?;
+    }
+    Ok(())
 }
 
 /// 0 for the database of another program.

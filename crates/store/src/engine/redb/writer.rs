@@ -1,7 +1,7 @@
 //! The writer: one thread that owns the open database. In a simulator it is an async task.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::storage::Storage;
 use crate::engine::debts::FREE_COMMIT_BYTES;
@@ -11,6 +11,10 @@ use crate::execution::Execution;
 
 /// What a key adds to the size of a transaction: half a page, because some keys share one.
 const KEY_BYTES: u64 = 2 << 10;
+/// The writer syncs the commit marker when it has been idle for this long, or else after this many
+/// groups of requests.
+const MARKER_SYNC_DELAY: Duration = Duration::from_millis(10);
+const MARKER_SYNC_GROUPS: u32 = 128;
 
 pub(super) struct Writer {
     /// Dropped before the queue, because the end of the queue says that the files are closed.
@@ -36,13 +40,23 @@ impl Writer {
     }
 
     fn run(mut self) {
-        let mut slow_log = SlowLog::default();
+        let (mut slow_log, mut synced, mut groups) = (SlowLog::default(), self.storage.commits, 0);
         while self.queue.blocking_wait() {
             let began = Instant::now();
             if !self.commit_group() {
                 return;
             }
             slow_log.record(&self.queue.health, "the disk", began);
+            if synced == self.storage.commits {
+                continue;
+            }
+            groups += 1;
+            if groups == MARKER_SYNC_GROUPS || self.queue.stays_idle(MARKER_SYNC_DELAY) {
+                if let Err(error) = self.storage.sync_marker() {
+                    return drop(self.queue.health.fail(&error.into()));
+                }
+                (synced, groups) = (self.storage.commits, 0);
+            }
         }
         self.close();
     }
@@ -56,6 +70,7 @@ impl Writer {
     /// Applies queued requests in one transaction, and answers them. Returns false if the storage
     /// has failed.
     fn commit_group(&mut self) -> bool {
+        let logged_rows = self.storage.wal.dirty_rows() as u64;
         let (mut jobs, mut sent, mut keys, began) = (Vec::new(), 0, 0, Instant::now());
         let committed = self.storage.transact(|txn| {
             let mut outcomes = Vec::new();
@@ -73,8 +88,9 @@ impl Writer {
         match committed {
             Ok(outcomes) => {
                 let written = self.storage.reserve.written.swap(0, Ordering::Relaxed);
-                // Pages can be half empty, and each request also writes a high-water mark.
-                let rows = (keys + jobs.len() as u64).max(1);
+                // Pages can be half empty, and each request also writes a high-water mark. A
+                // checkpoint writes the rows of the write-ahead log, too.
+                let rows = (keys + jobs.len() as u64 + logged_rows).max(1);
                 let of_row = written.saturating_sub(FREE_COMMIT_BYTES + 2 * sent) / rows;
                 let extra = jobs.iter().map(|job| of_row * job.request.mutations().len() as u64);
                 self.queue.charge(&jobs, &extra.collect::<Vec<_>>(), began.elapsed());

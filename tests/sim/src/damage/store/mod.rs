@@ -237,7 +237,7 @@ impl StoreHarm {
 }
 
 /// The size of the database's header. Every bit of it is a candidate, because the header decides
-/// which commit is valid.
+/// which commit is valid. It comes after the write-ahead log, whose start is tried likewise.
 const HEADER_BYTES: usize = 320;
 
 fn flips(
@@ -246,9 +246,13 @@ fn flips(
     chance: &mut fastrand::Rng,
     add: &mut impl FnMut(StoreHarm),
 ) {
-    let small = bytes.len().min(HEADER_BYTES) * 8;
-    let from = chance.usize(0..sampling.small_every);
-    (from..small).step_by(sampling.small_every).for_each(|bit| add(StoreHarm::Flip(bit)));
+    let header = bytes.windows(5).position(|it| it == b"redb\x1a");
+    assert!(header.is_some() || bytes.len() < HEADER_BYTES, "the database has a header");
+    for start in [0].into_iter().chain(header) {
+        let from = start * 8 + chance.usize(0..sampling.small_every);
+        let bits = from..bytes.len().min(start + HEADER_BYTES) * 8;
+        bits.step_by(sampling.small_every).for_each(|bit| add(StoreHarm::Flip(bit)));
+    }
     let used: Vec<usize> = (HEADER_BYTES..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     if used.is_empty() {
         return;

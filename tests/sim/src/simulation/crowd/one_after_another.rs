@@ -10,9 +10,9 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem};
-use leasehold_client::LeaseGuard;
+use leasehold_client::{LeaseGuard, Mutation};
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{Fault, with_causes};
+use leasehold_types::{Fault, FencingToken, with_causes};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
@@ -22,7 +22,7 @@ use super::{FORGOTTEN, LONG, Outcome, SHORT, Scene, VERY_LATE, Wrong, all, reque
 /// Rounds before the first measurement of the memory in use.
 const WARM_UP: usize = 150;
 /// Rounds between the two measurements. Without any leak, buffers make the measurements differ by
-/// up to 200 kB. The allowed growth rises with each round, and is 390 kB after these.
+/// up to 320 kB. The allowed growth rises with each round, and is 390 kB after these.
 const ROUNDS: usize = 600;
 /// Maximum number of bytes that are not given back for each lease of these rounds. A single request
 /// id takes more.
@@ -102,6 +102,11 @@ impl Scene {
         for round in rounds {
             self.round(round, session).await?;
         }
+        // So many keys cause a checkpoint. Otherwise the store would have more or fewer changed
+        // pages in memory, by chance.
+        let deletes = Vec::from_iter((0..100).map(|key| Mutation::delete(key.to_string())));
+        let token = FencingToken::new(u64::MAX).expect("it is not 0");
+        self.store.write_with("checkpoint", token, 0, deletes).await.map_err(wrong("a write"))?;
         SimProcesses::sleep(2 * CALL_TTL).await;
         let listing = self.watcher.list("").await.map_err(wrong("a list"))?;
         if let Some(left) = listing.resources.first() {
