@@ -1,21 +1,18 @@
 //! Runs the workloads of `leasehold bench` on etcd, ZooKeeper, Redlock and PostgreSQL.
 //!
 //! `load` prints the same lines as `leasehold --output json bench`, because it uses the same code.
-//! `page` makes a table and plots from the lines of many rounds. `tests/comparison/run` starts the
-//! clusters and runs the rounds. `docs/performance.md` explains how the systems are compared.
+//! `tests/comparison/run` starts the clusters and runs the rounds. `docs/performance.md` explains
+//! how the systems are compared.
 
+mod busy;
 mod etcd;
 mod grouped;
-mod page;
-mod plot;
 mod postgres;
 mod redlock;
-mod table;
 mod verify;
 mod zookeeper;
 
 use std::error::Error;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -24,6 +21,7 @@ use leasehold_bench::{Locks, Over, Report, Settings, Workload, run_over, write_o
 use mimalloc::MiMalloc;
 use tokio::runtime::Builder;
 
+use busy::BusyResource;
 use etcd::{Cluster, Etcd};
 use grouped::Grouped;
 use postgres::Postgres;
@@ -56,8 +54,6 @@ enum Command {
     Load(LoadArgs),
     /// Check that a system works correctly before it is measured
     Verify(SystemArgs),
-    /// Write the results into the page
-    Page(PageArgs),
 }
 
 #[derive(Debug, Args)]
@@ -94,22 +90,6 @@ struct LoadArgs {
     threads: u16,
 }
 
-#[derive(Debug, Args)]
-struct PageArgs {
-    /// The results: a line of JSON for each row of each round
-    #[arg(long)]
-    rows: PathBuf,
-    /// The test conditions: a JSON document of names and values
-    #[arg(long)]
-    about: PathBuf,
-    /// The page in which the part between the marks is replaced
-    #[arg(long)]
-    page: PathBuf,
-    /// The file for the plots
-    #[arg(long)]
-    plots: PathBuf,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum System {
     /// etcd's Lock service
@@ -123,6 +103,8 @@ enum System {
     PostgresUpserts,
     /// The same, with one statement for all of them
     PostgresAtOnce,
+    /// Leasehold's stores, with fenced reads and writes of one resource
+    BusyResource,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -155,6 +137,7 @@ impl System {
             Self::Postgres => "update",
             Self::PostgresUpserts => "upserts",
             Self::PostgresAtOnce => "at-once",
+            Self::BusyResource => "busy-resource",
         }
     }
 
@@ -164,23 +147,19 @@ impl System {
             Self::EtcdTxn => Offers { refusals: true, line: false, renewals: true },
             Self::Zookeeper => Offers { refusals: true, line: true, renewals: false },
             Self::Redlock => Offers { refusals: true, line: false, renewals: true },
-            Self::Postgres | Self::PostgresUpserts | Self::PostgresAtOnce => {
+            Self::Postgres | Self::PostgresUpserts | Self::PostgresAtOnce | Self::BusyResource => {
                 Offers { refusals: false, line: false, renewals: false }
             }
         }
     }
 
     const fn can(self, workload: Workload) -> bool {
-        let Offers { refusals: _, line, renewals } = self.offers();
+        let Offers { refusals, line, renewals } = self.offers();
         match workload {
-            Workload::Pair => {
-                !matches!(self, Self::Postgres | Self::PostgresUpserts | Self::PostgresAtOnce)
-            }
+            Workload::Pair => refusals || line,
             Workload::Handover => line,
             Workload::Renew => renewals,
-            Workload::Store => {
-                matches!(self, Self::Postgres | Self::PostgresUpserts | Self::PostgresAtOnce)
-            }
+            Workload::Store => !refusals && !line,
             _ => false,
         }
     }
@@ -197,7 +176,6 @@ fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Load(args) => on_runtime(args.threads, load(&args)),
         Command::Verify(args) => on_runtime(1, try_out(&args)),
-        Command::Page(args) => page::write(&args.rows, &args.about, &args.page, &args.plots),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -280,6 +258,11 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
             let shares = (0..clients).map(|at| vec![(format!("bench/{at}"), postgres::TOKEN)]);
             write_over(way, &settings, &links, shares.collect()).await?
         }
+        System::BusyResource => {
+            let links = BusyResource::open(endpoints, settings.connections)?;
+            let shares = vec![vec![("bench/busy".to_owned(), postgres::TOKEN)]; settings.clients];
+            write_over(way, &settings, &links, shares).await?
+        }
     };
     for line in report.lines() {
         println!("{}", serde_json::to_string(&line)?);
@@ -359,8 +342,8 @@ async fn try_out(args: &SystemArgs) -> Result<(), Failure> {
             check(&links, offers).await?;
         }
         System::Redlock => check(&redlocks(endpoints, count).await?, offers).await?,
-        System::PostgresUpserts | System::PostgresAtOnce => {
-            return Err("it has no fence that could be checked".into());
+        System::PostgresUpserts | System::PostgresAtOnce | System::BusyResource => {
+            return Err("there is no check for it".into());
         }
         System::Postgres => {
             let resource = "verify".to_owned();

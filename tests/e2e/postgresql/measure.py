@@ -5,7 +5,7 @@
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
     target/python/bin/python tests/e2e/postgresql/measure.py
 
-Prints the tables of docs/performance.md. Each figure is the median of --rounds rounds, in which all take turns.
+Prints three tables. Each figure is the median of --rounds rounds, in which all take turns.
 """
 
 import argparse
@@ -39,6 +39,11 @@ def plain(way, server, clients):
     return max(json.loads(run(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
 
+def busy_resource(*stores):
+    """64 clients read and write one resource."""
+    return json.loads(run(PEERS, "load", "busy-resource", "store", "--endpoints", ",".join(stores), "--seconds", str(SECONDS)).splitlines()[0])["per_second"]
+
+
 def transactions(server, fence, clients):
     script = server.folder / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
@@ -55,7 +60,7 @@ def main():
         embedded = Daemon(folder, "embedded", "store", "").start(LEASEHOLD)
         primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
                     "insert into accounts select g, 0 from generate_series(1, 1000) g")
-        with replicas(folder, primary.url()) as [store]:
+        with replicas(folder, primary.url(), primary.url()) as [store, second]:
             figures = {}
             for _ in range(rounds):
                 for clients in (1, 64, 512):
@@ -64,6 +69,8 @@ def main():
                                            ("upserts", plain("postgres-upserts", primary, clients)),
                                            ("at once", plain("postgres-at-once", primary, clients))]:
                         figures.setdefault((clients, name), []).append(measured)
+                for name, stores in [("embedded", [embedded.address]), ("one", [store.address()]), ("two", [store.address(), second.address()])]:
+                    figures.setdefault(("busy", name), []).append(busy_resource(*stores))
                 for clients in 3 * (1, 16):
                     for name, fence in [("without", ""), ("with", FENCE)]:
                         figures.setdefault((clients, name), []).append(transactions(primary, fence, clients))
@@ -72,6 +79,8 @@ def main():
     for clients in (1, 64, 512):
         figures = " | ".join(f"{of[clients, name]:,.0f}" for name in ("embedded", "postgres", "upserts", "at once"))
         print(f"| {clients} client{'s' * (clients > 1)} | {figures} |")
+    print("\n| operations a second | embedded | PostgreSQL | through two stores |\n|---|---:|---:|---:|")
+    print(f"| one resource, 64 clients | {' | '.join(format(of['busy', name], ',.0f') for name in ('embedded', 'one', 'two'))} |")
     print("\n| one-row transactions a second | plain | with `fence` | cost |\n|---|---:|---:|---:|")
     for clients in (1, 16):
         without, fenced = of[clients, "without"], of[clients, "with"]

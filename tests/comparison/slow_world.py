@@ -1,0 +1,100 @@
+"""A world like the users': every sync takes about 2 ms, and every round trip about 1 ms.
+
+It is the same for programs in any language, because the kernel holds up their calls and packets. A seccomp filter reports
+each sync to a helper process, and a routing rule sends all TCP on loopback through a tunnel device of that process. Needs root.
+"""
+
+import collections
+import ctypes
+import fcntl
+import os
+import platform
+import select
+import signal
+import struct
+import time
+
+from testkit import Failure, run
+
+# Seconds. The disk, the kernel and the helper add the rest. Each run measures the result, and prints it on the page.
+SYNC_DELAY, PACKET_DELAY = 0.0017, 0.00043
+# The numbers of the system calls seccomp, fsync and fdatasync.
+CALLS = {"x86_64": (317, 74, 75), "aarch64": (277, 82, 83)}
+
+CLONE_NEWNET, PR_SET_PDEATHSIG = 0x40000000, 1
+TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
+SET_MODE_FILTER, NEW_LISTENER, WAIT_KILLABLE_RECV = 1, 1 << 3, 1 << 5
+NOTIF_RECV, NOTIF_SEND, NOTIF_CONTINUE = 0xC0502100, 0xC0182101, 1
+LOAD_WORD, JUMP_IF_EQUAL, RETURN, RET_ALLOW, RET_USER_NOTIF = 0x20, 0x15, 0x06, 0x7FFF0000, 0x7FC00000
+
+libc = ctypes.CDLL(None, use_errno=True)
+
+
+def enter():
+    """Moves this process, and all that it starts from now on, into the slow world. There is no way back."""
+    if platform.machine() not in CALLS:
+        raise Failure(f"the slow world runs on {' and '.join(CALLS)}, not on {platform.machine()}; pass --worlds local")
+    tunnel, syncs = own_network(), report_syncs()
+    if os.fork() == 0:
+        try:
+            libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            hold_up(tunnel, syncs)
+        finally:
+            os._exit(1)
+
+
+def checked(result, what):
+    if result < 0:
+        raise Failure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run as root, or pass --worlds local")
+    return result
+
+
+def own_network():
+    """Makes a network namespace. Returns the tunnel: a TCP packet arrives only when it is read from there and written back."""
+    checked(libc.unshare(CLONE_NEWNET), "make a network namespace")
+    tunnel = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+    fcntl.ioctl(tunnel, TUNSETIFF, struct.pack("16sH22x", b"slow", IFF_TUN_NO_PI))
+    for setting, value in [("route_localnet", 1), ("accept_local", 1), ("rp_filter", 0)]:
+        for device in ("all", "slow"):
+            with open(f"/proc/sys/net/ipv4/conf/{device}/{setting}", "w") as file:
+                file.write(str(value))
+    run("ip", "-batch", "-", input="""link set lo up
+        link set slow mtu 65535 txqueuelen 10000 up
+        route add default dev slow src 127.0.0.1 table 7
+        rule add pref 1 iif lo ipproto tcp lookup 7
+        rule add pref 2 lookup local
+        rule del pref 0
+        """.replace("  ", ""))
+    return tunnel
+
+
+def report_syncs():
+    """Installs the filter. Returns its listener: a sync begins only when it is read from there and answered."""
+    seccomp, fsync, fdatasync = CALLS[platform.machine()]
+    program = [(LOAD_WORD, 0, 0, 0), (JUMP_IF_EQUAL, 2, 0, fsync), (JUMP_IF_EQUAL, 1, 0, fdatasync),
+               (RETURN, 0, 0, RET_ALLOW), (RETURN, 0, 0, RET_USER_NOTIF)]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in program))
+    header = struct.pack("HP", len(program), ctypes.addressof(code))
+    return checked(libc.syscall(seccomp, SET_MODE_FILTER, NEW_LISTENER | WAIT_KILLABLE_RECV, header), "install a seccomp filter")
+
+
+def hold_up(tunnel, syncs):
+    """The helper. It has real-time priority, because a busy machine would otherwise make the delays longer."""
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    packets, calls = collections.deque(), collections.deque()
+    while True:
+        due = [line[0][0] for line in (packets, calls) if line]
+        ready = select.select([tunnel, syncs], [], [], max(0, min(due) - time.monotonic()) if due else None)[0]
+        now = time.monotonic()
+        try:
+            if syncs in ready:
+                calls.append((now + SYNC_DELAY, fcntl.ioctl(syncs, NOTIF_RECV, bytes(80))[:8]))
+            while calls and calls[0][0] <= now:
+                fcntl.ioctl(syncs, NOTIF_SEND, calls.popleft()[1] + struct.pack("qiI", 0, 0, NOTIF_CONTINUE))
+            while packets and packets[0][0] <= now:
+                os.write(tunnel, packets.popleft()[1])
+            while tunnel in ready:
+                packets.append((now + PACKET_DELAY, os.read(tunnel, 65536)))
+        except (BlockingIOError, FileNotFoundError):
+            # The tunnel is empty, or a process has died during its sync.
+            pass
