@@ -102,8 +102,8 @@ impl Scene {
         for round in rounds {
             self.round(round, session).await?;
         }
-        // So many keys cause a checkpoint. Otherwise the store would have more or fewer changed
-        // pages in memory, by chance.
+        // A write with many keys makes the store do a checkpoint. Both measurements need one,
+        // because the store keeps changed pages in memory until then.
         let deletes = Vec::from_iter((0..100).map(|key| Mutation::delete(key.to_string())));
         let token = FencingToken::new(u64::MAX).expect("it is not 0");
         self.store.write_with("checkpoint", token, 0, deletes).await.map_err(wrong("a write"))?;
