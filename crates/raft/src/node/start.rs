@@ -200,6 +200,7 @@ async fn start<RT: AsyncRuntime>(
         log: log.clone(),
         timing: timing.clone(),
         snapshot_chunk_bytes: limits.snapshot_chunk_bytes,
+        acknowledged_max: Arc::default(),
         timeouts: Default::default(),
     }));
     let raft = Raft::<RT>::build(id, library, network, store, machine).await;

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use super::calls::Peers;
 use super::directory::Directory;
 use super::latency::Latencies;
-use super::pacer::{Pacer, pace};
+use super::pacer::{Pacer, in_turn, pace};
 use super::piggyback::piggyback;
 use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
@@ -53,6 +53,8 @@ pub(crate) struct Shared<RT: AsyncRuntime> {
     pub(crate) log: LogReader,
     pub(crate) timing: Timing,
     pub(crate) snapshot_chunk_bytes: usize,
+    /// The largest log index that any follower has acknowledged.
+    pub(crate) acknowledged_max: Arc<AtomicU64>,
     /// How many transfers to a peer have timed out since the last one that succeeded. A new term
     /// does not reset it.
     pub(crate) timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
@@ -236,6 +238,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         let follower = shared.peers.auth.rollback.reached_by(id);
         let acknowledged = self.acknowledged.clone();
         let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
+        let replies = in_turn(replies, shared.acknowledged_max.clone());
         let replies = replies.map(move |reply| {
             let reply = reply.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);

@@ -11,14 +11,19 @@
 //! anyway.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_api::pb::peer::v1::append_reply::Outcome;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::transport::Messages;
+use super::transport::{Messages, Replies};
+use crate::config::execution::yield_once;
 use crate::library::types::AppendRequest;
 
 /// Longer intervals save little more, and a stall of a needed follower would cost that much more.
@@ -83,8 +88,32 @@ pub(super) fn pace<RT: AsyncRuntime>(
     .boxed()
 }
 
+/// Yields once before a reply whose entries were acknowledged before. Two followers often reply at
+/// the same moment. Both would count as needed, unless the library handles the first reply, and
+/// commits, before the pacer sees the second.
+pub(super) fn in_turn(
+    replies: Replies<pb::AppendReply>,
+    acknowledged_max: Arc<AtomicU64>,
+) -> Replies<pb::AppendReply> {
+    let replies = replies.then(move |reply| {
+        let index = match reply.as_ref().map(|reply| &reply.outcome) {
+            Ok(Some(Outcome::Matched(pb::Matched { log_id: Some(last) }))) => Some(last.index),
+            _ => None,
+        };
+        let is_second = index.is_some_and(|it| acknowledged_max.fetch_max(it, Relaxed) >= it);
+        async move {
+            if is_second {
+                yield_once().await;
+            }
+            reply
+        }
+    });
+    replies.boxed()
+}
+
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use leasehold_types::NodeId;
     use openraft_rt_sim::SimRuntime as Sim;
 
@@ -120,6 +149,22 @@ mod tests {
             };
             futures_util::future::join(acknowledge, next).await.1
         })
+    }
+
+    #[test]
+    fn only_a_reply_for_entries_that_were_acknowledged_before_lets_other_tasks_run_first() {
+        let acknowledged_max = Arc::default();
+        let is_at_once = [9, 9, 8, 10].map(|index| {
+            let matched = pb::Matched { log_id: Some(pb::LogId { term: 1, index }) };
+            let reply = pb::AppendReply { outcome: Some(Outcome::Matched(matched)), reached: 0 };
+            let mut replies =
+                in_turn(stream::iter([Ok(reply)]).boxed(), Arc::clone(&acknowledged_max));
+            let mut poll = || replies.next().now_or_never().flatten().is_some();
+            let is_at_once = poll();
+            assert!(is_at_once || poll());
+            is_at_once
+        });
+        assert_eq!(is_at_once, [true, false, false, true]);
     }
 
     #[test]

@@ -42,6 +42,7 @@ use self::proposal::Reply;
 use self::queue::Queue;
 use self::queued::{Origin, Queued};
 use crate::config::Limits;
+use crate::config::execution::yield_once;
 use crate::config::timing::IDLE_MAX;
 use crate::peer::leader_view::{LeaderView, ServerMetricsWatch};
 use crate::peer::quorum_gate::Majority;
@@ -136,7 +137,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             Some(result) = self.in_flight.next() => self.finish(result),
             Ok(()) = self.leadership.changed() => {}
             Ok(()) = self.progress.changed(), if awaits_anchor => {}
-            () = self.queue.arrived(), if may_send => let_others_arrive().await,
+            // The commands of other ready tasks get into the same batch.
+            () = self.queue.arrived(), if may_send => yield_once().await,
             () = idle => {}
         }
         true
@@ -261,17 +263,3 @@ const BETWEEN_BATCHES: Duration = Duration::from_millis(1);
 
 /// Waking up more often is useless, because lease time counts whole milliseconds.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(1);
-
-/// Yields once to the other ready tasks, so that their commands get into the same batch.
-async fn let_others_arrive() {
-    let mut yielded = false;
-    std::future::poll_fn(|context| {
-        if yielded {
-            return std::task::Poll::Ready(());
-        }
-        yielded = true;
-        context.waker().wake_by_ref();
-        std::task::Poll::Pending
-    })
-    .await;
-}
