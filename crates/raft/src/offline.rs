@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{Batch, LeaseState};
+use leasehold_core::LeaseState;
 use leasehold_disk::{Disk, Identity};
 use leasehold_types::ClusterId;
 use openraft::LogIdOptionExt;
 use openraft::entry::EntryPayload;
 
-use crate::library::types::{ClusterKey, LogData, Membership};
+use crate::library::types::{ClusterKey, Membership};
 use crate::log::recover;
 use crate::node::start::{StartError, misfit, storage};
 use crate::state_machine::initial_state;
@@ -47,8 +47,8 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
                 }
                 members = listed.clone();
             }
-            EntryPayload::Normal(LogData(bytes)) => {
-                let batch = Batch::decode(bytes).map_err(storage)?;
+            EntryPayload::Normal(data) => {
+                let batch = data.decode().map_err(storage)?;
                 state.as_mut().map(|state: &mut LeaseState| state.apply_batch(&batch));
             }
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use leasehold_clock::Clock;
-use leasehold_core::{Batch, DecodeError, FrozenState, LeaseState};
+use leasehold_core::{DecodeError, FrozenState, LeaseState};
 use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -103,8 +103,8 @@ impl StateMachine {
                 }
                 self.membership = StoredMembership::new(Some(log_id), members);
             }
-            EntryPayload::Normal(LogData(bytes)) => {
-                let (answered, batch) = self.apply_batch(log_id, &bytes)?;
+            EntryPayload::Normal(data) => {
+                let (answered, batch) = self.apply_batch(log_id, &data)?;
                 outcomes = answered;
                 change = Some(Change::Batch(Arc::new(AppliedBatch { is_proposed_here, ..batch })));
             }
@@ -121,12 +121,12 @@ impl StateMachine {
     fn apply_batch(
         &mut self,
         log_id: LogId,
-        bytes: &[u8],
+        data: &LogData,
     ) -> io::Result<(EntryOutcomes, AppliedBatch)> {
         let unreadable =
             |why: String| io::Error::other(format!("entry {log_id} cannot be applied: {why}"));
-        let batch = Batch::decode(bytes)
-            .map_err(|error| unreadable(leasehold_types::with_causes(&error)))?;
+        let batch =
+            data.decode().map_err(|error| unreadable(leasehold_types::with_causes(&error)))?;
         let state = self
             .state
             .as_mut()

@@ -7,13 +7,14 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leasehold_core::Outcome;
+use leasehold_core::{Batch, DecodeError, Outcome};
 use leasehold_types::{ClusterId, NodeId};
 use openraft::RaftTypeConfig;
 use openraft::entry::EntryPayload;
 use openraft::impls::{InlineBatch, ProgressResponder};
 use openraft::vote::leader_id_std;
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 
 use super::supervisor::SupervisedRuntime;
 use crate::config::Member;
@@ -128,12 +129,53 @@ impl MemberRecord {
 
 /// The data of a log entry: an encoded [`leasehold_core::Batch`]. The leader encodes it once, and
 /// the same bytes go to the disk, to the peers and into `apply`.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct LogData(pub(crate) Bytes);
+#[derive(Clone)]
+pub(crate) struct LogData {
+    pub(crate) bytes: Bytes,
+    /// What a follower has decoded to check the entry, until the entry is applied. Clones share it.
+    decoded: Option<Arc<Mutex<Option<Batch>>>>,
+}
+
+/// A larger entry is decoded twice, because its commands can take seventy times its memory.
+const DECODED_BYTES_MAX: usize = 64 << 10;
+
+impl LogData {
+    pub(crate) fn new(bytes: Bytes) -> Self {
+        Self { bytes, decoded: None }
+    }
+
+    /// Encodes a batch. The bytes are copied, because the log would keep spare capacity for long.
+    pub(crate) fn of(batch: &Batch) -> Self {
+        Self::new(Bytes::copy_from_slice(&batch.encode()))
+    }
+
+    /// Checks that the bytes are a batch. They are copied, because a slice would keep the whole
+    /// buffer of the connection in the log.
+    pub(crate) fn checked(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let decoded = match bytes.len() <= DECODED_BYTES_MAX {
+            true => Some(Arc::new(Mutex::new(Some(Batch::decode(bytes)?)))),
+            false => Batch::check(bytes).map(|()| None)?,
+        };
+        Ok(Self { bytes: Bytes::copy_from_slice(bytes), decoded })
+    }
+
+    pub(crate) fn decode(&self) -> Result<Batch, DecodeError> {
+        let decoded = self.decoded.as_ref().and_then(|it| it.lock().take());
+        decoded.map_or_else(|| Batch::decode(&self.bytes), Ok)
+    }
+}
+
+impl PartialEq for LogData {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for LogData {}
 
 impl fmt::Display for LogData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "batch of {} bytes", self.0.len())
+        write!(f, "batch of {} bytes", self.bytes.len())
     }
 }
 
@@ -153,6 +195,6 @@ mod tests {
 
     #[test]
     fn what_goes_into_the_log_shows_its_size_and_not_its_bytes() {
-        assert_eq!(LogData(Bytes::from_static(b"abc")).to_string(), "batch of 3 bytes");
+        assert_eq!(LogData::new(Bytes::from_static(b"abc")).to_string(), "batch of 3 bytes");
     }
 }

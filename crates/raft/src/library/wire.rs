@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
-use leasehold_core::{Batch, DecodeError, LeaseState};
+use leasehold_core::{DecodeError, LeaseState};
 use leasehold_disk::DiskId;
 use leasehold_types::{Address, ClusterId, Fault, Name, NodeId};
 use openraft::entry::EntryPayload;
@@ -129,7 +129,7 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     use pb::entry::Payload;
     let payload = match entry.payload {
         EntryPayload::Blank => None,
-        EntryPayload::Normal(LogData(bytes)) => Some(Payload::Batch(bytes)),
+        EntryPayload::Normal(data) => Some(Payload::Batch(data.bytes)),
         EntryPayload::Membership(members) => {
             Some(Payload::Membership(membership_to_wire(&members)))
         }
@@ -144,10 +144,7 @@ pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<Entry, BadMessage> {
     let log_id = log_id_from_wire(present(entry.log_id, "entry.log_id")?)?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(Payload::Batch(bytes)) => {
-            check_batch(&bytes)?;
-            EntryPayload::Normal(LogData(bytes))
-        }
+        Some(Payload::Batch(bytes)) => EntryPayload::Normal(check_batch(&bytes)?),
         Some(Payload::Membership(members)) => {
             EntryPayload::Membership(membership_from_wire(members)?)
         }
@@ -155,8 +152,8 @@ pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<Entry, BadMessage> {
     Ok(Entry { log_id, payload })
 }
 
-fn check_batch(bytes: &[u8]) -> Result<(), BadMessage> {
-    Batch::check(bytes).map_err(|error| match error {
+fn check_batch(bytes: &[u8]) -> Result<LogData, BadMessage> {
+    LogData::checked(bytes).map_err(|error| match error {
         DecodeError::OtherDocument { .. } => {
             BadMessage { field: "entry.batch (did a newer version write it?)" }
         }

@@ -67,7 +67,7 @@ fn seen(log: &MemoryLog) -> Seen {
 }
 
 fn entry(term: u64, index: u64) -> Entry {
-    let data = LogData(Bytes::from(vec![index as u8; 300]));
+    let data = LogData::new(Bytes::from(vec![index as u8; 300]));
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(data) }
 }
 

@@ -141,7 +141,7 @@ pub(crate) fn weight(entry: &Entry) -> u64 {
     const FRAME: u64 = 64;
     let payload = match &entry.payload {
         EntryPayload::Blank => 0,
-        EntryPayload::Normal(data) => data.0.len() as u64,
+        EntryPayload::Normal(data) => data.bytes.len() as u64,
         EntryPayload::Membership(members) => members.nodes().count() as u64 * 128,
     };
     FRAME + payload
@@ -159,7 +159,7 @@ mod tests {
     use crate::library::types::LogData;
 
     fn entry(index: u64) -> Entry {
-        let data = LogData(Bytes::from(vec![0; 36]));
+        let data = LogData::new(Bytes::from(vec![0; 36]));
         Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(data) }
     }
 

@@ -121,8 +121,8 @@ fn put_entry(out: &mut BytesMut, entry: &Entry) {
     match &entry.payload {
         EntryPayload::Blank => frame(out, BLANK, 0),
         EntryPayload::Normal(data) => {
-            frame(out, BATCH, data.0.len());
-            out.put_slice(&data.0);
+            frame(out, BATCH, data.bytes.len());
+            out.put_slice(&data.bytes);
         }
         EntryPayload::Membership(members) => {
             let message = wire::membership_to_wire(members);
@@ -138,7 +138,7 @@ fn get_entry(bytes: &mut Bytes) -> Result<Entry, &'static str> {
     let rest = bytes.split_to(bytes.len());
     let payload = match what {
         BLANK if rest.is_empty() => EntryPayload::Blank,
-        BATCH => EntryPayload::Normal(LogData(rest)),
+        BATCH => EntryPayload::Normal(LogData::new(rest)),
         MEMBERSHIP => {
             let message = pb::Membership::decode(rest).map_err(|_| "an invalid membership")?;
             EntryPayload::Membership(
@@ -208,7 +208,7 @@ mod tests {
             LogRecord::Vote(Vote::new(7, NodeId(2))),
             LogRecord::Vote(Vote::new_committed(8, NodeId(1))),
             LogRecord::Entry(Entry { log_id: log_id(3, 8), payload: EntryPayload::Blank }),
-            normal(LogData(Bytes::from_static(b"batch"))),
+            normal(LogData::new(Bytes::from_static(b"batch"))),
             LogRecord::Entry(Entry {
                 log_id: log_id(0, 0),
                 payload: EntryPayload::Membership(members),
@@ -290,7 +290,7 @@ mod tests {
         };
         let vote = golden(LogRecord::Vote(Vote::new_committed(0x0102, NodeId(3))));
         assert_eq!(vote, (1, vec![2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]));
-        let batch = golden(normal(LogData(Bytes::from_static(b"z"))));
+        let batch = golden(normal(LogData::new(Bytes::from_static(b"z"))));
         assert_eq!(batch, (2, vec![3, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, b'z']));
         assert_eq!(golden(LogRecord::TruncatedAfter(None)), (3, vec![0]));
         assert_eq!(golden(LogRecord::Purged(log_id(1, 2))).0, 4);

@@ -90,7 +90,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         let (commands, waiters) =
             queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
         let batch = Batch { version, at, commands };
-        let data = LogData(batch.encode().into());
+        let data = LogData::of(&batch);
         self.last_stamp = self.last_stamp.max(at);
         self.proposing += 1;
         self.proposed = Some(RT::Instant::now());
@@ -120,7 +120,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let batch = Batch { version, at, commands: vec![Command::Pulse] };
             self.last_stamp = at;
             self.proposing += 1;
-            let data = LogData(batch.encode().into());
+            let data = LogData::of(&batch);
             self.send(term, data, PendingBatch::default()).await;
         }
     }
@@ -271,7 +271,7 @@ mod tests {
             let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
             let pulse = Batch { version, at, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
-                let data = LogData(pulse.encode().into());
+                let data = LogData::of(&pulse);
                 let (taken, outcome) = submit(&members.replica.raft, under, data).await;
                 taken.expect("the node runs");
                 match outcome.await.expect("the node answers") {
