@@ -39,7 +39,15 @@ impl Field for Holder {
 
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::new(reader.text("holder")?).map_err(|why| bad("holder", why.got))
+        let length = reader.length("holder", 1)?;
+        let bytes = reader.bytes("holder", length)?;
+        if let Some(last) = reader.last_holder.as_ref().filter(|it| it.as_str().as_bytes() == bytes)
+        {
+            return Ok(last.clone());
+        }
+        let text = core::str::from_utf8(bytes).map_err(|_| bad("holder", "not UTF-8"))?;
+        let holder = Self::new(text).map_err(|why| bad("holder", why.got))?;
+        Ok(reader.last_holder.insert(holder).clone())
     }
 }
 
