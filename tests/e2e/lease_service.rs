@@ -334,7 +334,7 @@ async fn a_session_carries_everything_one_client_does() {
 
     let ann = acquire("session", "ann", TTL);
     let bob = acquire_waiting("session", "bob", TTL, TIMEOUT);
-    send(1, Command::Acquire(ann)).await;
+    send(1, Command::Acquire(Box::new(ann))).await;
     let answer = loop {
         let message = next().await;
         if message.attempt == 1 {
@@ -345,7 +345,7 @@ async fn a_session_carries_everything_one_client_does() {
     let Some(pb::claim::Standing::Lease(lease)) = acquired.claim.unwrap().standing else {
         panic!("a free resource is granted at once")
     };
-    send(2, Command::Acquire(bob.clone())).await;
+    send(2, Command::Acquire(Box::new(bob.clone()))).await;
     let waiting = loop {
         let message = next().await;
         if message.attempt == 2 {

@@ -93,9 +93,11 @@ pub fn proof_to_wire(proof: GrantProof) -> Bytes {
 /// Converts a claim, waiting or held, to its protobuf message.
 pub fn claim_from_answer(claim: &ClaimAnswer) -> pb::Claim {
     let standing = match claim.standing {
-        Standing::Held { .. } => lease_from_answer(claim).map(pb::claim::Standing::Lease),
+        Standing::Held { .. } => {
+            lease_from_answer(claim).map(Box::new).map(pb::claim::Standing::Lease)
+        }
         Standing::Waiting { place } => {
-            Some(pb::claim::Standing::Waiting(waiting_from_answer(claim, place)))
+            Some(pb::claim::Standing::Waiting(Box::new(waiting_from_answer(claim, place))))
         }
     };
     pb::Claim { standing }

@@ -38,6 +38,18 @@ fn generate(root: &Path, out: &Path) {
     let public_code = shown.iter().fold(public_code, |code, message| {
         code.type_attribute(format!(".leasehold.admin.v1.{message}"), "#[derive(serde::Serialize)]")
     });
+    // A session moves each message a dozen times, and these parts have hundreds of bytes.
+    let large = [
+        "Claim.standing.lease",
+        "Claim.standing.waiting",
+        "SessionRequest.command.acquire",
+        "SessionResponse.message.failed",
+        "SessionResponse.message.welcome",
+        "SessionResponse.message.pushed",
+    ];
+    let public_code = large
+        .iter()
+        .fold(public_code, |code, field| code.boxed(format!(".leasehold.lease.v1.{field}")));
     public_code.bytes(".").compile_fds(public).expect("it is ours");
     // Calls between nodes carry a checksum.
     let peer_code = tonic_prost_build::configure().codec_path("crate::SealedCodec").out_dir(out);

@@ -123,8 +123,8 @@ async fn call(mut client: LeaseServiceClient<Channel>, command: Command) -> Outc
     Ok(match command {
         Command::Acquire(request) => {
             let pb::AcquireResponse { lease, revision, .. } =
-                client.acquire(request).await?.into_inner();
-            let claim = Some(pb::Claim { standing: lease.map(Standing::Lease) });
+                client.acquire(*request).await?.into_inner();
+            let claim = Some(pb::Claim { standing: lease.map(Box::new).map(Standing::Lease) });
             Message::Acquired(pb::SessionAcquired { claim, revision })
         }
         Command::Renew(request) => Message::Renewed(client.renew(request).await?.into_inner()),
@@ -145,7 +145,7 @@ fn lease_in(answer: Message) -> Outcome<Option<pb::Lease>> {
         _ => None,
     };
     match claim.and_then(|claim| claim.standing.clone()) {
-        Some(Standing::Lease(lease)) => Ok(Some(lease)),
+        Some(Standing::Lease(lease)) => Ok(Some(*lease)),
         _ => Err(format!("a request has failed: {answer:?}").into()),
     }
 }
@@ -158,13 +158,13 @@ fn acquires() -> Vec<Command> {
 }
 
 fn acquire(number: u64) -> Command {
-    Command::Acquire(pb::AcquireRequest {
+    Command::Acquire(Box::new(pb::AcquireRequest {
         resource: format!("cost/{number:08}"),
         holder: "leasehold-cost".to_owned(),
         request_id: u128::from(number).to_be_bytes().to_vec().into(),
         ttl: Some(duration_from_std(TTL)),
         ..Default::default()
-    })
+    }))
 }
 
 fn renew(lease: &pb::Lease) -> Command {

@@ -300,7 +300,7 @@ fn session_decode(times: u32, begin: &dyn Fn()) {
         wait: None,
         ..Default::default()
     };
-    let command = Some(pb::session_request::Command::Acquire(asked));
+    let command = Some(pb::session_request::Command::Acquire(Box::new(asked)));
     let message = pb::SessionRequest { attempt: 7, command };
     let bytes = message.encode_to_vec();
     begin();
@@ -309,7 +309,7 @@ fn session_decode(times: u32, begin: &dyn Fn()) {
         let Some(pb::session_request::Command::Acquire(raw)) = message.command else {
             unreachable!("what was written")
         };
-        black_box(acquire_from_wire(raw, Caller::NODE).is_ok());
+        black_box(acquire_from_wire(*raw, Caller::NODE).is_ok());
     }
 }
 

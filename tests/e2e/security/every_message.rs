@@ -88,7 +88,10 @@ fn table(leases: &Leases) -> Vec<Row> {
     let cancel = pb::CancelRequest { request_id: wire::request_id(), work_stopped: false };
     let set_note = pb::SetNoteRequest { request_id: wire::request_id(), ..Default::default() };
     for (command, needs) in [
-        (Command::Acquire(acquire(&resource, "held by ann", TTL)), Rights(&["hold"], "t/owned")),
+        (
+            Command::Acquire(Box::new(acquire(&resource, "held by ann", TTL))),
+            Rights(&["hold"], "t/owned"),
+        ),
         (renew(public.token), Nothing),
         (renew(token), Impossible),
         (Command::Release(release), Impossible),

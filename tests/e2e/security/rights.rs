@@ -42,7 +42,7 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     let mut session = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut asked = acquire("jobs/held", "bob", TIMEOUT);
     asked.wait = Some(TIMEOUT.try_into().unwrap());
-    let command = Some(pb::session_request::Command::Acquire(asked));
+    let command = Some(pb::session_request::Command::Acquire(Box::new(asked)));
     let first = pb::SessionRequest { attempt: 1, command };
     let requests = futures_util::stream::iter([first]).chain(futures_util::stream::pending());
     let mut session = session.session(requests).await.unwrap().into_inner();

@@ -61,7 +61,7 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
-    on_session(&mut bob, Command::Acquire(waiter)).await;
+    on_session(&mut bob, Command::Acquire(Box::new(waiter))).await;
     // A waiting claim expires after 30 s, and a busy machine can take longer for the commands.
     let mut renewer = bob.clone();
     tokio::spawn(async move {

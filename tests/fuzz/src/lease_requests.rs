@@ -105,7 +105,7 @@ fn acquire(raw: pb::AcquireRequest) {
     );
     let sent = request(1, Command::Acquire(checked.clone()));
     let Some(Wire::Acquire(sent)) = sent.command else { panic!("another command") };
-    assert_eq!(acquire_from_wire(sent, Caller::NODE), Ok(checked));
+    assert_eq!(acquire_from_wire(*sent, Caller::NODE), Ok(checked));
 }
 
 fn renew(raw: pb::RenewRequest) {

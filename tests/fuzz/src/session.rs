@@ -26,7 +26,7 @@ pub fn check(bytes: &[u8]) {
 
 fn asked(raw: pb::SessionRequest) {
     let command = match raw.command.clone() {
-        Some(Wire::Acquire(raw)) => acquire_from_wire(raw, Caller::NODE).map(Command::Acquire),
+        Some(Wire::Acquire(raw)) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
         Some(Wire::Renew(raw)) => {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
@@ -52,7 +52,7 @@ fn asked(raw: pb::SessionRequest) {
             assert_eq!(sent.request_ids, raw.request_ids);
         }
         (Some(Wire::Acquire(sent)), _) => {
-            assert_eq!(acquire_from_wire(sent, Caller::NODE).map(Command::Acquire), Ok(command));
+            assert_eq!(acquire_from_wire(*sent, Caller::NODE).map(Command::Acquire), Ok(command));
         }
         (sent, raw) => assert_eq!(sent, raw),
     }
@@ -108,7 +108,7 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
             was_live: *was_live,
             ..pb::CancelResponse::default()
         }),
-        Reply::Failed { problem, .. } => Message::Failed(Failure::from(problem).into()),
+        Reply::Failed { problem, .. } => Message::Failed(Box::new(Failure::from(problem).into())),
     }
 }
 

@@ -528,10 +528,10 @@ pub mod claim {
     pub enum Standing {
         /// If the claim is held.
         #[prost(message, tag = "1")]
-        Lease(super::Lease),
+        Lease(::prost::alloc::boxed::Box<super::Lease>),
         /// If the claim waits.
         #[prost(message, tag = "2")]
-        Waiting(super::Waiting),
+        Waiting(::prost::alloc::boxed::Box<super::Waiting>),
     }
 }
 /// The error of one item of a Renew, or of one attempt of a Session. It has the same content as a gRPC
@@ -904,7 +904,7 @@ pub mod session_request {
         /// Like the unary call, but the node answers at once, even if the claim has to wait, and pushes the
         /// grant later. The client must keep a waiting claim alive with Renew, by its request id.
         #[prost(message, tag = "2")]
-        Acquire(super::AcquireRequest),
+        Acquire(::prost::alloc::boxed::Box<super::AcquireRequest>),
         /// Like the unary call.
         #[prost(message, tag = "3")]
         Renew(super::RenewRequest),
@@ -946,10 +946,10 @@ pub mod session_response {
         Cancelled(super::CancelResponse),
         /// Answers any attempt that failed.
         #[prost(message, tag = "6")]
-        Failed(super::Failure),
+        Failed(::prost::alloc::boxed::Box<super::Failure>),
         /// Sent without a request: as the first message of every stream, and again when the leader or the members change.
         #[prost(message, tag = "7")]
-        Welcome(super::SessionWelcome),
+        Welcome(::prost::alloc::boxed::Box<super::SessionWelcome>),
         /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on
         /// this stream is not pushed, because its answer reports it. If the stream has presented only the token, and the client
         /// may not inspect the resource, then resource and holder are "(hidden)", and there is no note.
@@ -957,7 +957,7 @@ pub mod session_response {
         /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a claim, so the
         /// last `valid_for` of the waiting claim still holds. If little of it is left, renew the claim before you act on it.
         #[prost(message, tag = "8")]
-        Pushed(super::Event),
+        Pushed(::prost::alloc::boxed::Box<super::Event>),
         /// Answers `set_note`.
         #[prost(message, tag = "9")]
         NoteSet(super::SetNoteResponse),

@@ -72,7 +72,7 @@ impl Session {
             let waiting = Waiting { granted, answered: false };
             self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
-        let outcome = match self.ask(Command::Acquire(ask.into_wire())).await {
+        let outcome = match self.ask(Command::Acquire(Box::new(ask.into_wire()))).await {
             Ok(Message::Acquired(answer)) => match answer.claim.and_then(|claim| claim.standing) {
                 Some(Standing::Lease(lease)) => Ok(lease.token),
                 Some(Standing::Waiting(_)) => {
@@ -127,7 +127,7 @@ impl State {
         match (self.answers.remove(&attempt), message) {
             (_, Message::Pushed(event)) => self.on_event(&event),
             (Some(client), Message::Failed(raw)) => {
-                let _ = client.send(Err(Failed(Failure::from(raw).problem().reason())));
+                let _ = client.send(Err(Failed(Failure::from(*raw).problem().reason())));
             }
             (Some(client), message) => drop(client.send(Ok(message))),
             // The answer to a renewal of waiting claims also shows grants whose event was lost.

@@ -53,7 +53,7 @@ impl From<RenewResponse> for Renewed {
 /// `None` if the renewal was refused, or if the claim still waits.
 pub(super) fn renewed_lease(item: RenewResult) -> Option<Lease> {
     match item.result? {
-        Item::Claim(Claim { standing: Some(Standing::Lease(lease)) }) => Some(lease),
+        Item::Claim(Claim { standing: Some(Standing::Lease(lease)) }) => Some(*lease),
         _ => None,
     }
 }

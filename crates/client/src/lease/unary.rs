@@ -283,7 +283,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
     let waiting = |claim: pb::Waiting| {
         let principal = PrincipalName::new(&claim.principal)?;
         let waited_for = duration("waited_for", claim.waited_for)?.unwrap_or_default();
-        let claim = pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) };
+        let claim = pb::Claim { standing: Some(pb::claim::Standing::Waiting(Box::new(claim))) };
         answer_from_claim(&claim).map(|claim| WaitingStatus { claim, principal, waited_for })
     };
     let lock_delay = |lease: &pb::LeaseInLockDelay| {

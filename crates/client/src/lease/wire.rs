@@ -37,7 +37,7 @@ pub(crate) struct Welcome {
 pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
     use pb::session_request::Command as Wire;
     let command = match command {
-        Command::Acquire(acquire) => Wire::Acquire(acquire_to_wire(&acquire)),
+        Command::Acquire(acquire) => Wire::Acquire(Box::new(acquire_to_wire(&acquire))),
         Command::Renew(requests) => Wire::Renew(pb::RenewRequest {
             tokens: Vec::new(),
             request_ids: requests.into_iter().map(id_to_wire).collect(),
@@ -79,7 +79,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
     use pb::session_response::Message;
     let nothing = || BadField::new("message", "nothing", "an answer, a welcome or an event");
     let answer = match response.message.ok_or_else(nothing)? {
-        Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(raw)?)),
+        Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(*raw)?)),
         Message::Pushed(event) => {
             // An event without an id is about a claim that this stream has not presented, or no
             // longer follows.
@@ -110,7 +110,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
             return Err(BadField::new("message", "note_set", "an answer to a request"));
         }
         Message::Failed(raw) => {
-            let failure = Failure::from(raw);
+            let failure = Failure::from(*raw);
             Reply::Failed { problem: failure.problem(), retry_after: failure.retry_after }
         }
     };

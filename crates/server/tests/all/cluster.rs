@@ -77,7 +77,7 @@ async fn the_largest_renewal_passes_through_a_follower() {
     let attempts = (1..=CLAIMS).map(|attempt| {
         let name = format!("{attempt:0>256}");
         let request = pb::AcquireRequest { holder: name.clone(), ..acquire_long(&name) };
-        pb::SessionRequest { attempt, command: Some(Command::Acquire(request)) }
+        pb::SessionRequest { attempt, command: Some(Command::Acquire(Box::new(request))) }
     });
     // Sends the acquires in parts, because a session limits its unfinished attempts.
     let attempts: Vec<_> = attempts.collect();

@@ -43,7 +43,7 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
             _ => return None,
         },
         (None, Command::Acquire(it)) => {
-            return Some(Standing::Lease(granted(&mut unary(), it).await));
+            return Some(Standing::Lease(Box::new(granted(&mut unary(), *it).await)));
         }
         (None, Command::Renew(it)) => asked(async || unary().renew(it.clone()).await).await,
         (None, Command::Release(it)) => {
@@ -81,7 +81,7 @@ async fn follow(cluster: &Cluster, case: Case) {
 
     let (kind, ttl, request_id) =
         (kind.into(), Some(wire(LONG_TTL)), bytes::Bytes::from(fresh_id()));
-    let request = Command::Acquire(pb::AcquireRequest {
+    let request = Command::Acquire(Box::new(pb::AcquireRequest {
         resource: resource.clone(),
         holder: holder.clone(),
         request_id: request_id.clone(),
@@ -92,7 +92,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         lock_delay: Some(wire(LONG_TTL * 2)),
         hold_at_least: None,
         note: "first".into(),
-    });
+    }));
     let let_in = async {
         let (true, Some(rival)) = (waits, rivals.last()) else { return };
         queue_is(&client, &resource, 1).await;
@@ -115,7 +115,8 @@ async fn follow(cluster: &Cluster, case: Case) {
     let (first, ()) = tokio::join!(send(&client, &mut session, request.clone()), let_in);
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![request_id.clone()] };
     let renewed = send(&client, &mut session, Command::Renew(renew)).await;
-    let Some(Standing::Lease(pb::Lease { token, .. })) = renewed else { panic!("{case:?}") };
+    let Some(Standing::Lease(held)) = &renewed else { panic!("{case:?}") };
+    let token = held.token;
     let lease = pb::Lease {
         resource: resource.clone(),
         token,
@@ -129,12 +130,12 @@ async fn follow(cluster: &Cluster, case: Case) {
         fenced_as: slot.map_or_else(String::new, |slot| format!("{resource}#{slot}")),
         ..Default::default()
     };
-    assert_eq!(renewed, Some(Standing::Lease(lease.clone())));
+    assert_eq!(renewed, Some(Standing::Lease(Box::new(lease.clone()))));
     let first = first.filter(|_| !(in_session && waits));
     for answer in first.into_iter().chain(send(&client, &mut session, request).await) {
         let Standing::Lease(answer) = answer else { panic!("{case:?}: {answer:?}") };
         assert!((LONG_TTL / 2..LONG_TTL * 3 / 2).contains(&std(answer.valid_for)), "{answer:?}");
-        assert_eq!(pb::Lease { valid_for: ttl, ..answer }, lease);
+        assert_eq!(pb::Lease { valid_for: ttl, ..*answer }, lease);
     }
 
     for (note, sequence) in [("second", 2), ("delayed", 1)] {

@@ -50,7 +50,7 @@ async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_eve
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let mut leases = Vec::new();
     for number in 0..33 {
-        let claim = Command::Acquire(acquire_long(&number.to_string()));
+        let claim = Command::Acquire(Box::new(acquire_long(&number.to_string())));
         leases.push(lease_of(session.ask(claim).await));
     }
     assert!(renews(&mut session, leases[32].token).await);

@@ -27,7 +27,7 @@ impl Session {
         let mut session = Self { sender: Some(sender), stream: stream.into_inner(), attempt: 0 };
         let first = session.next().await.expect("a first message").expect("no end");
         let Some(Message::Welcome(welcome)) = first.message else { panic!("{first:?}") };
-        (session, welcome)
+        (session, *welcome)
     }
 
     /// Ends the requests, and waits until the node has ended the session.
@@ -71,7 +71,7 @@ impl Session {
             let next = self.next().await.expect("no error").expect("no end");
             if let Some(Message::Pushed(event)) = next.message {
                 assert_eq!(next.attempt, 0);
-                return event;
+                return *event;
             }
         }
     }
@@ -82,7 +82,7 @@ pub(crate) fn lease_of(message: Message) -> pb::Lease {
         Message::Acquired(pb::SessionAcquired {
             claim: Some(pb::Claim { standing: Some(pb::claim::Standing::Lease(lease)) }),
             ..
-        }) => lease,
+        }) => *lease,
         other => panic!("{other:?}"),
     }
 }
@@ -99,7 +99,7 @@ fn place_of(message: Message) -> u64 {
 
 pub(crate) fn failure_of(message: Message) -> Problem {
     match message {
-        Message::Failed(failure) => Failure::from(failure).problem(),
+        Message::Failed(failure) => Failure::from(*failure).problem(),
         other => panic!("{other:?}"),
     }
 }
@@ -120,7 +120,7 @@ async fn a_session_starts_with_a_welcome_that_names_leader_and_memory() {
 async fn every_command_is_answered_under_its_number() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
+    let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     let Message::Renewed(renewed) = session.ask(Command::Renew(renew)).await else { panic!() };
     assert_eq!(renewed.results.len(), 1);
@@ -144,7 +144,7 @@ async fn a_waiting_claim_is_answered_at_once_and_its_grant_and_its_end_are_pushe
     let held = granted(&mut client, acquire_long("r")).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let request = acquire_waiting("r");
-    assert_eq!(place_of(session.ask(Command::Acquire(request.clone())).await), 1);
+    assert_eq!(place_of(session.ask(Command::Acquire(Box::new(request.clone()))).await), 1);
     release(&mut client, &held).await;
     let event = session.pushed().await;
     assert_eq!((event.kind(), &event.request_id), (pb::EventKind::Granted, &request.request_id));
@@ -169,7 +169,7 @@ async fn a_claim_that_was_only_renewed_on_a_stream_is_followed_by_it() {
     let event = session.pushed().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, held.token));
     // Three renewals subscribe the session only once, so the next event is about another resource.
-    let other = lease_of(session.ask(Command::Acquire(acquire_long("s"))).await);
+    let other = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
     release(&mut client, &other).await;
     assert_eq!(session.pushed().await.resource, "s");
 }
@@ -180,10 +180,10 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let (mut other, _) = Session::open(&mut cluster.lease(0)).await;
-    let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
+    let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     assert!(matches!(other.ask(Command::Renew(renew)).await, Message::Renewed(_)));
-    let next = lease_of(session.ask(Command::Acquire(acquire_long("s"))).await);
+    let next = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
     let release =
         pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
     assert!(matches!(session.ask(Command::Release(release)).await, Message::Released(_)));
@@ -200,7 +200,7 @@ async fn a_session_that_breaks_ends_nothing() {
     let cluster = Cluster::start_with(1, "sessions_max = 1").await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
+    let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     drop(session);
     // The node has ended the first session by now, or evicts it.
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
@@ -215,19 +215,25 @@ async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let refused = failure_of(session.ask(Command::Acquire(acquire("r"))).await);
+    let refused = failure_of(session.ask(Command::Acquire(Box::new(acquire("r")))).await);
     assert_eq!(refused.reason(), "HELD");
 
     let id = bytes::Bytes::from(vec![1; 3]);
     let bad = [
         (
             "resource",
-            Command::Acquire(pb::AcquireRequest { resource: String::new(), ..acquire("r") }),
+            Command::Acquire(Box::new(pb::AcquireRequest {
+                resource: String::new(),
+                ..acquire("r")
+            })),
         ),
-        ("ttl", Command::Acquire(pb::AcquireRequest { ttl: None, ..acquire("r") })),
+        ("ttl", Command::Acquire(Box::new(pb::AcquireRequest { ttl: None, ..acquire("r") }))),
         (
             "request_id",
-            Command::Acquire(pb::AcquireRequest { request_id: id.clone(), ..acquire("r") }),
+            Command::Acquire(Box::new(pb::AcquireRequest {
+                request_id: id.clone(),
+                ..acquire("r")
+            })),
         ),
         ("tokens", Command::Renew(pb::RenewRequest::default())),
         (
@@ -249,16 +255,16 @@ async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
     session.send_raw(pb::SessionRequest { attempt: 77, command: None }).await;
     let Problem::BadField(bad) = failure_of(session.answer(77).await) else { panic!("no command") };
     assert_eq!(bad.field, "command");
-    lease_of(session.ask(Command::Acquire(acquire("s"))).await);
+    lease_of(session.ask(Command::Acquire(Box::new(acquire("s")))).await);
 }
 
 #[tokio::test]
 async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earlier_answers() {
     let cluster = Cluster::start(1).await;
-    let large = Some(Command::Acquire(acquire(&"x".repeat(5 << 20))));
+    let large = Some(Command::Acquire(Box::new(acquire(&"x".repeat(5 << 20)))));
     for (attempt, command, why) in [(0, None, "attempt"), (2, large, "message_bytes_max")] {
         let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-        let earlier = session.send(Command::Acquire(acquire(why))).await;
+        let earlier = session.send(Command::Acquire(Box::new(acquire(why)))).await;
         session.send_raw(pb::SessionRequest { attempt, command }).await;
         lease_of(session.answer(earlier).await);
         let end = session.next().await.expect_err("the stream ends");
@@ -274,7 +280,7 @@ async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earli
 async fn a_client_that_asks_nothing_more_gets_its_last_answers_and_a_clean_end() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let attempt = session.send(Command::Acquire(acquire("r"))).await;
+    let attempt = session.send(Command::Acquire(Box::new(acquire("r")))).await;
     session.sender = None;
     lease_of(session.answer(attempt).await);
     while let Some(said) = session.next().await.expect("no error") {
@@ -286,10 +292,11 @@ async fn a_client_that_asks_nothing_more_gets_its_last_answers_and_a_clean_end()
 async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
     let cluster = Cluster::start_with(1, "session_attempts_max = 1").await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
+    let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     let mut acquires = Vec::new();
     for number in 0..40 {
-        acquires.push(session.send(Command::Acquire(acquire(&format!("r/{number}")))).await);
+        acquires
+            .push(session.send(Command::Acquire(Box::new(acquire(&format!("r/{number}"))))).await);
     }
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     let renewal = session.send(Command::Renew(renew)).await;
@@ -299,7 +306,7 @@ async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
         answered += usize::from(said.attempt != 0);
         match said.message.expect("a message") {
             Message::Failed(failure) => {
-                let problem = Failure::from(failure).problem();
+                let problem = Failure::from(*failure).problem();
                 assert_eq!(problem.reason(), "QUEUE_FULL");
                 assert!(problem.surely_not_applied() && said.attempt != renewal);
                 full += 1;
@@ -317,7 +324,7 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let request = acquire_waiting("r");
-    let lease = lease_of(session.ask(Command::Acquire(request)).await);
+    let lease = lease_of(session.ask(Command::Acquire(Box::new(request))).await);
     // From here on the test reads no answers. Each of these answers is larger than half a megabyte.
     let unknown = |tokens| Command::Renew(pb::RenewRequest { tokens, request_ids: vec![] });
     let own = || unknown(vec![lease.token]);
@@ -375,7 +382,7 @@ fn flood(
 async fn twenty_thousand_tiny_attempts_at_once_are_all_answered() {
     let cluster = Cluster::start(1).await;
     let attempts = flood(20_000, &Arc::default(), |attempt| {
-        Command::Acquire(acquire_long(&format!("r/{attempt}")))
+        Command::Acquire(Box::new(acquire_long(&format!("r/{attempt}"))))
     });
     let answers = within(cluster.lease(0).session(attempts)).await.expect("open");
     let mut answers = answers.into_inner();
@@ -406,7 +413,7 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
         })
         .await;
     }
-    lease_of(other.ask(Command::Acquire(acquire("r"))).await);
+    lease_of(other.ask(Command::Acquire(Box::new(acquire("r")))).await);
     let mut unread = unread.into_inner();
     let end = loop {
         match within(unread.message()).await {
@@ -464,7 +471,7 @@ async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim(
             is_limited(client.watch(pb::WatchRequest::default()).await.map(drop)),
             is_limited(client.acquire(acquire("r")).await.map(drop)),
             is_limited(client.set_note(set_note.clone()).await.map(drop)),
-            fails(Command::Acquire(acquire("r"))).await,
+            fails(Command::Acquire(Box::new(acquire("r")))).await,
             fails(Command::SetNote(set_note.clone())).await,
         ];
         let others = [

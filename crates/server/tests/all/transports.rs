@@ -30,14 +30,14 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
     match random.u8(..9) {
         0..4 => {
             let (kind, slots) = random.choice([(0, 0), (0, 0), (2, 0), (3, 2), (9, 0)]).unwrap();
-            Command::Acquire(pb::AcquireRequest {
+            Command::Acquire(Box::new(pb::AcquireRequest {
                 request_id: id(random).into(),
                 lock_delay: acquire_long("").ttl.filter(|_| random.u8(..30) == 0),
                 kind,
                 slots,
                 note,
                 ..acquire_long(&resource)
-            })
+            }))
         }
         4..6 => Command::Renew(pb::RenewRequest {
             tokens: (0..random.u8(..3)).map(|_| token(random)).collect(),
@@ -55,17 +55,17 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
 /// Makes the unary call, and returns its answer in the form of a session.
 async fn call(client: &mut Lease, request: Command) -> Message {
     let acquired = |answer: pb::AcquireResponse| {
-        let claim = Some(pb::Claim { standing: answer.lease.map(Standing::Lease) });
+        let claim = Some(pb::Claim { standing: answer.lease.map(Box::new).map(Standing::Lease) });
         Message::Acquired(pb::SessionAcquired { claim, revision: answer.revision })
     };
     let answer = match request {
-        Command::Acquire(it) => client.acquire(it).await.map(|it| it.map(acquired)),
+        Command::Acquire(it) => client.acquire(*it).await.map(|it| it.map(acquired)),
         Command::Renew(it) => client.renew(it).await.map(|it| it.map(Message::Renewed)),
         Command::Release(it) => client.release(it).await.map(|it| it.map(Message::Released)),
         Command::Cancel(it) => client.cancel(it).await.map(|it| it.map(Message::Cancelled)),
         Command::SetNote(it) => client.set_note(it).await.map(|it| it.map(Message::NoteSet)),
     };
-    let failed = |status| Message::Failed(Failure::from(&Problem::from(&status)).into());
+    let failed = |status| Message::Failed(Box::new(Failure::from(&Problem::from(&status)).into()));
     answer.map_or_else(failed, Response::into_inner)
 }
 
@@ -144,7 +144,7 @@ async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_an
         let claims: Vec<_> = [held.clone()].into_iter().chain((0..WAITING).map(waiting)).collect();
         let request_ids = claims.iter().map(|claim| claim.request_id.clone()).collect();
         for claim in claims {
-            session.send(Command::Acquire(claim)).await;
+            session.send(Command::Acquire(Box::new(claim))).await;
         }
         queue_is(&client, resource, WAITING).await;
         sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));

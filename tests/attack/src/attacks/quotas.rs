@@ -106,7 +106,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
         let send = async {
             for attempt in 1..=2 * WAITERS_MAX as u64 {
                 let claim = acquire(RESOURCE, DAY.as_secs(), DAY);
-                let command = Some(pb::session_request::Command::Acquire(claim));
+                let command = Some(pb::session_request::Command::Acquire(Box::new(claim)));
                 let request = pb::SessionRequest { attempt, command };
                 outgoing.push(wire::framed(&request), false).await?;
                 target.evidence.count("claims queued", 1);

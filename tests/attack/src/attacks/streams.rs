@@ -45,7 +45,7 @@ pub(crate) async fn idle_sessions(target: Target) -> Outcome<()> {
 /// Opens 800 connections to each follower. Each has a session with a lease.
 pub(crate) async fn holders(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number| async move {
-        let claim = || request(Command::Acquire(acquire(&a_resource(), 0, HOUR)));
+        let claim = || request(Command::Acquire(Box::new(acquire(&a_resource(), 0, HOUR))));
         keep_open(&target, super::renewals::follower(&target, number), SESSION, 1, claim).await
     };
     target.swarm(2 * 800, attacker).await
@@ -61,7 +61,7 @@ pub(crate) async fn idle_writes(target: Target) -> Outcome<()> {
 
 /// Each of 2,000 sessions sends one message of a megabyte, so that its buffer grows.
 pub(crate) async fn grown_buffers(target: Target) -> Outcome<()> {
-    let large = request(Command::Acquire(acquire(&"x".repeat(1_000_000), 0, HOUR)));
+    let large = request(Command::Acquire(Box::new(acquire(&"x".repeat(1_000_000), 0, HOUR))));
     first_messages(target, 2_000, large).await
 }
 
@@ -159,7 +159,10 @@ pub(crate) async fn claims(target: Target, note_bytes: usize) -> Outcome<()> {
         tokio::spawn(answer.discard());
         let claim = |_| {
             let claim = acquire(&a_resource(), 0, HOUR);
-            request(Command::Acquire(pb::AcquireRequest { note: "n".repeat(note_bytes), ..claim }))
+            request(Command::Acquire(Box::new(pb::AcquireRequest {
+                note: "n".repeat(note_bytes),
+                ..claim
+            })))
         };
         loop {
             let claims: Vec<_> = (0..100).map(claim).collect();

@@ -173,7 +173,7 @@ impl Attempt {
             (Self::Release(call), Message::Released(answer)) => call.settle(Outcome::Ok(answer)),
             (Self::Cancel(call), Message::Cancelled(answer)) => call.settle(Outcome::Ok(answer)),
             (attempt, Message::Failed(no)) => {
-                let no = Failure::from(no.clone());
+                let no = Failure::from(*no.clone());
                 match attempt {
                     Self::Acquire(call) => call.settle(failed(&no)),
                     Self::Renew(call) => call.settle(failed(&no)),

@@ -244,7 +244,7 @@ impl FakeCluster {
         };
         pb::SessionResponse {
             attempt: 0,
-            message: Some(pb::session_response::Message::Welcome(welcome)),
+            message: Some(pb::session_response::Message::Welcome(Box::new(welcome))),
         }
     }
 
@@ -327,7 +327,7 @@ impl Shared {
                 request_id: granted.as_bytes().to_vec().into(),
                 ..pb::Event::default()
             };
-            let message = Some(pb::session_response::Message::Pushed(event));
+            let message = Some(pb::session_response::Message::Pushed(Box::new(event)));
             for node in self.nodes.values().filter(|node| !node.faults.no_pushes) {
                 for stream in &node.streams {
                     let push = pb::SessionResponse { attempt: 0, message: message.clone() };
@@ -501,7 +501,7 @@ impl FakeNode {
     fn answers(&self, request: pb::SessionRequest) -> Vec<pb::SessionResponse> {
         use pb::session_request::Command as Wire;
         let command = match request.command.expect("a command") {
-            Wire::Acquire(raw) => acquire_from_wire(raw, Caller::NODE).map(Command::Acquire),
+            Wire::Acquire(raw) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
             Wire::Renew(raw) => {
                 renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
             }
@@ -572,7 +572,7 @@ fn response(attempt: u64, answer: Reply) -> pb::SessionResponse {
         Reply::Cancelled { was_live } => {
             Message::Cancelled(pb::CancelResponse { was_live, released_token: 0, revision: 1 })
         }
-        Reply::Failed { problem, .. } => Message::Failed(Failure::from(&problem).into()),
+        Reply::Failed { problem, .. } => Message::Failed(Box::new(Failure::from(&problem).into())),
     };
     pb::SessionResponse { attempt, message: Some(message) }
 }

@@ -228,7 +228,7 @@ impl Session {
         }
         let begun = match command {
             Some(Request::Acquire(it)) => self
-                .begin(number, now, it, |it| encode::<AcquireRequest>(it).map(Message::Acquired)),
+                .begin(number, now, *it, |it| encode::<AcquireRequest>(it).map(Message::Acquired)),
             Some(Request::Renew(it)) => {
                 self.begin(number, now, it, |it| encode::<RenewRequest>(it).map(Message::Renewed))
             }
@@ -401,7 +401,7 @@ impl Session {
             (pushed.resource, pushed.holder) = (HIDDEN_NAME.into(), HIDDEN_NAME.into());
             pushed.note.clear();
         }
-        replies.push(0, Message::Pushed(pushed))
+        replies.push(0, Message::Pushed(Box::new(pushed)))
     }
 
     /// Sends the leader and the members to the client. Ends the session if this node is no member
@@ -426,7 +426,7 @@ impl Session {
             request_memory: Some(duration_from_ms(memory_ms.unwrap_or(settings.ended_memory_ms))),
             member_addresses: members.iter().map(|one| one.client_address.to_string()).collect(),
         };
-        replies.push(0, Message::Welcome(welcome))
+        replies.push(0, Message::Welcome(Box::new(welcome)))
     }
 }
 
@@ -461,5 +461,5 @@ async fn discard(mut inbound: Inbound, replies: &Replies, runtime: &dyn Runtime)
 }
 
 fn failed(problem: &Problem) -> Message {
-    Message::Failed(Failure::from(problem).into())
+    Message::Failed(Box::new(Failure::from(problem).into()))
 }

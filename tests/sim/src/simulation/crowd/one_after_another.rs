@@ -157,7 +157,7 @@ impl RawSession {
             match answer.message {
                 Some(Message::Renewed(_) | Message::Cancelled(_)) => done += 1,
                 Some(Message::Welcome(_)) => {}
-                Some(Message::Failed(failure)) => match Failure::from(failure).problem() {
+                Some(Message::Failed(failure)) => match Failure::from(*failure).problem() {
                     Problem::Fault(Fault::QueueFull { .. }) => {}
                     other => return Err(Wrong(with_causes(&other))),
                 },

@@ -165,7 +165,7 @@ impl Hostile {
                     2 => Command::Release(self.release()),
                     3 => Command::Cancel(self.cancel()),
                     4 => Command::SetNote(self.set_note()),
-                    _ => Command::Acquire(self.acquire()),
+                    _ => Command::Acquire(Box::new(self.acquire())),
                 });
                 lease::SessionRequest { attempt: self.sent, command }.encode_to_vec()
             }

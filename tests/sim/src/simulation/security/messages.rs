@@ -292,7 +292,7 @@ fn message(message: Message) -> Reply {
                 lease_kind: kind,
                 proof,
                 ..
-            } = event;
+            } = *event;
             reply.leases.extend(proof.map(|proof| {
                 let fenced_as = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
                 let lease = lease::Lease { resource, fenced_as, token, slot, ..Default::default() };
@@ -303,7 +303,7 @@ fn message(message: Message) -> Reply {
     }
     for standing in claims.into_iter().filter_map(|claim| claim.standing) {
         match standing {
-            lease::claim::Standing::Lease(lease) => reply.leases.push(lease),
+            lease::claim::Standing::Lease(lease) => reply.leases.push(*lease),
             lease::claim::Standing::Waiting(_) => reply.is_waiting = true,
         }
     }
