@@ -25,7 +25,8 @@ use crate::membership::{CommittedMembers, MembersChange};
 use crate::peer::auth::PeerAuth;
 use crate::peer::latency::{LatencyReport, Measurements};
 use crate::peer::transport::PeerHandler;
-use crate::propose::proposal::{Outcomes, Proposal, Reply, ReplyRelay};
+use crate::propose::proposal::{Outcomes, Proposal};
+use crate::propose::relay::Relay;
 use crate::state_machine::change::Change;
 use crate::status::{Failure, NodeFailure, NodeStatus, Role};
 use crate::watched::{Publisher, Watched};
@@ -38,7 +39,7 @@ pub(crate) type TaskEnd = Shared<BoxFuture<'static, ()>>;
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
-    relay: Option<Arc<ReplyRelay>>,
+    relay: Option<Arc<Relay>>,
 }
 
 pub(crate) struct Inner {
@@ -71,9 +72,15 @@ impl Node {
     /// [`Fault::QueueFull`], or [`Fault::ShuttingDown`] if the node is stopping or has failed. The
     /// [`Proposal`] returns all other faults.
     pub fn propose(&self, source: Source, command: Command) -> Result<Proposal, Fault> {
-        let (reply, proposal) = Proposal::promised();
-        self.submit(source, command, reply)?;
-        Ok(proposal)
+        let outcomes = self.outcomes();
+        self.propose_into(source, command, &outcomes, 0)?;
+        Ok(Proposal(outcomes))
+    }
+
+    /// An empty channel for [`Node::propose_into`] of this handle.
+    #[must_use]
+    pub fn outcomes(&self) -> Outcomes {
+        Outcomes::new(self.relay.clone())
     }
 
     /// Like [`Node::propose`], but sends the outcome to `outcomes`, labelled with `number`.
@@ -89,27 +96,20 @@ impl Node {
         outcomes: &Outcomes,
         number: usize,
     ) -> Result<(), Fault> {
-        self.submit(source, command, outcomes.promise(number))
-    }
-
-    fn submit(&self, source: Source, command: Command, mut reply: Reply) -> Result<(), Fault> {
         if self.inner.failure.get().is_some() {
-            reply.dismiss();
             return Err(Fault::ShuttingDown);
         }
-        reply.relay = self.relay.clone();
-        self.inner.consensus.propose(source, command, reply)?;
+        self.inner.consensus.propose(source, command, outcomes.promise(number))?;
         self.relay.iter().for_each(|relay| relay.on_command());
         Ok(())
     }
 
-    /// A handle for tasks on another thread, whose commands and outcomes cross between the threads
-    /// in batches. The returned task must run on that thread while the handle is used.
+    /// A handle for tasks on another thread, whose wake-ups cross between the threads in batches.
+    /// The returned task must run on that thread while the handle is used.
     pub fn relayed(&self) -> (Self, BoxFuture<'static, ()>) {
-        let (relay, consensus) = (ReplyRelay::new(), self.inner.consensus.clone());
+        let (relay, consensus) = (Arc::<Relay>::default(), self.inner.consensus.clone());
         let node = Self { inner: self.inner.clone(), relay: Some(relay.clone()) };
-        let deliver = |(reply, outcome): (Reply, _)| reply.send(outcome);
-        (node, Box::pin(relay.run(move || consensus.wake_proposer(), deliver)))
+        (node, Box::pin(relay.run(move || consensus.wake_proposer())))
     }
 
     /// Waits until this node's state includes every outcome that any node had returned before the

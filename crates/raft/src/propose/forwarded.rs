@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DataVersion, Outcome, decode_commands, encode_outcomes};
@@ -40,7 +39,7 @@ pub(crate) fn propose<I: Instant>(
         return Err(PeerFault::Malformed { why });
     }
     let waited = Duration::from_millis(waited_ms);
-    let outcomes = Outcomes::new();
+    let outcomes = Outcomes::default();
     let unanswered = commands.len();
     let mut refused = Vec::new();
     let sources = callers.into_iter().zip(connections);
@@ -75,7 +74,7 @@ async fn next_reply(
     let mut bytes: usize = known.iter().map(bytes_of).sum();
     while known.len() < unanswered
         && bytes < REPLY_BYTES
-        && let Some((position, outcome)) = outcomes.next().now_or_never()
+        && let Some((position, outcome)) = outcomes.try_next()
     {
         known.push(to_wire(version, position, outcome));
         bytes += known.last().map_or(0, bytes_of);

@@ -1,15 +1,15 @@
 //! Futures for the outcomes of proposed commands: [`Proposal`] for one command, [`Outcomes`] for
 //! many.
 
-use std::future::Future;
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use leasehold_core::{Answer, Outcome};
 use leasehold_types::Fault;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
 
 use crate::propose::relay::Relay;
 
@@ -24,47 +24,70 @@ use crate::propose::relay::Relay;
 /// outcome, repeat the command with the same request id.
 #[derive(Debug)]
 #[must_use = "await the proposal to learn the outcome of the command"]
-pub struct Proposal {
-    outcome: oneshot::Receiver<Result<Outcome, Fault>>,
-}
+pub struct Proposal(pub(crate) Outcomes);
 
 pub(crate) type CommandResult = Result<Outcome, Fault>;
 
 impl Proposal {
+    /// For a caller on the proposer's thread.
     pub(crate) fn promised() -> (Reply, Self) {
-        let (reply, outcome) = oneshot::channel();
-        (Reply::to(To::One(reply)), Self { outcome })
+        let outcomes = Outcomes::default();
+        (outcomes.promise(0), Self(outcomes))
     }
 }
 
 impl Future for Proposal {
     type Output = CommandResult;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CommandResult> {
-        let result = Pin::new(&mut self.outcome).poll(context);
-        result.map(|result| result.unwrap_or_else(|_| Err(node_stopped())))
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CommandResult> {
+        self.0.poll_next(context).map(|(_, result)| result)
     }
 }
 
 /// Receives the outcomes of many commands, each with the number that the caller gave to the
-/// command. Cheaper than one [`Proposal`] per command.
+/// command. Cheaper than one [`Proposal`] per command. [`crate::Node::outcomes`] creates it.
 #[derive(Debug)]
-pub struct Outcomes {
-    /// Unbounded, but it never holds more than one message per command in flight.
-    result: mpsc::UnboundedReceiver<(usize, CommandResult)>,
-    replies: mpsc::UnboundedSender<(usize, CommandResult)>,
+pub struct Outcomes(Arc<Channel>);
+
+/// An unbounded channel that wakes its receiver through a relay, which tokio's channels cannot do.
+/// It never holds more than one outcome for each command in flight.
+#[derive(Debug)]
+struct Channel {
+    state: Mutex<ChannelState>,
+    relay: Option<Arc<Relay>>,
+}
+
+#[derive(Debug, Default)]
+struct ChannelState {
+    outcomes: VecDeque<(usize, CommandResult)>,
+    receiver: Option<Waker>,
+    is_closed: bool,
+}
+
+impl Channel {
+    fn send(&self, number: usize, outcome: CommandResult) {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return;
+        }
+        state.outcomes.push_back((number, outcome));
+        let Some(receiver) = state.receiver.take() else { return };
+        drop(state);
+        match &self.relay {
+            Some(relay) => relay.wake(receiver),
+            None => receiver.wake(),
+        }
+    }
 }
 
 impl Outcomes {
-    /// Creates an empty channel.
-    #[must_use]
-    pub fn new() -> Self {
-        let (replies, result) = mpsc::unbounded_channel();
-        Self { result, replies }
+    pub(crate) fn new(relay: Option<Arc<Relay>>) -> Self {
+        let state = ChannelState { outcomes: VecDeque::with_capacity(1), ..Default::default() };
+        Self(Arc::new(Channel { state: Mutex::new(state), relay }))
     }
 
     pub(crate) fn promise(&self, number: usize) -> Reply {
-        Reply::to(To::Number(number, self.replies.clone()))
+        Reply { to: Some(To::Caller(number, self.0.clone())) }
     }
 
     /// Waits for the next outcome and returns it with its number. Waits forever if no command is in
@@ -73,13 +96,37 @@ impl Outcomes {
     /// # Cancel safety
     /// Dropping this future loses no outcome.
     pub async fn next(&mut self) -> (usize, Result<Outcome, Fault>) {
-        self.result.recv().await.expect("`self.replies` keeps the channel open")
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the next outcome if it has arrived.
+    pub fn try_next(&mut self) -> Option<(usize, Result<Outcome, Fault>)> {
+        self.0.state.lock().outcomes.pop_front()
+    }
+
+    fn poll_next(&self, context: &Context<'_>) -> Poll<(usize, CommandResult)> {
+        let mut state = self.0.state.lock();
+        let Some(next) = state.outcomes.pop_front() else {
+            state.receiver = Some(context.waker().clone());
+            return Poll::Pending;
+        };
+        Poll::Ready(next)
     }
 }
 
+/// For a caller on the proposer's thread.
 impl Default for Outcomes {
     fn default() -> Self {
-        Self::new()
+        Self::new(None)
+    }
+}
+
+/// Frees the outcomes at once, because the last command in flight may take seconds.
+impl Drop for Outcomes {
+    fn drop(&mut self) {
+        let closed = ChannelState { is_closed: true, ..Default::default() };
+        // The waker is dropped after the lock is released, because that can drop a task.
+        let _old = std::mem::replace(&mut *self.0.state.lock(), closed);
     }
 }
 
@@ -88,15 +135,12 @@ impl Default for Outcomes {
 #[derive(Debug)]
 pub(crate) struct Reply {
     to: Option<To>,
-    pub(crate) relay: Option<Arc<ReplyRelay>>,
 }
-
-pub(crate) type ReplyRelay = Relay<(Reply, CommandResult)>;
 
 #[derive(Debug)]
 enum To {
-    One(oneshot::Sender<CommandResult>),
-    Number(usize, mpsc::UnboundedSender<(usize, CommandResult)>),
+    /// The caller, with its number for the command.
+    Caller(usize, Arc<Channel>),
     /// One part of a split renewal, with the index of its first item.
     Part(usize, Arc<Mutex<Parts>>),
 }
@@ -163,8 +207,9 @@ fn worse(one: Fault, other: Fault) -> Fault {
 }
 
 impl Reply {
-    const fn to(to: To) -> Self {
-        Self { to: Some(to), relay: None }
+    /// Whether the caller is on another thread than the proposer.
+    pub(super) fn is_relayed(&self) -> bool {
+        matches!(&self.to, Some(To::Caller(_, channel)) if channel.relay.is_some())
     }
 
     /// Sends the outcome to the caller, if it still waits.
@@ -183,26 +228,20 @@ impl Reply {
         let (first, parts) = match self.to.take() {
             Some(To::Part(first, parts)) => (first, parts),
             whole => {
-                let whole = Self { to: whole, relay: self.relay.take() };
-                let parts = Parts { whole, unanswered: 1, answered: Vec::new() };
+                let parts =
+                    Parts { whole: Self { to: whole }, unanswered: 1, answered: Vec::new() };
                 (0, Arc::new(Mutex::new(parts)))
             }
         };
         parts.lock().unanswered += 1;
         self.to = Some(To::Part(first + items, parts.clone()));
-        Self::to(To::Part(first, parts))
+        Self { to: Some(To::Part(first, parts)) }
     }
 
     fn deliver(&mut self, outcome: CommandResult) {
-        if let Some(relay) = self.relay.take() {
-            return relay.on_outcome((Self { to: self.to.take(), relay: None }, outcome));
-        }
         match self.to.take() {
-            Some(To::One(one)) => drop(one.send(outcome)),
-            Some(To::Number(number, all)) => drop(all.send((number, outcome))),
-            Some(To::Part(first, parts)) => {
-                parts.lock().answer(first, outcome);
-            }
+            Some(To::Caller(number, channel)) => channel.send(number, outcome),
+            Some(To::Part(first, parts)) => parts.lock().answer(first, outcome),
             None => {}
         }
     }
@@ -233,7 +272,7 @@ mod tests {
 
     #[test]
     fn every_number_is_told_once_and_one_that_was_dismissed_never() {
-        let mut outcomes = Outcomes::new();
+        let mut outcomes = Outcomes::default();
         let [first, second, third] = [1, 2, 3].map(|number| outcomes.promise(number));
         assert!(outcomes.next().now_or_never().is_none());
         drop(third);
@@ -244,6 +283,21 @@ mod tests {
         let (number, result) = outcomes.next().now_or_never().expect("result");
         assert!(number == 1 && matches!(result, Err(Fault::ShuttingDown)));
         assert!(outcomes.next().now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn outcomes_wake_their_receiver_through_its_relay() {
+        let relay = Arc::<Relay>::default();
+        let mut outcomes = Outcomes::new(Some(relay.clone()));
+        let replies = [1, 2].map(|number| outcomes.promise(number));
+        let mut receiver =
+            tokio::spawn(async move { [outcomes.next().await.0, outcomes.next().await.0] });
+        tokio::task::yield_now().await;
+        drop(replies);
+        tokio::task::yield_now().await;
+        assert!((&mut receiver).now_or_never().is_none(), "the relay has not run yet");
+        tokio::spawn(relay.run(|| {}));
+        assert_eq!(receiver.await.expect("no panic"), [1, 2]);
     }
 
     fn renewed(revision: u64, items: usize) -> CommandResult {

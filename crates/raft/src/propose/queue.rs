@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_command_that_was_refused_is_not_answered_a_second_time() {
-        let (queue, mut outcomes) = (queue(1, 10), Outcomes::new());
+        let (queue, mut outcomes) = (queue(1, 10), Outcomes::default());
         for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
             let (command, reply) = (acquire("a"), outcomes.promise(number));
             let queued =

@@ -45,7 +45,7 @@ impl<I: Instant> Waiter<I> {
 impl<I> Waiter<I> {
     /// Whether a relay wakes the proposer for this command.
     pub(super) fn is_relayed(&self) -> bool {
-        self.reply.relay.is_some()
+        self.reply.is_relayed()
     }
 
     pub(crate) fn answer(self, outcome: Result<Outcome, Fault>) {

@@ -46,10 +46,10 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(limits: &NodeLimits) -> Self {
+    pub(super) fn new(outcomes: Outcomes, limits: &NodeLimits) -> Self {
         Self {
             in_flight: Slab::new(),
-            outcomes: Outcomes::new(),
+            outcomes,
             renewals: 0,
             claims: 0,
             renewals_max: limits.session_renewals_max(),
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_renewal_is_taken_in_beside_as_many_acquires_as_may_be() {
         let limits = NodeLimits { session_attempts_max: 1, ..NodeLimits::default() };
-        let mut attempts = Attempts::new(&limits);
+        let mut attempts = Attempts::new(Outcomes::default(), &limits);
         let encode: Encode = |_| unreachable!("it gets no outcome");
         let counted = (&leasehold_access::rpcs::ACQUIRE, Instant::now());
         attempts.in_flight.insert(Attempt { number: 1, encode, counted, by_token: 0, claims: 0 });

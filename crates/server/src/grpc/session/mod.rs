@@ -82,7 +82,7 @@ impl Call for Inbound {
             context,
             is_reading: true,
             backoff: Backoff::default(),
-            attempts: Attempts::new(&pipeline.limits),
+            attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.limits),
             follower,
             following,
             followed: HashMap::new(),
