@@ -954,6 +954,8 @@ pub mod session_response {
         /// this stream is not pushed, because its answer reports it. If the stream has presented only the token, and the client
         /// may not inspect the resource, then resource and holder are "(hidden)", and there is no note.
         ///
+        /// Events of different claims can be pushed in any order.
+        ///
         /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a claim, so the
         /// last `valid_for` of the waiting claim still holds. If little of it is left, renew the claim before you act on it.
         #[prost(message, tag = "8")]

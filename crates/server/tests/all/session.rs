@@ -195,6 +195,31 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     assert_eq!(session.pushed().await.token, next.token);
 }
 
+/// These requests arrive before a lease has its subscription.
+#[tokio::test]
+async fn right_after_a_grant_only_a_successful_release_on_the_session_ends_its_pushes() {
+    let cluster = Cluster::start(1).await;
+    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+    let release = |resource: &str, token| {
+        Command::Release(pb::ReleaseRequest {
+            resource: resource.into(),
+            token,
+            work_stopped: false,
+        })
+    };
+    for _ in 0..20 {
+        let token =
+            lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await).token;
+        let renew = pb::RenewRequest { tokens: vec![token], request_ids: vec![] };
+        session.send(Command::Renew(renew)).await;
+        assert!(matches!(session.ask(release("r", token)).await, Message::Released(_)));
+        let kept = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
+        failure_of(session.ask(release("r", kept.token)).await);
+        crate::common::release(&mut cluster.lease(0), &kept).await;
+        assert_eq!(session.pushed().await.token, kept.token);
+    }
+}
+
 #[tokio::test]
 async fn a_session_that_breaks_ends_nothing() {
     let cluster = Cluster::start_with(1, "sessions_max = 1").await;

@@ -9,7 +9,7 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_core::{Command, Outcome};
 use leasehold_limits::{Limit, NodeLimits};
 use leasehold_raft::{Node, Outcomes};
-use leasehold_types::{Fault, Source};
+use leasehold_types::{Fault, FencingToken, Source};
 use slab::Slab;
 use tokio::time::Instant;
 
@@ -27,8 +27,15 @@ pub(super) struct Attempt {
     pub(super) counted: (&'static Rpc, Instant),
     /// See [`renewed_by_token`].
     pub(super) by_token: usize,
+    /// See [`released_by`].
+    pub(super) releases: Option<FencingToken>,
     /// See [`renewed_by`].
     claims: usize,
+}
+
+/// The token of the lease that a command releases.
+pub(super) fn released_by(command: &Command) -> Option<FencingToken> {
+    if let Command::Release { token, .. } = command { Some(*token) } else { None }
 }
 
 pub(super) type Completion = (Attempt, Result<Outcome, Fault>);
@@ -71,10 +78,11 @@ impl Attempts {
         counted: (&'static Rpc, Instant),
     ) -> Result<(), Fault> {
         let (claims, by_token) = (renewed_by(&command), renewed_by_token(&command));
+        let releases = released_by(&command);
         self.admit(claims > 0)?;
         let entry = self.in_flight.vacant_entry();
         node.propose_into(source, command, &self.outcomes, entry.key())?;
-        entry.insert(Attempt { number, encode, counted, by_token, claims });
+        entry.insert(Attempt { number, encode, counted, by_token, releases, claims });
         self.renewals += usize::from(claims > 0);
         self.claims += claims;
         Ok(())
@@ -99,7 +107,16 @@ impl Attempts {
 
     /// Waits for the next outcome. Never returns if there are no unanswered requests.
     pub(super) async fn next(&mut self) -> Completion {
-        let (key, outcome) = self.outcomes.next().await;
+        let next = self.outcomes.next().await;
+        self.complete(next)
+    }
+
+    /// Returns the next outcome if it has arrived.
+    pub(super) fn try_next(&mut self) -> Option<Completion> {
+        self.outcomes.try_next().map(|next| self.complete(next))
+    }
+
+    fn complete(&mut self, (key, outcome): (usize, Result<Outcome, Fault>)) -> Completion {
         let attempt = self.in_flight.remove(key);
         self.renewals -= usize::from(attempt.claims > 0);
         self.claims -= attempt.claims;
@@ -117,7 +134,14 @@ mod tests {
         let mut attempts = Attempts::new(Outcomes::default(), &limits);
         let encode: Encode = |_| unreachable!("it gets no outcome");
         let counted = (&leasehold_access::rpcs::ACQUIRE, Instant::now());
-        attempts.in_flight.insert(Attempt { number: 1, encode, counted, by_token: 0, claims: 0 });
+        attempts.in_flight.insert(Attempt {
+            number: 1,
+            encode,
+            counted,
+            by_token: 0,
+            releases: None,
+            claims: 0,
+        });
         assert_eq!(attempts.admit(false), Err(limits.session_attempts_max().exceeded()));
         assert_eq!(attempts.admit(true), Ok(()));
     }

@@ -17,6 +17,7 @@ mod attempts;
 mod backoff;
 mod released_tokens;
 mod replies;
+mod young_leases;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +30,14 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Request;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire, proof_to_wire};
-use leasehold_core::{Answer, Command, Outcome};
+use leasehold_core::{Answer, Outcome};
 use leasehold_host::Context;
 use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, QuotaPermit};
 use leasehold_net::{Runtime, STREAM_BYTES};
 use leasehold_types::{
-    BadField, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision, Standing,
+    BadField, Event, EventKind, Fault, FencingToken, HIDDEN_NAME, RequestId, ResourceName,
+    Revision, Standing,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,11 +46,12 @@ use tonic::{Status, Streaming};
 use crate::hub::{Follower, Following, is_end};
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, claims_in, encode};
-use attempts::{Attempts, Completion, Encode};
+use attempts::{Attempts, Completion, Encode, released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
 use replies::Replies;
 pub(crate) use replies::ReplyStream;
+use young_leases::YoungLeases;
 
 /// After this many commands and renewed claims, the session lets other tasks run, because a client
 /// that renews thousands of leases at a time must not delay other clients.
@@ -86,6 +89,7 @@ impl Call for Inbound {
             follower,
             following,
             followed: HashMap::new(),
+            young_leases: YoungLeases::default(),
             released_tokens: ReleasedTokens::default(),
             cluster: pipeline.cluster.clone(),
         };
@@ -110,8 +114,9 @@ struct Session {
     attempts: Attempts,
     follower: Follower,
     following: Following,
-    /// The claims whose events this session has subscribed to.
+    /// The claims whose events the client gets. Those in `young_leases` have no subscription yet.
     followed: HashMap<RequestId, Followed>,
+    young_leases: YoungLeases,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
     permit: PoolPermit,
@@ -146,9 +151,15 @@ impl Session {
             tokio::select! {
                 biased;
                 first = self.attempts.next() => items = self.on_completions(first, replies).await?,
-                Some(event) = self.following.events.recv() => self.on_event(*event, replies)?,
+                Some(first) = self.following.events.recv() => {
+                    items = self.on_events(&first, replies)?;
+                }
                 Ok(full) = &mut self.permit.evicted, if self.is_reading => {
                     (self.is_reading, end) = (false, Err(full.into()));
+                }
+                () = runtime.sleep_until_some(self.young_leases.next_tick) => {
+                    let claims = self.young_leases.tick(runtime.now());
+                    self.subscribe(claims).await?;
                 }
                 first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
                     match self.on_requests(first, inbound, replies) {
@@ -270,8 +281,7 @@ impl Session {
         pipeline.prepare(context, &request).map_err(count)?;
         let command = request.decode(pipeline, context).map_err(|it| count(it.into()))?;
         pipeline.admit(context, &command).map_err(|it| count(it.into()))?;
-        let released =
-            if let Command::Release { token, .. } = command { Some(token) } else { None };
+        let released = released_by(&command);
         let begun = self.attempts.begin(
             &pipeline.node,
             context.source(),
@@ -296,26 +306,36 @@ impl Session {
     ) -> Result<usize, Problem> {
         if self.following.take_missed() {
             while let Ok(event) = self.following.events.try_recv() {
-                self.on_event(*event, replies)?;
+                self.on_event(&event, replies)?;
             }
             // The old follower's subscriptions must end, because the quota no longer counts them.
             (self.follower, self.following) = Follower::new();
             self.followed.clear();
+            self.young_leases.stop();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
+        let mut answers = Vec::new();
         let now = self.pipeline.node.runtime().now();
         // Requests that were read together share one subtraction, because it is not cheap.
         let mut last = (now, Duration::ZERO);
         while let Some((attempt, outcome)) = next {
-            items += match &outcome {
-                Ok(Outcome { answer: Answer::Renewed(items), .. }) => items.len().max(1),
+            let claims = match &outcome {
+                Ok(Outcome { answer: Answer::Renewed(claims), .. }) => claims.len().max(1),
                 Ok(_) | Err(_) => 1,
             };
+            items += claims;
+            // Earlier answers must not wait with a large renewal.
+            if claims > 1 && self.context.call.is_bursting() {
+                replies.push_all(std::mem::take(&mut answers))?;
+            }
             if let Ok(outcome) = &outcome {
                 Pipeline::wait_to_finish(&self.context, outcome, self.attempts.claims).await?;
             }
+            if let Some(token) = attempt.releases {
+                self.on_release(token, &outcome);
+            }
             let answer = outcome.map_err(Problem::from).and_then(|mut outcome| {
-                self.follow(&mut outcome, attempt.by_token, &mut new_claims);
+                self.follow(&mut outcome, attempt.by_token, now, &mut new_claims);
                 (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
             });
             let (monitor, (rpc, began)) = (&self.pipeline.monitor, attempt.counted);
@@ -324,17 +344,20 @@ impl Session {
                 last = (began, now - began);
             }
             monitor.time(rpc, last.1);
-            replies.push(attempt.number, answer.unwrap_or_else(|problem| failed(&problem)))?;
-            next = if self.has_done_enough(items) {
-                None
-            } else {
-                self.attempts.next().now_or_never()
-            };
+            let message = Some(answer.unwrap_or_else(|problem| failed(&problem)));
+            answers.push(pb::SessionResponse { attempt: attempt.number, message });
+            next = if self.has_done_enough(items) { None } else { self.attempts.try_next() };
         }
-        if !new_claims.is_empty() {
-            self.pipeline.hub.follow(new_claims, &self.follower).await?;
-        }
+        replies.push_all(answers)?;
+        self.subscribe(new_claims).await?;
         Ok(items)
+    }
+
+    async fn subscribe(&mut self, claims: Vec<(RequestId, Revision)>) -> Result<(), Fault> {
+        if claims.is_empty() {
+            return Ok(());
+        }
+        self.pipeline.hub.follow(claims, &self.follower).await
     }
 
     /// Remembers the claims in an outcome. Adds those to `new` that need a subscription.
@@ -342,6 +365,7 @@ impl Session {
         &mut self,
         outcome: &mut Outcome,
         by_token: usize,
+        now: Instant,
         new: &mut Vec<(RequestId, Revision)>,
     ) {
         for (at, claim) in claims_in(&mut outcome.answer) {
@@ -354,12 +378,25 @@ impl Session {
                 }
             }
             let followed = self.followed.entry(claim.request).or_insert_with(|| {
-                new.push((claim.request, outcome.revision));
+                if !self.young_leases.add(claim, outcome.revision, now) {
+                    new.push((claim.request, outcome.revision));
+                }
                 Followed::default()
             });
             let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
             followed.is_known |= at >= by_token;
             followed.waits_for = is_waiting.then(|| claim.resource.clone());
+        }
+    }
+
+    /// After a failed release, the lease's end must be pushed as before. After a successful one, a
+    /// lease without a subscription is forgotten here, because no event will report its end.
+    fn on_release(&mut self, token: FencingToken, outcome: &Result<Outcome, Fault>) {
+        if !matches!(outcome, Ok(Outcome { answer: Answer::Released { .. }, .. })) {
+            self.released_tokens.remove(token);
+        } else if let Some(request) = self.young_leases.remove(token) {
+            self.followed.remove(&request);
+            self.released_tokens.remove(token);
         }
     }
 
@@ -375,8 +412,21 @@ impl Session {
         }
     }
 
-    fn on_event(&mut self, event: Event, replies: &Replies) -> Result<(), Problem> {
-        let is_known = match is_end(&event) {
+    /// Handles this event and others that have arrived, up to [`TOGETHER`]. Returns their number.
+    fn on_events(&mut self, first: &Event, replies: &Replies) -> Result<usize, Problem> {
+        self.on_event(first, replies)?;
+        let mut items = 1;
+        while !self.has_done_enough(items)
+            && let Ok(event) = self.following.events.try_recv()
+        {
+            self.on_event(&event, replies)?;
+            items += 1;
+        }
+        Ok(items)
+    }
+
+    fn on_event(&mut self, event: &Event, replies: &Replies) -> Result<(), Problem> {
+        let is_known = match is_end(event) {
             true => self.followed.remove(&event.request).map(|followed| followed.is_known),
             false => self.followed.get_mut(&event.request).map(|followed| {
                 if matches!(event.kind, EventKind::Granted { .. }) {
@@ -385,10 +435,10 @@ impl Session {
                 followed.is_known
             }),
         };
-        if self.released_tokens.take(&event) {
+        if self.released_tokens.take(event) {
             return Ok(());
         }
-        let mut pushed = event_to_wire(&event);
+        let mut pushed = event_to_wire(event);
         if is_known == Some(true) {
             pushed.request_id = id_to_wire(event.request);
             if let EventKind::Granted { token, .. } = event.kind {

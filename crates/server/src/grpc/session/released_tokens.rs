@@ -41,6 +41,11 @@ impl ReleasedTokens {
         }
     }
 
+    /// Forgets a lease whose release has failed, or for which no end event will arrive.
+    pub(super) fn remove(&mut self, token: FencingToken) {
+        self.tokens.remove(&token);
+    }
+
     /// Whether the event is the end of a lease that this session released. True only once for each
     /// lease.
     pub(super) fn take(&mut self, event: &Event) -> bool {

@@ -23,7 +23,7 @@ type Reply = Result<pb::SessionResponse, Status>;
 /// The sending end, for the session.
 #[derive(Debug)]
 pub(super) struct Replies {
-    queue: mpsc::UnboundedSender<(Reply, Option<HeldBytes>)>,
+    queue: mpsc::UnboundedSender<(Vec<Reply>, Option<HeldBytes>)>,
     call: CallInfo,
 }
 
@@ -33,7 +33,12 @@ pub(crate) type ReplyStream = BoxStream<'static, Reply>;
 pub(super) fn replies(call: CallInfo) -> (Replies, ReplyStream) {
     let (queue, mut receiver) = mpsc::unbounded_channel();
     let queued = stream::poll_fn(move |context| receiver.poll_recv(context));
-    (Replies { queue, call }, queued.map(|(reply, _held)| reply).boxed())
+    let one_by_one = |(replies, held): (Vec<Reply>, _)| {
+        stream::iter(replies).inspect(move |_| {
+            let _lives_as_long = &held;
+        })
+    };
+    (Replies { queue, call }, queued.flat_map(one_by_one).boxed())
 }
 
 impl Replies {
@@ -42,17 +47,23 @@ impl Replies {
     /// # Errors
     /// The problem to end the stream with, if the client does not read.
     pub(super) fn push(&self, attempt: u64, message: Message) -> Result<(), Problem> {
-        let reply = pb::SessionResponse { attempt, message: Some(message) };
-        let held = self.call.hold(reply.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES)?;
+        self.push_all(vec![pb::SessionResponse { attempt, message: Some(message) }])
+    }
+
+    /// Like [`Self::push`], for all of `replies`. They count against the limit as one.
+    pub(super) fn push_all(&self, replies: Vec<pb::SessionResponse>) -> Result<(), Problem> {
+        let bytes =
+            replies.iter().map(|it| it.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES);
+        let held = self.call.hold(bytes.sum())?;
         // Fails if the client is gone, which the session learns from `closed`.
-        let _ = self.queue.send((Ok(reply), Some(held)));
+        let _ = self.queue.send((replies.into_iter().map(Ok).collect(), Some(held)));
         Ok(())
     }
 
     /// Ends the stream with an error status. If [`Replies`] is dropped without this call, the
     /// stream ends without an error.
     pub(super) fn fail(&self, problem: Problem) {
-        let _ = self.queue.send((Err(problem.into()), None));
+        let _ = self.queue.send((vec![Err(problem.into())], None));
     }
 
     /// Returns when the client is gone.
