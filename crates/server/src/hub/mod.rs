@@ -43,8 +43,8 @@ const REQUESTS_MAX: usize = 1_024;
 /// a subscription ends the pause.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Gets each change before any client does. If the hub has lost changes before this one, it also
-/// gets the revision up to which they are lost.
+/// Gets each change before any watch or subscription does. If the hub has lost changes before this
+/// one, it also gets the revision up to which they are lost.
 pub(crate) type Observer = Box<dyn Fn(&Change, Option<Revision>) + Send>;
 
 /// The hub's state: recent events for watches, and the followers of each claim.
