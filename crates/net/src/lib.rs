@@ -25,6 +25,7 @@ pub use accept::http::{HttpHandler, serve_http};
 pub use accept::routes::{Answer, Routes};
 pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
 pub use accept::source::Remote;
+pub use accept::work::requeue;
 pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
     TlsConnector, channel, endpoint, for_cluster,

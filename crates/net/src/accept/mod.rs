@@ -11,4 +11,4 @@ pub(crate) mod routes;
 pub(crate) mod serve;
 mod slot;
 pub(crate) mod source;
-mod work;
+pub(crate) mod work;

@@ -113,7 +113,7 @@ impl FreeItems {
 
 /// Puts this task behind those that are ready. `yield_now` would not keep the order of the tasks
 /// that wait, so one of them could starve.
-pub(crate) async fn requeue() {
+pub async fn requeue() {
     let mut has_waited = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_waited, true) {

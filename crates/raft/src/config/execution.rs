@@ -35,17 +35,3 @@ impl Execution {
         }
     }
 }
-
-/// Lets the other ready tasks run, on any runtime.
-pub(crate) async fn yield_once() {
-    let mut yielded = false;
-    std::future::poll_fn(|context| {
-        if yielded {
-            return std::task::Poll::Ready(());
-        }
-        yielded = true;
-        context.waker().wake_by_ref();
-        std::task::Poll::Pending
-    })
-    .await;
-}

@@ -18,12 +18,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::append_reply::Outcome;
+use leasehold_net::requeue;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::transport::{Messages, Replies};
-use crate::config::execution::yield_once;
 use crate::library::types::AppendRequest;
 
 /// Longer intervals save little more, and a stall of a needed follower would cost that much more.
@@ -103,7 +103,7 @@ pub(super) fn in_turn(
         let is_second = index.is_some_and(|it| acknowledged_max.fetch_max(it, Relaxed) >= it);
         async move {
             if is_second {
-                yield_once().await;
+                requeue().await;
             }
             reply
         }

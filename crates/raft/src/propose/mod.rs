@@ -32,6 +32,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_clock::Clock;
 use leasehold_core::Command;
 use leasehold_limits::table::QUEUE_WAIT;
+use leasehold_net::requeue;
 use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
@@ -42,7 +43,6 @@ use self::proposal::Reply;
 use self::queue::Queue;
 use self::queued::{Origin, Queued};
 use crate::config::Limits;
-use crate::config::execution::yield_once;
 use crate::config::timing::IDLE_MAX;
 use crate::peer::leader_view::{LeaderView, ServerMetricsWatch};
 use crate::peer::quorum_gate::Majority;
@@ -138,7 +138,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             Ok(()) = self.leadership.changed() => {}
             Ok(()) = self.progress.changed(), if awaits_anchor => {}
             // The commands of other ready tasks get into the same batch.
-            () = self.queue.arrived(), if may_send => yield_once().await,
+            () = self.queue.arrived(), if may_send => requeue().await,
             () = idle => {}
         }
         true
