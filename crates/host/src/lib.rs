@@ -1,8 +1,8 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
 //! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), `connect` (HTTP/JSON), `monitor` (metrics and probes), then `log` with its
-//! parts `stderr` and `repeats`.
+//! (who sent a request), `unary` (gRPC), `connect` (HTTP/JSON), `monitor` (metrics and probes),
+//! then `log` with its parts `stderr` and `repeats`.
 //!
 //! Invariants:
 //! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log
@@ -23,6 +23,7 @@ mod security;
 mod stderr;
 mod stopping;
 mod task;
+pub mod unary;
 
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_setting, variable_name};

@@ -25,12 +25,11 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::unary::{ENVELOPE_BYTES, announced_bytes, envelope_header, is_one_message};
 use error::Error;
 use json::Converter;
 use method::{Calls, Method};
 
-/// The header of a message in gRPC and in Connect's streams: flags, and four bytes of length.
-const ENVELOPE_BYTES: usize = 5;
 /// The flag of the last message of a stream.
 const END_STREAM: u8 = 2;
 
@@ -169,8 +168,7 @@ impl Connect {
     /// Converts the body of a request to a protobuf message.
     async fn decode(&self, call: Call, info: &CallInfo, mut body: Bytes) -> Result<Bytes, Problem> {
         if call.method.calls == Calls::Watch {
-            let length = body.len().saturating_sub(ENVELOPE_BYTES);
-            if !body.starts_with(&envelope_header(0, length)) {
+            if !is_one_message(&body) {
                 let allowed = "a zero byte, the length of the message in four bytes, the message";
                 return Err(BadField::new("body", "no envelope", allowed).into());
             }
@@ -221,10 +219,8 @@ impl Messages {
     /// `None` after the last message of a call that has succeeded.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some([_, length @ ..]) = self.buffer.first_chunk::<ENVELOPE_BYTES>()
-                && let end = ENVELOPE_BYTES + u32::from_be_bytes(*length) as usize
-                && self.buffer.len() >= end
-            {
+            let end = announced_bytes(&self.buffer);
+            if (ENVELOPE_BYTES..=self.buffer.len()).contains(&end) {
                 return Ok(Some(self.buffer.split_to(end).freeze().slice(ENVELOPE_BYTES..)));
             }
             // An idle stream must not keep the memory of its largest message.
@@ -259,11 +255,6 @@ fn check_status(headers: &HeaderMap) -> Result<(), Status> {
 /// The value of a header, or `?` if it is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
-}
-
-fn envelope_header(flags: u8, length: usize) -> [u8; ENVELOPE_BYTES] {
-    let [a, b, c, d] = (length as u32).to_be_bytes();
-    [flags, a, b, c, d]
 }
 
 fn envelope(flags: u8, message: &[u8]) -> Bytes {

@@ -356,3 +356,23 @@ async fn a_revision_from_the_future_cannot_be_watched() {
     };
     assert_eq!(asked, u64::MAX);
 }
+
+#[tokio::test]
+async fn a_request_that_is_compressed_or_too_large_is_refused_with_what_to_do() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let encoded = |encoding: &str| {
+        let mut request = tonic::Request::new(acquire("jobs/a"));
+        request.metadata_mut().insert("grpc-encoding", encoding.parse().unwrap());
+        request
+    };
+    let refused = client.acquire(encoded("gzip")).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::Unimplemented);
+    assert_eq!(refused.metadata().get("grpc-accept-encoding").unwrap(), "identity");
+
+    let refused = client.acquire(acquire(&"a".repeat(2 << 20))).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::OutOfRange);
+    assert!(refused.message().contains("message_bytes_max"), "{refused}");
+
+    client.acquire(encoded("identity")).await.unwrap();
+}

@@ -49,8 +49,7 @@ use crate::pipeline::{Call, LeaseCommand, Pipeline, claims_in, encode};
 use attempts::{Attempts, Completion, Encode, released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
-use replies::Replies;
-pub(crate) use replies::ReplyStream;
+use replies::{Replies, ReplyStream};
 use young_leases::YoungLeases;
 
 /// After this many commands and renewed claims, the session lets other tasks run, because a client
@@ -60,7 +59,7 @@ const TOGETHER: usize = 256;
 /// A session takes this many subscriptions from the quota at a time. The first ones are free.
 const SUBSCRIPTIONS_TOGETHER: usize = 16;
 
-type Inbound = Streaming<pb::SessionRequest>;
+pub(super) type Inbound = Streaming<pb::SessionRequest>;
 
 impl Call for Inbound {
     const RPC: Rpc = rpcs::SESSION;
