@@ -85,7 +85,7 @@ impl Services {
             if let Err(status) = unary::refuse_compression(request.metadata()) {
                 return Box::pin(ready(Ok(status.into_http())));
             }
-            let (context, cluster_id) = caller(&pipeline, &request);
+            let (context, cluster_id) = context_of(&pipeline, &request);
             let body = request.into_inner();
             let answer = async move {
                 let bytes_max = pipeline.limits.message_bytes_max;
@@ -99,7 +99,10 @@ impl Services {
 }
 
 /// Who calls, and which cluster the client expects.
-fn caller<T>(pipeline: &Pipeline, request: &Request<T>) -> (Context, Option<AsciiMetadataValue>) {
+fn context_of<T>(
+    pipeline: &Pipeline,
+    request: &Request<T>,
+) -> (Context, Option<AsciiMetadataValue>) {
     (pipeline.protection.context(request), request.metadata().get(CLUSTER_ID_HEADER).cloned())
 }
 
@@ -115,7 +118,7 @@ async fn stream<C: Call<Response: Stream>>(
     pipeline: Arc<Pipeline>,
     request: Request<C>,
 ) -> Result<Response<C::Response>, Status> {
-    let (context, cluster_id) = caller(&pipeline, &request);
+    let (context, cluster_id) = context_of(&pipeline, &request);
     let cluster_id = cluster_id.as_ref().map(AsciiMetadataValue::as_bytes);
     Ok(Response::new(pipeline.call(context, cluster_id, request.into_inner()).await?))
 }
