@@ -5,12 +5,12 @@
 //! hundreds of calls under way, these do not fit into the processor's cache
 //! (`tests/cost/README.md`).
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::convert::Infallible;
 
 use bytes::{Buf, Bytes};
+use futures_util::stream;
 use http_body::Frame;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::Response;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
@@ -90,7 +90,10 @@ pub fn answer(message: &impl Message) -> Response<Body> {
     let mut bytes = Vec::with_capacity(ENVELOPE_BYTES + length);
     bytes.extend(envelope_header(0, length));
     message.encode(&mut bytes).expect("a vector has room for any message");
-    let mut response = Response::new(Body::new(Answer(Some(bytes.into()))));
+    let status = one_header(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
+    let frames = [Frame::data(Bytes::from(bytes)), Frame::trailers(status)];
+    let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
+    let mut response = Response::new(Body::new(body));
     *response.headers_mut() = one_header(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
@@ -102,33 +105,9 @@ fn one_header(name: HeaderName, value: HeaderValue) -> HeaderMap {
     headers
 }
 
-/// The message, then empty until the status is sent, then `None`.
-struct Answer(Option<Bytes>);
-
-impl http_body::Body for Answer {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = self.0.take().map(|message| {
-            if message.is_empty() {
-                let ok = const { HeaderValue::from_static("0") };
-                return Frame::trailers(one_header(Status::GRPC_STATUS, ok));
-            }
-            self.0 = Some(Bytes::new());
-            Frame::data(message)
-        });
-        Poll::Ready(frame.map(Ok))
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt, stream};
-    use http_body_util::StreamBody;
+    use futures_util::FutureExt;
     use tonic::Code;
 
     use super::*;
