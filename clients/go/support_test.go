@@ -27,6 +27,8 @@ var (
 	binary = cmp.Or(os.Getenv("LEASEHOLD_BINARY"), "leasehold")
 	// lookUps counts the questions to the name server, which never answers.
 	lookUps atomic.Int64
+	// portsTried keeps freeAddress from returning a port twice.
+	portsTried atomic.Int64
 )
 
 func TestMain(m *testing.M) {
@@ -134,29 +136,40 @@ func command(t *testing.T, arguments ...string) string {
 	return string(output)
 }
 
-// startCluster starts another cluster of one node on a loopback address of its own, and returns that address. The node
-// tells clients an address that they cannot reach, as behind a balancer. The options are for "leasehold cluster init".
+// freeAddress returns a free port of 127.0.0.1, which is the only loopback address of macOS. The ports are below those of
+// "leasehold dev" and of outgoing connections, which could take one before its node listens.
+func freeAddress() string {
+	for {
+		address := fmt.Sprintf("127.0.0.1:%d", 8_000+os.Getpid()%100*20+int(portsTried.Add(1)))
+		socket, err := net.Dial("tcp", address)
+		if err != nil {
+			return address
+		}
+		socket.Close()
+	}
+}
+
+// startCluster starts another cluster of one node, and returns its address. The node tells clients an address that they
+// cannot reach, as behind a balancer. The options are for "leasehold cluster init".
 func startCluster(t *testing.T, settings string, options ...string) string {
 	t.Helper()
-	var random [3]byte
-	rand.Read(random[:])
-	host, folder := net.IPv4(127, random[0]|1, random[1], random[2]&0xfe).String(), t.TempDir()
+	address, folder := freeAddress(), t.TempDir()
 	config := write(t, folder, "node.toml", fmt.Sprintf(`cluster_name = "other"
 		name = "node"
 		data_dir = "%s/data"
-		client_listen = "%s:7100"
+		client_listen = %q
 		client_address = "127.0.0.1:1"
-		peer_listen = "%[2]s:7200"
-		%s`, folder, host, settings))
+		peer_listen = %q
+		%s`, folder, address, freeAddress(), settings))
 	// The node ends with its input, even if the test panics.
 	node := exec.Command("sh", "-c", `"$0" server --config "$1" & read -r _; kill -9 $!; wait`, binary, config)
 	node.Env = []string{"PATH=" + os.Getenv("PATH")}
 	input, err := node.StdinPipe()
 	must(t, errors.Join(err, node.Start()))
 	t.Cleanup(func() { must(t, errors.Join(input.Close(), node.Wait())) })
-	init := []string{"cluster", "init", "--timeout", patience.String(), "--single", startRelay(t, host+":7100").address}
+	init := []string{"cluster", "init", "--timeout", patience.String(), "--single", startRelay(t, address).address}
 	command(t, append(init, options...)...)
-	return host + ":7100"
+	return address
 }
 
 func write(t *testing.T, folder, name, content string) string {
