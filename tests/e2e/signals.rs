@@ -38,6 +38,9 @@ const SUSPENDING: [Signal; 2] = [SIGTSTP, SIGSTOP];
 const KILLED: i32 = -9;
 const LEASE_LOST: i32 = 76;
 
+/// The `sh` of macOS is bash 3.2, which runs a trap twice or crashes if two signals come together.
+const SHELL: &str = if cfg!(target_os = "macos") { "/bin/dash" } else { "sh" };
+
 /// The job logs its processes, the signals that it traps, and its exit. It exits when it reads
 /// `exit`.
 const JOB: &str = r#"
@@ -298,7 +301,7 @@ impl<'a> Trial<'a> {
         let mut command =
             stage.cluster.command_with_default_signals(&[series.subcommand, &resource, ttl]);
         command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
-        command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
+        command.args(["--", SHELL, "-c", JOB]).current_dir(stage.cluster.directory());
         command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);
         command.env("STATUS", series.status.to_string());
         command.env("DAEMON", series.has_daemon.to_string());
