@@ -161,7 +161,8 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
     let record =
         [&[0x16, 3, 1, 0x40, 0][..], &[1, 0xFF, 0xFF, 0xFF], &[0; (16 << 10) - 4]].concat();
     for number in 0..400 {
-        let address = cluster.address(0).to_owned();
+        // One after the other, because macOS limits the backlog to 128.
+        let mut stream = tokio::net::TcpStream::connect(cluster.address(0)).await.unwrap();
         let bytes = match number % 4 {
             0 => Vec::new(),
             1 => record[..100].to_vec(),
@@ -169,7 +170,6 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
             _ => b"\x16 this is no handshake".to_vec(),
         };
         strangers.spawn(async move {
-            let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
             // Fails if the node closes the connection before it has read all.
             let _ = stream.write_all(&bytes).await;
             let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -179,8 +179,7 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
     for number in 0..20 {
         ann.acquire(&format!("jobs/{number}")).ttl(TTL).await.unwrap().check().unwrap();
     }
-    let ended = async { while strangers.join_next().await.is_some() {} };
-    tokio::time::timeout(TIMEOUT, ended).await.expect("the node closes all of them");
+    tokio::time::timeout(TIMEOUT, strangers.join_all()).await.expect("the node closes all of them");
 }
 
 #[test]
