@@ -21,7 +21,7 @@ async fn grants_over_a_change_of_leader(stderr: fn() -> Stdio) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "only Linux has /dev/full")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs /dev/full")]
 async fn a_full_log_disk_costs_log_lines_and_nothing_else() {
     grants_over_a_change_of_leader(|| full_disk().unwrap()).await;
 }

@@ -65,9 +65,9 @@ mod linux {
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 #[allow(missing_docs, reason = "the variant for Linux has them")]
 mod portable {
-    use std::io;
     use std::path::Path;
     use std::process::Command;
+    use std::{fs, io};
 
     use rustix::io::Errno;
     use rustix::process::{Pid, test_kill_process};
@@ -87,8 +87,11 @@ mod portable {
     }
 
     fn ps(arguments: &[&str]) -> String {
-        let output = Command::new("ps").args(arguments).output().expect("POSIX has `ps`");
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        // On macOS, a daemon that another thread starts could inherit a pipe, and keep it open.
+        let output = tempfile::NamedTempFile::new().expect("a file for the output");
+        let stdout = output.reopen().expect("the file exists");
+        Command::new("ps").args(arguments).stdout(stdout).status().expect("POSIX has `ps`");
+        fs::read_to_string(output).expect("`ps` prints text")
     }
 
     pub fn last_cpu() -> io::Result<usize> {
