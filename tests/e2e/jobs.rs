@@ -219,6 +219,19 @@ async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
 }
 
 #[tokio::test]
+async fn the_job_of_an_inner_lock_gets_no_time_after_the_outer_lease_has_ended() {
+    let cluster = Cluster::start(1).await;
+    let inner = "leasehold lock inner --ttl 1h --kill-after 10m --";
+    let job = format!("sh -c 'trap \"\" TERM; echo job $$; {FOREVER}'");
+    let script = format!("echo token $LEASEHOLD_TOKEN; {inner} {job}");
+    let mut outer = Job::start(&cluster, "lock outer", &script);
+    let job = outer.line("job", 1).parse().unwrap();
+    force_release(&cluster, "outer", &outer.line("token", 1));
+    assert_eq!(outer.status(), Some(76));
+    wait_for("the inner job to end", || (!runs(job)).then_some(()));
+}
+
+#[tokio::test]
 async fn a_claim_that_would_wait_for_a_lock_around_it_is_refused_and_others_are_not() {
     let cluster = Cluster::start(1).await;
     let writer_waits = "env -u LEASEHOLD_ENCLOSING leasehold lock r --wait 1h true &

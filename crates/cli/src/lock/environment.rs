@@ -47,6 +47,12 @@ pub(crate) fn enclosing(resource: &str) -> Vec<EnclosingLease> {
     var(ENCLOSING).unwrap_or_default().split('\t').filter_map(parse).collect()
 }
 
+/// The number of `lock` processes around this process, in its own session.
+pub(super) fn depth() -> usize {
+    let session = own_session() + ":";
+    var(ENCLOSING).unwrap_or_default().split('\t').filter(|it| it.starts_with(&session)).count()
+}
+
 fn own_session() -> String {
     nix::unistd::getsid(None).expect("a process may ask for its own session").to_string()
 }

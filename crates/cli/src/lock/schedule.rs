@@ -76,7 +76,7 @@ impl Timing {
 pub(crate) enum Cause {
     /// Renewals got no answer until the bound was near.
     BoundNear,
-    /// The cluster said that the lease has ended.
+    /// The cluster said that the lease has ended, or the lease of an outer `lock` may have ended.
     LeaseLost,
     /// The supervisor, which renews the lease, has died.
     SupervisorGone,

@@ -30,6 +30,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::environment;
 use super::gate::Gate;
 use super::protocol::{ToSupervisor, ToWatchdog, is_normal, line, parse, receive_descriptor};
 use super::schedule::{Cause, Schedule, Timing};
@@ -125,6 +126,10 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     };
     watchdog.send(&ToSupervisor::Ready { group: group.as_raw_nonzero().get() }).await;
 
+    // An outer `lock` kills the supervisor when its own lease ends. On macOS, its KILL does not
+    // reach this process or the command, so the command must not get more time.
+    let is_nested = environment::depth() > 1;
+    let without_supervisor = if is_nested { Cause::LeaseLost } else { Cause::SupervisorGone };
     let mut supervisor_lives = true;
     while !watchdog.look().await {
         tokio::select! {
@@ -132,7 +137,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
                 Ok(Some(text)) => watchdog.on_message(parse(&text)?).await,
                 Ok(None) | Err(_) => {
                     supervisor_lives = false;
-                    watchdog.stop(Cause::SupervisorGone).await;
+                    watchdog.stop(without_supervisor).await;
                 }
             },
             _ = sigchld.recv() => {}
