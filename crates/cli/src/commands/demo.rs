@@ -8,7 +8,7 @@ use crate::exit::{Exit, Failure, OTHER};
 ///
 /// Starts three lease nodes and a store. A client is paused until its lease has expired, and
 /// another client takes over. The leader is killed. Then the first client wakes up and writes.
-/// Exits with 0 only if every step was observed. Takes about twenty seconds, and deletes its files
+/// Exits with 0 only if every step was observed. Takes a few seconds, and deletes its files
 /// afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
