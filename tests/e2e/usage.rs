@@ -253,6 +253,18 @@ fn completions_are_there_for_every_shell() {
         let output = leasehold(&["completions", shell]);
         let script = String::from_utf8_lossy(&output.stdout).into_owned();
         assert_eq!(code(&output), Some(0), "{shell}");
-        assert!(script.contains("leasehold") && script.contains("acquire"), "{shell}");
+        assert!(script.contains("acquire") && script.contains("endpoints"), "{shell}");
+        assert!(!script.contains("watchdog"), "{shell} offers an internal command");
+    }
+}
+
+#[test]
+fn a_temporary_directory_that_cannot_be_made_is_an_error_that_names_the_remedy() {
+    for arguments in [&["demo"][..], &["dev", "--", "true"], &["bench", "pair"]] {
+        let mut command = Command::new(binary());
+        command.args(arguments).env_remove("LEASEHOLD_ENDPOINTS").env("TMPDIR", "/dev/null");
+        let output = command.output().unwrap();
+        assert_eq!(code(&output), Some(1), "{output:?}");
+        assert!(said(&output).contains("set TMPDIR"), "{output:?}");
     }
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::connect::connector;
-use crate::dev::cluster::{Cluster, poll};
+use crate::dev::cluster::{Cluster, poll, temporary_folder};
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::{Format, print_line, say};
 use crate::{os, signals};
@@ -153,10 +153,12 @@ async fn measure(
     if common.output == Format::Csv {
         print_line(CSV_HEADER)?;
     }
-    let parent = args.data_dir.clone().unwrap_or_else(std::env::temp_dir);
     // Declare the folder before the cluster, so that it is deleted after the cluster has stopped.
-    let folder = tempfile::TempDir::with_prefix_in("leasehold-bench-", &parent)
-        .map_err(|error| Failure::usage(format!("--data-dir {}: {error}", parent.display())))?;
+    let folder = match &args.data_dir {
+        None => temporary_folder()?,
+        Some(parent) => tempfile::TempDir::with_prefix_in("leasehold-bench-", parent)
+            .map_err(|error| Failure::usage(format!("--data-dir {}: {error}", parent.display())))?,
+    };
     if args.floor || args.workloads.contains(&Workload::Floor) {
         let report = measure_floor(folder.path().to_owned(), args.settings.duration).await?;
         document.floor_us = report.floor_us();

@@ -17,8 +17,13 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-pub(crate) fn run(args: &CompletionsArgs, command: &mut clap::Command) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &CompletionsArgs, root: &clap::Command) -> Result<Exit, Failure> {
+    // clap would also offer the hidden subcommands, and has no way to remove one.
+    let mut visible = clap::Command::new("leasehold")
+        .version(env!("CARGO_PKG_VERSION"))
+        .args(root.get_arguments())
+        .subcommands(root.get_subcommands().filter(|it| !it.is_hide_set()));
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, command, "leasehold", &mut script);
+    clap_complete::generate(args.shell, &mut visible, "leasehold", &mut script);
     print_bytes(&script).map(|()| Exit::Done)
 }

@@ -171,7 +171,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Store(args) => return store::run(args, log),
         Command::Certs(args) => return certs::run(args),
         Command::Access(args) => return access::run(common.output, args),
-        Command::Completions(args) => return completions::run(args, &mut Cli::command()),
+        Command::Completions(args) => return completions::run(args, &Cli::command()),
         Command::Man(args) => return man::run(args, Cli::command()),
         Command::Watchdog(args) => return watchdog::run(args),
         Command::Gate(args) => return gate::run(args),

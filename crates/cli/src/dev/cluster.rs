@@ -50,6 +50,15 @@ pub(crate) struct Cluster {
     temporary: Option<TempDir>,
 }
 
+/// Makes a directory in `TMPDIR`, which is deleted when the result is dropped.
+pub(crate) fn temporary_folder() -> Result<TempDir, Failure> {
+    TempDir::with_prefix("leasehold-").map_err(|error| {
+        Failure::other(format!(
+            "cannot make a temporary directory: {error}; set TMPDIR to a writable directory"
+        ))
+    })
+}
+
 impl Cluster {
     /// Starts the cluster in `folder`, or a new one in a temporary folder, and waits until a leader
     /// serves and the store answers. With `tls`, all connections are encrypted, also those of this
@@ -60,7 +69,7 @@ impl Cluster {
         tls: bool,
         init: &InitOptions,
     ) -> Result<Self, Failure> {
-        let temporary = folder.is_none().then(|| TempDir::with_prefix("leasehold-")).transpose()?;
+        let temporary = folder.is_none().then(temporary_folder).transpose()?;
         let folder = folder.or(temporary.as_ref().map(TempDir::path)).expect("one of the two");
         let _lock = lock(folder)?;
         let mut ports = Ports::default();
