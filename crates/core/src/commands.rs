@@ -96,7 +96,10 @@ impl LeaseState {
     fn acquire_again(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
         let claim = self.claims.get(handle);
         let terms = claim.terms();
+        // Addresses are not compared, because a retry can come through another proxy or interface.
+        let principal = |caller: Caller| Some(caller).filter(|it| it.is_principal());
         let differs = [
+            ("principal", principal(claim.caller) != principal(acquire.caller)),
             ("resource", claim.resource != acquire.resource),
             ("holder", claim.holder != acquire.holder),
             ("ttl", claim.ttl_asked != acquire.ttl),

@@ -213,11 +213,15 @@ impl RequestId {
         Self(bytes)
     }
 
-    /// Takes a slice of exactly 16 bytes.
+    /// Takes a slice of exactly 16 bytes. Refuses 16 zeros, because all clients that forget to fill
+    /// their buffer would share one claim.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, BadField> {
-        <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| {
-            BadField::new("request_id", format!("{} bytes", bytes.len()), "exactly 16 random bytes")
-        })
+        let got = match bytes.try_into().map(Self) {
+            Ok(Self::HIDDEN) => "16 zero bytes".into(),
+            Ok(id) => return Ok(id),
+            Err(_) => format!("{} bytes", bytes.len()),
+        };
+        Err(BadField::new("request_id", got, "exactly 16 random bytes"))
     }
 
     /// The 16 bytes.
@@ -231,7 +235,7 @@ impl core::str::FromStr for RequestId {
 
     fn from_str(text: &str) -> Result<Self, BadField> {
         let bad = || BadField::new("request_id", format!("{text:?}"), "32 hexadecimal digits");
-        from_hex(text).map(Self).ok_or_else(bad)
+        Self::from_slice(&from_hex::<16>(text).ok_or_else(bad)?)
     }
 }
 
@@ -356,11 +360,12 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_is_exactly_sixteen_bytes() {
+    fn a_request_id_is_exactly_sixteen_bytes_that_are_not_all_zero() {
         assert!(RequestId::from_slice(&[7; 16]).is_ok());
-        for length in [0, 15, 17] {
+        assert!("0".repeat(32).parse::<RequestId>().is_err());
+        for length in [0, 15, 16, 17] {
             let bytes = alloc::vec![0; length];
-            assert_eq!(RequestId::from_slice(&bytes).expect_err("wrong size").field, "request_id");
+            assert_eq!(RequestId::from_slice(&bytes).expect_err("is no id").field, "request_id");
         }
     }
 }

@@ -95,8 +95,8 @@ table! {
             /// Why it ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The request id belongs to a claim with another resource, holder, ttl, kind or
-        /// lock-delay.
+        /// The request id belongs to a claim with another principal, resource, holder, ttl, kind
+        /// or lock-delay.
         #[error("this request id belongs to a claim with another {field}; use a new request id")]
         RequestReused {
             /// The first field that differs.

@@ -121,7 +121,7 @@ impl Part {
 }
 
 fn acquire(number: u64) -> Acquire {
-    let mut id = [0; 16];
+    let mut id = [1; 16];
     // A multiplicative hash (Knuth, TAOCP 6.4). The ids are spread like random ones, but are the
     // same in every run.
     id[..8].copy_from_slice(&number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes());
@@ -264,7 +264,7 @@ fn batch_decode(times: u32, begin: &dyn Fn()) {
     let bytes = batch_of_acquires().encode();
     begin();
     for _ in 0..u64::from(times) / BATCH {
-        black_box(Batch::decode(black_box(&bytes)).is_ok());
+        black_box(Batch::decode(black_box(&bytes)).expect("what was written"));
     }
 }
 
@@ -273,7 +273,7 @@ fn outcomes(times: u32, begin: &dyn Fn()) {
     begin();
     for _ in 0..u64::from(times) / BATCH {
         let bytes = encode_outcomes(DataVersion::NEWEST, black_box(&applied.outcomes));
-        black_box(decode_outcomes(&bytes).is_ok());
+        black_box(decode_outcomes(&bytes).expect("what was written"));
     }
 }
 

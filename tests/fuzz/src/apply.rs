@@ -189,7 +189,7 @@ fn name(number: u8) -> ResourceName {
 }
 
 fn request(who: u8) -> RequestId {
-    RequestId::from_bytes([who % 24; 16])
+    RequestId::from_bytes([who % 24 + 1; 16])
 }
 
 fn caller(number: u8) -> Caller {

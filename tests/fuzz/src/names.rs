@@ -41,7 +41,7 @@ pub fn check(bytes: &[u8]) {
 fn list(asked: &Names<'_>) {
     let mut state = LeaseState::new(Settings::default());
     let mut taken: BTreeSet<&str> = BTreeSet::new();
-    for (at, name) in (0_u128..).zip(asked.names.iter().take(NAMES_MAX)) {
+    for (at, name) in (1_u128..).zip(asked.names.iter().take(NAMES_MAX)) {
         assert_eq!(Holder::new(name).is_ok(), is_text(name, 0, 256));
         match ResourceName::new(name) {
             Ok(resource) => {

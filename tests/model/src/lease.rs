@@ -141,5 +141,5 @@ pub(crate) fn token(value: u64) -> FencingToken {
 }
 
 fn id(request: u8) -> RequestId {
-    RequestId::from_bytes([request; 16])
+    RequestId::from_bytes(std::array::from_fn(|at| if at == 0 { request } else { 1 }))
 }

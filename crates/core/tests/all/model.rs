@@ -469,7 +469,7 @@ impl Story {
 }
 
 fn request(number: u32) -> RequestId {
-    let mut bytes = [0; 16];
+    let mut bytes = [1; 16];
     // Mixes the bytes, so that ids are not sorted by their order of arrival.
     bytes[..4].copy_from_slice(&number.wrapping_mul(0x9e37_79b9).to_le_bytes());
     RequestId::from_bytes(bytes)

@@ -81,7 +81,7 @@ fn slots(count: u32) -> LeaseKind {
 }
 
 fn id(request: u8) -> RequestId {
-    RequestId::from_bytes([request; 16])
+    RequestId::from_bytes(std::array::from_fn(|at| if at == 0 { request } else { 1 }))
 }
 
 fn cancel(claim: &Claim, work_stopped: bool) -> Command {

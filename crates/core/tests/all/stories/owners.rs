@@ -1,7 +1,7 @@
 //! Whose claims they are: names of owners, lists of their claims, and who may set a note.
 
-use leasehold_core::{Acquire, Author, Command, LeaseState};
-use leasehold_types::{Caller, LeaseKind, LeaseTime, PrincipalName};
+use leasehold_core::{Acquire, Answer, Author, Command, LeaseState};
+use leasehold_types::{Caller, LeaseKind, LeaseTime, PrincipalName, Refusal};
 
 use crate::support::tell::*;
 
@@ -20,6 +20,26 @@ fn a_lock_delay_keeps_the_name_of_its_owner_in_a_snapshot() {
     assert_eq!(state.get("lock").unwrap().principal.as_str(), "cn:2");
     assert_eq!(crowd.lock_delays[0].principal.as_str(), "cn:2");
     assert_eq!(crowd.waiting[0].1.as_str(), "cn:1");
+}
+
+#[test]
+fn a_request_id_is_repeated_only_by_its_principal_but_from_any_address() {
+    let [ann, bob] = [1, 2].map(Caller::principal);
+    let [here, there] = [1, 2].map(Caller::from_number);
+    let Command::Acquire(claim) = acquire("ann") else { unreachable!("it is an acquire") };
+    let by = |caller| Command::Acquire(Acquire { caller, ..claim.clone() });
+    let refused = Answer::Refused(Refusal::RequestReused { field: "principal".into() });
+    for (first, second, is_repeat) in [
+        (ann, ann, true),
+        (here, there, true),
+        (ann, bob, false),
+        (ann, here, false),
+        (here, ann, false),
+    ] {
+        let applied = LeaseState::new(settings()).apply(LeaseTime(0), &[by(first), by(second)]);
+        let expected = if is_repeat { &applied.outcomes[0].answer } else { &refused };
+        assert_eq!(&applied.outcomes[1].answer, expected, "{first}, then {second}");
+    }
 }
 
 fn restored_after(mut state: LeaseState, commands: &[Command]) -> LeaseState {

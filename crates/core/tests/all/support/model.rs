@@ -445,6 +445,10 @@ impl Model {
         if let Some(index) = known {
             let claim = &mut self.claims[index];
             for (field, same) in [
+                (
+                    "principal",
+                    claim.caller.lets(acquire.caller) && acquire.caller.lets(claim.caller),
+                ),
                 ("resource", claim.resource == acquire.resource),
                 ("holder", claim.holder == acquire.holder),
                 ("ttl", claim.ttl_asked == acquire.ttl),
