@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 
 use crate::bytes_le::{has_preamble, put, put_preamble, u32_at, u64_at};
 use crate::damage::{Damage, OpenError};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::error::{DiskFault, could_not};
 
 const MAGIC: &[u8; 8] = b"lhwhole\0";
@@ -36,7 +36,7 @@ pub fn replace_atomically(disk: &dyn Disk, name: &str, payload: &[u8]) -> Result
     put(&mut header, 24, &crc32c::crc32c(payload).to_le_bytes());
     let checksum = header_checksum(name, &header);
     put(&mut header, 28, &checksum.to_le_bytes());
-    create_atomically(disk, name, 0, &[(HEADER_BYTES as u64, payload), (0, &header)]).map(drop)
+    create_atomically(disk, name, 0, &[(HEADER_BYTES as u64, payload), (0, &header)])
 }
 
 /// Creates a file of at least `len` bytes, with each of the `pieces` at its offset. The file gets
@@ -46,7 +46,7 @@ pub(crate) fn create_atomically(
     name: &str,
     len: u64,
     pieces: &[(u64, &[u8])],
-) -> Result<Box<dyn DiskFile>, DiskFault> {
+) -> Result<(), DiskFault> {
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
     let mut file = disk.create(&temporary, len).map_err(could_not("create", &temporary))?;
     for (offset, bytes) in pieces {
@@ -54,8 +54,7 @@ pub(crate) fn create_atomically(
     }
     file.sync().map_err(could_not("sync", &temporary))?;
     disk.rename(&temporary, name).map_err(could_not("rename", &temporary))?;
-    disk.sync_directory().map_err(could_not("sync the directory of", name))?;
-    Ok(file)
+    disk.sync_directory().map_err(could_not("sync the directory of", name))
 }
 
 /// Reads and checks the payload that [`replace_atomically`] wrote. `None` if there is no such file.

@@ -28,7 +28,8 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Gives a file another name, atomically replacing any file that has it.
+    /// Gives a file another name, atomically replacing any file that has it. Open the file again
+    /// before the next sync, because a sync fails if the file has lost its name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a name.

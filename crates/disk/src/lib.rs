@@ -43,7 +43,7 @@ pub use disk::{Disk, DiskFile};
 pub use error::DiskFault;
 pub use identity::{Identity, IdentityError};
 pub use ids::{BootId, DiskId};
-pub use machine::{MachineDisk, OpenDiskError, make_directory, open_private};
+pub use machine::{Location, MachineDisk, OpenDiskError, make_directory, open_private};
 pub use peers::{AdmitError, Admitted, PeerMemory, PeerRefused, check_start};
 pub use reached::Reached;
 pub use record::{GroupPosition, OwnedRecord, Record, RecordRef};

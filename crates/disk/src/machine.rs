@@ -19,9 +19,52 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// Files are created with mode 0600, and a new directory with mode 0700.
 #[derive(Debug)]
 pub struct MachineDisk {
-    path: PathBuf,
+    location: Location,
     directory: File,
     _lock: File,
+}
+
+/// The path of an open file or directory, with its device and inode.
+///
+/// Writes to an open file still succeed after the file was deleted or its volume was unmounted, but
+/// the next start does not find them. So a daemon checks the location before it acknowledges.
+#[derive(Clone, Debug)]
+pub struct Location {
+    path: PathBuf,
+    inode: (u64, u64),
+}
+
+impl Location {
+    /// The location of `file`, which was opened at `path` and must stay open.
+    pub fn of(file: &File, path: &Path) -> io::Result<Self> {
+        let opened = file.metadata()?;
+        Ok(Self { path: std::path::absolute(path)?, inode: (opened.dev(), opened.ino()) })
+    }
+
+    /// Fails unless the path still leads to the open file.
+    pub fn check(&self) -> io::Result<()> {
+        let why = match fs::metadata(&self.path) {
+            Ok(found) if (found.dev(), found.ino()) == self.inode => return Ok(()),
+            Ok(_) => "it was replaced".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(io::Error::other(format!(
+            "{} is no longer the file that this process has opened ({why}), so the next start \
+             would miss its data; mount the volume or put the files back, and start again",
+            self.path.display()
+        )))
+    }
+}
+
+/// A file of a [`MachineDisk`]. Each sync also checks its location.
+#[derive(Debug)]
+struct LocatedFile(File, Location);
+
+impl LocatedFile {
+    fn boxed(file: File, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let location = Location::of(&file, path)?;
+        Ok(Box::new(Self(file, location)))
+    }
 }
 
 /// Why a data directory could not be opened.
@@ -55,10 +98,11 @@ impl MachineDisk {
         };
         make_directory(&path).map_err(failed("make data directory"))?;
         let directory = File::open(&path).map_err(failed("open data directory"))?;
+        let location = Location::of(&directory, &path).map_err(failed("open data directory"))?;
         let lock = open_private(&path.join(LOCK_FILE))
             .map_err(failed("open the lock file in data directory"))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path, directory, _lock: lock }),
+            Ok(()) => Ok(Self { location, directory, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(OpenDiskError::InUse { path }),
             Err(TryLockError::Error(source)) => Err(failed("lock data directory")(source)),
         }
@@ -66,7 +110,9 @@ impl MachineDisk {
 
     fn path_of(&self, name: &str) -> io::Result<PathBuf> {
         check_name(name)?;
-        Ok(self.path.join(name))
+        // Otherwise a new file could end up on the mount point of the lost volume.
+        self.location.check()?;
+        Ok(self.location.path.join(name))
     }
 }
 
@@ -165,7 +211,7 @@ fn private(options: &mut OpenOptions) -> &mut OpenOptions {
 impl Disk for MachineDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
+        for entry in fs::read_dir(&self.location.path)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             // Skips the lock file and foreign files, such as `lost+found`.
             if check_name(&name).is_ok() {
@@ -181,14 +227,16 @@ impl Disk for MachineDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
-        let mut file = open_private(&self.path_of(name)?)?;
+        let path = self.path_of(name)?;
+        let mut file = open_private(&path)?;
         file.set_len(0)?;
         DiskFile::allocate(&mut file, len)?;
-        Ok(Box::new(file))
+        LocatedFile::boxed(file, &path)
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(open_existing(&self.path_of(name)?)?))
+        let path = self.path_of(name)?;
+        LocatedFile::boxed(open_existing(&path)?, &path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -200,7 +248,25 @@ impl Disk for MachineDisk {
     }
 
     fn sync_directory(&self) -> io::Result<()> {
-        self.directory.sync_all()
+        self.directory.sync_all().and_then(|()| self.location.check())
+    }
+}
+
+impl DiskFile for LocatedFile {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        DiskFile::write_at(&mut self.0, offset, bytes)
+    }
+
+    fn allocate(&mut self, len: u64) -> io::Result<()> {
+        self.0.allocate(len)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.0.sync().and_then(|()| self.1.check())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        DiskFile::len(&self.0)
     }
 }
 
