@@ -27,7 +27,7 @@ mod task;
 pub mod unary;
 
 pub use common_services::{common_services, end_health_checks};
-pub use config::variables::{BadVariable, is_setting, variable_name};
+pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
     BadConfig, ConfigError, ConfigSources, config_text, data_directory, host_name, listen_address,
     load_config, parse_config, public_address, required, within,

@@ -6,6 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use leasehold_host::{ConfigError, ConfigSources, LogConfig, raise_open_files};
 use leasehold_types::with_causes;
@@ -74,6 +76,26 @@ impl DaemonArgs {
         tracing::info!(open_files_max, "the limit of open files of this process");
         Ok(Some(config))
     }
+}
+
+/// Refuses the options of clients that look like the protection of a daemon. Their variables are
+/// allowed, because a container has them for its health check.
+pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure> {
+    for (id, option) in [
+        ("ca", "--ca"),
+        ("cert", "--cert"),
+        ("private_key", "--key"),
+        ("bearer_file", "--bearer-file"),
+        ("cluster_id", "--cluster-id"),
+    ] {
+        if matches.value_source(id) == Some(ValueSource::CommandLine) {
+            return Err(Failure::usage(format!(
+                "{option} is an option of clients, and would not protect this server; leave it \
+                 out, and use the config: `tls.ca`, `access`, or a store's `cluster_id`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Runs `serve` on `threads` threads, and passes it a future that completes when the daemon must

@@ -135,6 +135,9 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Bench(_) => common.endpoints.is_empty(),
         _ => false,
     };
+    if matches!(command, Command::Server(_) | Command::Store(_)) {
+        daemon::refuse_client_options(&Cli::command().get_matches())?;
+    }
     if !needs_no_files {
         use_tls(&common.tls)?;
     }

@@ -233,7 +233,9 @@ fn start_daemon(folder: &Path, command: &str, name: &str) -> io::Result<Child> {
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
         // These variables are meant for another server, and could name its data directory.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| leasehold_host::is_setting(name)) {
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| leasehold_host::is_leasehold_variable(name))
+        {
             daemon.env_remove(name);
         }
         daemon.stdout(stdout).stderr(log)

@@ -19,14 +19,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
 
-use variables::{BadVariable, is_setting, variable_name};
+use variables::{BadVariable, is_leasehold_variable, is_setting, variable_name};
 
 /// Where the settings of a daemon come from.
 #[derive(Clone, Default)]
 pub struct ConfigSources {
     /// The config file.
     pub file: Option<PathBuf>,
-    /// Variables such as `LEASEHOLD__TIMING__HEARTBEAT`. They take precedence over the file.
+    /// Variables such as `LEASEHOLD__TIMING__HEARTBEAT`. They take precedence over the file. Those
+    /// of clients and of Kubernetes are ignored.
     pub variables: BTreeMap<String, OsString>,
 }
 
@@ -38,7 +39,7 @@ impl ConfigSources {
 
     /// An optional file, and the variables of this process.
     pub fn with_environment(file: Option<PathBuf>) -> Self {
-        let variables = std::env::vars_os().filter(|(name, _)| is_setting(name));
+        let variables = std::env::vars_os().filter(|(name, _)| is_leasehold_variable(name));
         let variables = variables.map(|(name, value)| (name.to_string_lossy().into(), value));
         Self { file, variables: variables.collect() }
     }
@@ -69,7 +70,7 @@ pub struct ConfigError {
 /// What is wrong with a config.
 #[derive(Debug, thiserror::Error)]
 pub enum BadConfig {
-    /// There is neither a file nor a variable. A store would otherwise start without its data.
+    /// There is neither a file nor a variable.
     #[error("pass --config FILE, or set variables such as LEASEHOLD__DATA_DIR")]
     Absent,
     /// The file cannot be read.
@@ -94,6 +95,9 @@ where
     C: TryFrom<Raw, Error = BadField>,
 {
     let at = |origin: String, why: BadConfig| ConfigError { origin, why };
+    let client_ca = sources.variables.get_key_value("LEASEHOLD_CA");
+    let mut sources = sources.clone();
+    sources.variables.retain(|name, _| is_setting::<Raw>(name));
     let mut table = match &sources.file {
         Some(file) => read::<Raw>(file).map_err(|why| at(file.display().to_string(), why))?,
         None if sources.variables.is_empty() => {
@@ -104,6 +108,9 @@ where
     for (name, text) in &sources.variables {
         variables::set::<Raw>(&mut table, name, text)
             .map_err(|bad| at(name.clone(), bad.into()))?;
+    }
+    if let Some((name, _)) = client_ca.filter(|_| variables::lacks_client_ca(&table)) {
+        return Err(at(name.clone(), BadVariable::ClientCa.into()));
     }
     let raw: Raw = from_table(table).map_err(|bad| at(sources.origin(""), bad.into()))?;
     C::try_from(raw).map_err(|bad| at(sources.origin(&bad.field), bad.into()))

@@ -1,22 +1,37 @@
 //! Settings from the environment: `LEASEHOLD__TIMING__HEARTBEAT` sets `heartbeat` in `[timing]`.
 //!
 //! The separator has two underscores, because keys contain single ones, and because Kubernetes sets
-//! `LEASEHOLD_PORT` for a Service with this name.
+//! `LEASEHOLD_PORT` for a Service with this name. A near miss such as `LEASEHOLD_ACCESS` is an
+//! error, because the daemon would otherwise run without the protection that its operator expects.
 
 use std::ffi::OsStr;
 
 use leasehold_access::{BadToml, from_table};
-use serde::de::DeserializeOwned;
+use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use toml::{Table, Value};
 
 const PREFIX: &str = "LEASEHOLD__";
+/// The variables of clients that look like settings. A container has them for its health check.
+const OF_CLIENTS: [&str; 5] = ["ca", "cert", "key", "bearer_file", "cluster_id"];
+/// A variable with one of these words is meant to protect, wherever the word stands.
+const PROTECTING: [&str; 9] =
+    ["access", "ca", "cert", "certificate", "config", "floor", "grant", "key", "tls"];
 
 /// What is wrong with a variable. The error shows no value, because a value can be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum BadVariable {
     /// The name has a wrong separator or small letters, or names a whole section.
-    #[error("this names no setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, in capitals")]
+    #[error(
+        "this names no setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, with two underscores \
+         and in capitals, or unset it"
+    )]
     Name,
+    /// The client's variable for the CA is set, and the port accepts every client.
+    #[error(
+        "only clients read this variable, so this server would ask for no certificates; set \
+         {PREFIX}TLS__CA, or {PREFIX}TLS__CERTIFICATE_NEEDED=false if everybody may connect"
+    )]
+    ClientCa,
     /// The value is not text.
     #[error("the value is not UTF-8")]
     NotText,
@@ -25,11 +40,62 @@ pub enum BadVariable {
     Form(#[from] BadToml),
 }
 
-/// Whether a variable is meant as a setting. This includes `LEASEHOLD_TIMING__HEARTBEAT`, so that a
-/// missing underscore is an error.
-pub fn is_setting(name: &OsStr) -> bool {
-    let name = name.to_string_lossy();
-    name.starts_with("LEASEHOLD_") && name.contains("__")
+/// Whether a variable can be meant for a daemon or a client of Leasehold.
+pub fn is_leasehold_variable(name: &OsStr) -> bool {
+    name.to_string_lossy().to_uppercase().starts_with("LEASEHOLD")
+}
+
+/// Whether a variable is meant as a setting of `Raw`: it has two underscores, begins with a key or
+/// a section, or has a word of [`PROTECTING`].
+pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
+    let name = name.to_lowercase();
+    let rest = name.trim_start_matches("leasehold").trim_start_matches('_');
+    // Kubernetes sets variables with these words for each Service. No key has them.
+    let is_of_service = rest.split('_').any(|word| matches!(word, "port" | "service"));
+    let resembles = |key: &&str| {
+        rest.starts_with(&format!("{key}_")) || rest.replace('_', "") == key.replace('_', "")
+    };
+    let is_near_miss =
+        keys::<Raw>().iter().any(resembles) || rest.split('_').any(|it| PROTECTING.contains(&it));
+    name.contains("__") || is_near_miss && !is_of_service && !OF_CLIENTS.contains(&rest)
+}
+
+/// Whether a config has TLS, and says nothing about who may connect.
+pub(super) fn lacks_client_ca(config: &Table) -> bool {
+    let has = |key| config.get("tls").is_some_and(|tls| tls.get(key).is_some());
+    has("certificate") && !has("ca") && !has("certificate_needed") && !config.contains_key("access")
+}
+
+/// The keys and sections of a config. serde tells them only to a deserializer.
+fn keys<Raw: DeserializeOwned>() -> &'static [&'static str] {
+    struct Keys<'a>(&'a mut &'static [&'static str]);
+
+    impl<'de> Deserializer<'de> for Keys<'_> {
+        type Error = de::value::Error;
+
+        fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {
+            Err(de::Error::custom("this deserializer has no values"))
+        }
+
+        fn deserialize_struct<V: Visitor<'de>>(
+            self,
+            _: &'static str,
+            fields: &'static [&'static str],
+            visitor: V,
+        ) -> Result<V::Value, Self::Error> {
+            *self.0 = fields;
+            self.deserialize_any(visitor)
+        }
+
+        serde::forward_to_deserialize_any! {
+            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+            unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+        }
+    }
+
+    let mut keys = &[][..];
+    let _has_no_values = Raw::deserialize(Keys(&mut keys));
+    keys
 }
 
 /// The variable for a key such as `timing.heartbeat`.
