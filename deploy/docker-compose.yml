@@ -65,8 +65,9 @@ services:
     ports: ["127.0.0.1:7103:7100"]
     volumes: ["lease-3:/data"]
 
-  # Initialises the cluster if all volumes are empty, and changes nothing otherwise. If it fails, `docker compose logs init` says
-  # what to do. A new cluster knows no earlier lease, so stop all holders before `down --volumes`.
+  # Initialises the cluster and binds the store if all volumes are empty. After the first lease, it changes nothing. If it fails,
+  # `docker compose logs init` says what to do. A new cluster knows no earlier lease, so stop all holders before
+  # `down --volumes`.
   init:
     <<: *container
     restart: "no"

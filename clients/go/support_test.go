@@ -168,7 +168,12 @@ func startCluster(t *testing.T, settings string, options ...string) string {
 	must(t, errors.Join(err, node.Start()))
 	t.Cleanup(func() { must(t, errors.Join(input.Close(), node.Wait())) })
 	init := []string{"cluster", "init", "--timeout", patience.String(), "--single", startRelay(t, address).address}
-	command(t, append(init, options...)...)
+	// Without LEASEHOLD_STORE, because that store belongs to the main cluster.
+	initialise := exec.Command(binary, append(init, options...)...)
+	initialise.Env = node.Env
+	if output, err := initialise.CombinedOutput(); err != nil {
+		t.Fatalf("cluster init: %v: %s", err, output)
+	}
 	return address
 }
 

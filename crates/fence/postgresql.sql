@@ -91,6 +91,7 @@ end $$;
 select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::text, true);
 
 -- The highest (token, sequence) that was seen for each resource. Never delete a row, because old tokens would be accepted again.
+-- `leasehold data prune` deletes rows safely, through a store on this database.
 --
 -- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
 --
@@ -133,6 +134,7 @@ create table if not exists leasehold.store (
   is_only boolean primary key default true check (is_only),
   -- By this, clients notice that two of their stores have different databases.
   database_id bigint not null default ('x' || substr(md5(gen_random_uuid()::text), 1, 15))::bit(60)::bigint,
+  -- Null while the store is unbound.
   cluster_id text,
   resets bigint not null default 0,
   first_revision bigint not null default 0
@@ -142,12 +144,43 @@ insert into leasehold.store default values on conflict do nothing;
 -- The smallest token that is accepted. A sequence, because all transactions see its newest value, whatever their isolation.
 create sequence if not exists leasehold.floor minvalue 0 start 0;
 
+-- The smallest token that is accepted for the resources with this prefix. `leasehold data prune` raises it before it deletes marks.
+create table if not exists leasehold.prefix_floor (
+  prefix text collate "C" primary key,
+  floor bigint not null
+);
+do $$ begin
+  if to_regclass('leasehold.prefix_floor_by_floor') is null then
+    create index prefix_floor_by_floor on leasehold.prefix_floor (floor);
+  end if;
+end $$;
+
+-- The id of the last transaction that has raised such a floor. A sequence, so that an older snapshot can notice it.
+create sequence if not exists leasehold.last_prune minvalue 0 start 0;
+
+-- A store whose tables were emptied must not serve, because it would accept old tokens.
+create or replace function leasehold.unbind() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  update leasehold.store set cluster_id = null;
+  return null;
+end $$;
+do $$ declare
+  target regclass;
+begin
+  foreach target in array '{leasehold.mark, leasehold.value, leasehold.prefix_floor}'::regclass[] loop
+    if not exists (select from pg_trigger where tgrelid = target and tgname = 'unbind') then
+      execute format('create trigger unbind after truncate on %s execute function leasehold.unbind()', target);
+    end if;
+  end loop;
+end $$;
+
 -- Raises the mark of a resource. All changes of this transaction are made under it.
 --
 -- A write that may be repeated has a sequence: 1 for the first write under a token, then 2 and so on. If a write with the same
 -- token and sequence was committed before, the result is false, and the transaction must change nothing, whatever its other
 -- fences return. Errors: LH001 (old token), LH002 (old sequence), LH003 (token below the floor), LH004 (a repeated write has
--- changed a protected table).
+-- changed a protected table). Above read committed, also 40001 if the resource was pruned after the snapshot: try again.
 --
 -- The first call for a resource takes an advisory lock. So `max_locks_per_transaction` limits a transaction to a few thousand new
 -- resources.
@@ -157,6 +190,7 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
   seen leasehold.mark; -- Null if this call has raised the mark.
   floor bigint;
+  last_prune bigint;
 begin
   if resource is null or octet_length(resource) not between 1 and 256 then
     raise exception 'resource: expected a name of 1 to 256 bytes' using errcode = 'invalid_parameter_value';
@@ -189,9 +223,22 @@ begin
       on conflict do nothing;
     exit when found;
   end loop;
-  select last_value into floor from leasehold.floor;
+  select greatest(f.last_value, (select max(p.floor) from leasehold.prefix_floor as p
+                                  where p.floor > fence.token and starts_with(fence.resource, p.prefix))), l.last_value
+    into floor, last_prune from leasehold.floor as f, leasehold.last_prune as l;
+  if token >= floor and current_setting('transaction_isolation') in ('repeatable read', 'serializable')
+     and not pg_visible_in_snapshot(last_prune::text::xid8, pg_current_snapshot()) then
+    -- This snapshot can miss a floor. But an insert finds every row, and fails with 40001 if that row is newer than the snapshot.
+    begin
+      insert into leasehold.prefix_floor select left(fence.resource, n), 0 from generate_series(0, length(fence.resource)) as n
+        on conflict do nothing;
+      raise exception using errcode = 'LH000';
+    exception when sqlstate 'LH000' then
+      null; -- The exception has undone the insert.
+    end;
+  end if;
   if token < floor then
-    raise exception 'token % of % is below the floor, which was raised after a restore', token, resource
+    raise exception 'token % of % is below the floor %, which a restore or a prune has set', token, resource, floor
       using errcode = 'LH003', hint = 'Acquire a new lease.';
   elsif seen.token is null then
     -- One expression, because `perform` would run a whole query.
@@ -266,6 +313,8 @@ begin
   -- the same backup.
   update leasehold.store set first_revision = greatest(first_revision, (select max(revision) from leasehold.mark)) + (1::bigint << 40)
                                               + (random() * (1::bigint << 44))::bigint;
+  -- A dump brings the transaction id of another server. No prune runs now, because the update has locked its row.
+  perform setval('leasehold.last_prune', pg_current_xact_id()::text::bigint);
 exception when lock_not_available then
   raise exception 'the floor was not raised, because a fenced transaction is still open'
     using errcode = 'lock_not_available', hint = 'End it (see pg_stat_activity), and call raise_floor again.';

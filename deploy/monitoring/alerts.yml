@@ -19,12 +19,20 @@ groups:
       - alert: StoreDown
         expr: |
           count by (cluster) (up{job="leasehold-store"} or last_over_time(leasehold_store_writable[1h]))
-          unless on (cluster) (leasehold_store_writable == 1)
+          unless on (cluster) (leasehold_store_writable == 1 or leasehold_store_unbound == 1)
         for: 1m
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "None of {{ $value }} stores accepts writes."
           runbook: docs/operating.md#storedown
+
+      - alert: StoreUnbound
+        expr: leasehold_store_unbound == 1
+        for: 1m
+        labels: {service: leasehold, severity: page}
+        annotations:
+          summary: "The store {{ $labels.instance }} has no data. Mount its volume, restore a backup, or run `leasehold data adopt`."
+          runbook: docs/operating.md#storeunbound
 
       # The window is shorter than `for`, so that the faults of one failover wake nobody.
       - alert: Faults
@@ -137,12 +145,20 @@ groups:
 
       # The threshold is below a half, because one client gets at most half of a limit.
       - alert: NearLimit
-        expr: max by (cluster, job, limit) (leasehold_limit_used / (leasehold_limit_max > 0)) > 0.4
+        expr: max by (cluster, job, limit) (leasehold_limit_used{limit!="resources_max"} / (leasehold_limit_max > 0)) > 0.4
         for: 10m
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.limit }} is in use on {{ $labels.job }}. One client gets at most 50%."
           runbook: docs/operating.md#nearlimit
+
+      - alert: StoreNeedsPrune
+        expr: leasehold_limit_used{limit="resources_max"} / leasehold_limit_max > 0.4
+        for: 10m
+        labels: {service: leasehold, severity: ticket}
+        annotations:
+          summary: "The store {{ $labels.instance }} uses {{ $value | humanizePercentage }} of resources_max. Run `leasehold data prune` before 50%."
+          runbook: docs/operating.md#storeneedsprune
 
       - alert: LimitReached
         expr: round(sum by (cluster, job, limit) (increase(leasehold_limit_reached_total[15m]))) > 0

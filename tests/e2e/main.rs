@@ -27,6 +27,7 @@ mod recipes;
 mod restore;
 mod security;
 mod signals;
+mod store_life;
 mod store_service;
 mod transports;
 mod usage;

@@ -470,10 +470,8 @@ async fn two_emptied_members_of_three_make_a_new_cluster_only_with_a_grace_perio
 async fn a_store_that_has_seen_a_token_makes_init_ask_for_a_grace_period() {
     let mut cluster = Cluster::start(1).await;
     let token = text(&cluster.cli(&["acquire", "job"]).await);
-    let is_suspect = async || text(&cluster.cli(&["status"]).await).contains("data adopt");
-    assert!(is_suspect().await, "an empty store may have lost its disk");
     let put = cluster.cli(&["data", "put", "job", "key", "value", "--token", token.trim()]).await;
-    assert!(put.status.success() && !is_suspect().await, "{put:?}");
+    assert!(put.status.success(), "{put:?}");
     let node = cluster.address(0).to_owned();
     done_before(&cluster, &["init", "--single", &node]).await;
 

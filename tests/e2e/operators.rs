@@ -33,6 +33,7 @@ async fn move_store_to_small_disk(cluster: &mut Cluster) -> SmallDisk {
     let disk = SmallDisk::mount(&cluster.store().data, 48).expect("the test runs as root");
     cluster.start_store();
     cluster.wait_for_store().await;
+    cluster.bind_stores().await.expect("binds");
     disk
 }
 

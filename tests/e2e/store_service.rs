@@ -12,8 +12,10 @@ async fn every_call_of_the_store_does_what_it_says() {
 
     let first = store.write(write("r", 5, 1, "k", "one")).await.unwrap().into_inner();
     assert_eq!(first.mark, Some(pb::Mark { token: 5, sequence: 1 }));
-    let again = store.write(write("r", 5, 1, "k", "not applied")).await.unwrap().into_inner();
+    let again = store.write(write("r", 5, 1, "k", "one")).await.unwrap().into_inner();
     assert_eq!(again, first, "a repeated write is answered as the first time");
+    let other = store.write(write("r", 5, 1, "k", "not applied")).await.unwrap_err();
+    assert_eq!(reason(&other), "SEQUENCE_REUSED");
     let entry = store.get(read("r", "k")).await.unwrap().into_inner().entry.unwrap();
     assert_eq!((&entry.value[..], entry.token, entry.version), (&b"one"[..], 5, first.revision));
 
@@ -108,27 +110,10 @@ async fn marks_and_data_survive_sigkill() {
     let mut store = cluster.store_client();
     let stale = store.write(write("r", 6, 1, "k", "stale")).await.unwrap_err();
     assert_eq!(reason(&stale), "STALE_TOKEN");
-    let again = store.write(write("r", 7, 1, "k", "not applied")).await.unwrap().into_inner();
+    let again = store.write(write("r", 7, 1, "k", "kept")).await.unwrap().into_inner();
     assert_eq!(again, written, "the last answer is remembered over a crash");
     let entry = store.get(read("r", "k")).await.unwrap().into_inner().entry.unwrap();
     assert_eq!(&entry.value[..], b"kept");
-}
-
-#[tokio::test]
-async fn a_store_keeps_to_the_cluster_it_was_first_written_under() {
-    let cluster = Cluster::start(1).await;
-    let mut store = cluster.store_client();
-    let from = |cluster_id: &str, sequence| pb::WriteRequest {
-        cluster_id: cluster_id.into(),
-        ..write("r", 1, sequence, "k", "v")
-    };
-    store.write(from("ours", 1)).await.unwrap();
-    let other = store.write(from("theirs", 2)).await.unwrap_err();
-    assert_eq!(
-        (other.code(), reason(&other).as_str()),
-        (Code::FailedPrecondition, "WRONG_CLUSTER")
-    );
-    store.write(from("ours", 2)).await.unwrap();
 }
 
 #[tokio::test]

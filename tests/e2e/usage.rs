@@ -169,8 +169,10 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
         let variables = variables.split_whitespace().filter_map(|it| it.split_once('='));
         Command::new(binary()).args([subcommand, "--check"]).envs(variables).output().unwrap()
     };
-    // Kubernetes sets the last variable.
-    let both = "LEASEHOLD__DATA_DIR=/no/data LEASEHOLD__LOG__FORMAT=json LEASEHOLD_PORT=tcp://a:1";
+    // Kubernetes sets the variables of the second line, and clients read those of the third.
+    let both = "LEASEHOLD__DATA_DIR=/no/data LEASEHOLD__LOG__FORMAT=json \
+                LEASEHOLD_PORT=tcp://a:1 LEASEHOLD_CLUSTER_SERVICE_HOST=a LEASEHOLD_HTTP_PORT=a \
+                LEASEHOLD_CLUSTER_ID=c LEASEHOLD_STORE=a:1 LEASEHOLD_CA=ca.pem LEASEHOLD_TOKEN=7";
     let node = "LEASEHOLD__CLUSTER_NAME=t LEASEHOLD__CLIENT_LISTEN=127.0.0.1:1 \
                 LEASEHOLD__PEER_LISTEN=127.0.0.1:2";
     for (subcommand, own) in [("server", node), ("store", "")] {
@@ -180,9 +182,20 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
         for line in ["data_dir = \"/no/data\"", "[log]\nformat = \"json\"", "runtime_threads = "] {
             assert!(printed.contains(line), "{printed}");
         }
-        let unknown = format!("{both} {own} LEASEHOLD__DATADIR=d");
-        for (variables, named) in [(unknown.as_str(), "LEASEHOLD__DATADIR"), ("", "--config")] {
-            let output = check(subcommand, variables);
+        assert_eq!(printed.contains("cluster_id = \"c\""), subcommand == "store", "{printed}");
+        let flagged = leasehold(&[subcommand, "--check", "--ca", "ca.pem"]);
+        assert!(code(&flagged) == Some(2) && said(&flagged).contains("tls.ca"), "{flagged:?}");
+        let near_misses = "LEASEHOLD__DATADIR LEASEHOLD_DATADIR LEASEHOLD_DATA_DIR \
+                           LEASEHOLD_ACCESS LEASEHOLD_ACCESS_FILE LEASEHOLD_TLS_CA \
+                           LEASEHOLD_GRANT_KEY LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \
+                           leasehold__access";
+        let near_misses =
+            near_misses.split(' ').map(|name| (format!("{both} {own} {name}=d"), name));
+        let without_data = (format!("{own} LEASEHOLD__LOG__FORMAT=json"), "data_dir");
+        let without_ca = (format!("{both} {own} LEASEHOLD__TLS__CERTIFICATE=c"), "LEASEHOLD_CA");
+        let others = [without_data, without_ca, (String::new(), "--config")];
+        for (variables, named) in near_misses.chain(others) {
+            let output = check(subcommand, &variables);
             assert_eq!(code(&output), Some(78), "{output:?}");
             assert!(said(&output).contains(named), "{output:?}");
         }

@@ -26,7 +26,7 @@ def secured():
         node, store = new_node(folder, settings), Daemon(folder, "store", "store", settings).start(LEASEHOLD)
         tls = {"ca": certs / "ca.pem", "cert": certs / "app.pem", "key": certs / "app.key"}
         options = [f"--{name}={file}" for name, file in tls.items()]
-        run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node.address, *options)
+        run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node.address, "--store", store.address, *options)
         yield node.address, store.address, tls
 
 

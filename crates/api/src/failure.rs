@@ -201,6 +201,8 @@ mod tests {
             StoreRefusal::StaleToken { token: 1, mark_token: 2, mark_sequence: 3 }.into(),
             StoreRefusal::StaleSequence { sequence: 1, mark_token: 2, mark_sequence: 3 }.into(),
             StoreRefusal::BelowFloor { token: 1, floor: 2 }.into(),
+            StoreRefusal::SequenceReused { token: 1, sequence: 2 }.into(),
+            StoreRefusal::Unbound.into(),
             StoreRefusal::WrongDatabase.into(),
             StoreRefusal::WrongCluster { presented: "a".into(), cluster_id: "b".into() }.into(),
             StoreRefusal::VersionMismatch {

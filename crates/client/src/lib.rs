@@ -145,7 +145,7 @@ pub use admin::inspector::health::{Estimate, Health, ServerHealth};
 pub use admin::inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
 pub use admin::membership::ClusterMembers;
 pub use admin::node::{Member, NodeReport, Role};
-pub use admin::store::MarkReset;
+pub use admin::store::{Adoption, MarkReset, OldestLease, PruneResult};
 pub use config::{ClientConfig, StoreConfig};
 pub use error::{Error, LostReason};
 pub use lease::acquire::{AcquireBuilder, TTL_DEFAULT};
@@ -164,7 +164,9 @@ pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
 pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
-pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
+pub use store::types::{
+    Entry, Mark, Mutation, ReadResult, StoreMismatch, StoreStatus, WriteResult,
+};
 
 /// Types shared by client, cluster and store: names, tokens, refusals and faults.
 pub use leasehold_types as types;

@@ -1,5 +1,5 @@
 //! The floor: the smallest accepted token. It protects the resources whose high-water marks were
-//! lost in a restore.
+//! lost in a restore, or deleted by a prune.
 
 use core::fmt;
 

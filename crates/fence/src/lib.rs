@@ -72,6 +72,9 @@
 //!   every new holder before it can refuse the old one. Accept an equal token (the same holder
 //!   writes again) and a larger one (a newer holder).
 //! * Keeping the mark in memory. After a restart, a late write of a paused holder is accepted.
+//! * Serving from empty storage. After the loss of a volume, every old token is accepted.
+//! * Taking another write with the same token and sequence for a repeat. Store a checksum of the
+//!   write with its answer, and refuse a write that differs.
 //! * Replying before the mark is durable, or making data and mark durable one after the other.
 //! * Checking the token on put, but not on delete, append, truncate or rename.
 //! * Deriving the mark from the data (the largest token stored beside a value). Deleting the data

@@ -8,7 +8,7 @@ use leasehold_fence::Floor;
 use leasehold_host::{
     BadConfig, ConfigError, ConfigSources, HttpSection, LogConfig, LogFormat, LogSection,
     MonitorConfig, PortSecurity, TlsSection, check_files, config_text, data_directory,
-    listen_address, load_config, parse_config, within,
+    listen_address, load_config, parse_config, required, within,
 };
 use leasehold_limits::Limit;
 use leasehold_limits::table::{
@@ -34,15 +34,16 @@ pub enum EngineConfig {
 pub struct Config {
     /// Where the data is.
     pub engine: EngineConfig,
-    /// The directory of the database. If it is missing, the store creates it.
+    /// The directory of the database. If it is missing, the store creates it. Empty if the engine
+    /// needs none.
     pub data_dir: PathBuf,
     /// The address that clients connect to. Port 0 takes a free port, which is logged.
     pub listen: SocketAddr,
     /// The smallest token that the store accepts. If an earlier start has set a higher floor, this
     /// setting has no effect.
     pub floor: Floor,
-    /// The lease cluster that the store belongs to. `None` means the stored id. If there is none,
-    /// the store takes the id from the first request that has one.
+    /// The lease cluster that the store belongs to. A store of another cluster does not start, and
+    /// an unbound store adopts no other one. This setting does not bind the store.
     pub cluster_id: Option<ClusterId>,
     /// The value of [`STORE_RESOURCES`].
     pub resources_max: usize,
@@ -72,7 +73,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             engine: EngineConfig::Embedded,
-            data_dir: PathBuf::from("leasehold-store"),
+            data_dir: PathBuf::new(),
             listen: SocketAddr::from(([127, 0, 0, 1], 7300)),
             floor: Floor::NONE,
             cluster_id: None,
@@ -94,7 +95,14 @@ impl Default for Config {
 impl Config {
     /// Reads and checks a configuration. Binds no port and opens no database.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
-        load_config::<RawConfig, _>(sources)
+        let mut config: Self = load_config::<RawConfig, _>(sources)?;
+        // This variable is meant for clients, but it looks like the setting. So it protects, too.
+        let origin = "LEASEHOLD_CLUSTER_ID";
+        if let (None, Some(id)) = (&config.cluster_id, sources.variables.get(origin)) {
+            let bad = |bad: BadField| ConfigError { origin: origin.into(), why: bad.into() };
+            config.cluster_id = ClusterId::if_told(id.to_string_lossy().trim()).map_err(bad)?;
+        }
+        Ok(config)
     }
 
     /// The text of a config file with all settings, except for the URL of the database.
@@ -165,7 +173,6 @@ impl RawConfig {
         let resources = self.resources_max.unwrap_or(STORE_RESOURCES.value);
         let unused = [
             ("floor", self.floor.to_string(), "0".to_owned()),
-            ("cluster_id", format!("{:?}", self.cluster_id), "\"\"".to_owned()),
             (STORE_RESOURCES.name, resources.to_string(), STORE_RESOURCES.value.to_string()),
             (
                 STORE_RESOURCES_PER_CLIENT.name,
@@ -192,7 +199,7 @@ impl From<&Config> for RawConfig {
         Self {
             engine,
             postgres,
-            data_dir: Some(config.data_dir.clone()),
+            data_dir: Some(config.data_dir.clone()).filter(|it| !it.as_os_str().is_empty()),
             listen: Some(config.listen.to_string()),
             floor: config.floor.get(),
             cluster_id: config.cluster_id.as_ref().map(ClusterId::to_string).unwrap_or_default(),
@@ -226,9 +233,8 @@ impl TryFrom<RawConfig> for Config {
             raw.listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
         let tls = raw.tls.checked(listen).map_err(|bad| bad.inside("tls"))?;
         check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
+        let engine = engine?;
         Ok(Self {
-            engine: engine?,
-            data_dir: data_directory(raw.data_dir.unwrap_or(default.data_dir))?,
             listen,
             access: raw.access,
             grant_keys: raw.grant_keys,
@@ -243,6 +249,12 @@ impl TryFrom<RawConfig> for Config {
             verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
             runtime_threads: within("runtime_threads", threads, 1, 256)?,
             log: raw.log.checked(&default.log.filter)?,
+            // It has no default, because a store would otherwise start beside its volume.
+            data_dir: match (&engine, raw.data_dir) {
+                (EngineConfig::Postgres(_), None) => default.data_dir,
+                (_, path) => data_directory(required("data_dir", path)?)?,
+            },
+            engine,
         })
     }
 }
@@ -256,7 +268,11 @@ mod tests {
     #[test]
     fn the_annotated_file_says_the_defaults() {
         let text = include_str!("../../../config/store.toml");
-        assert_eq!(Config::parse(text).expect("is allowed"), Config::default());
+        let data_dir = PathBuf::from("/var/lib/leasehold-store");
+        assert_eq!(
+            Config::parse(text).expect("is allowed"),
+            Config { data_dir, ..Config::default() }
+        );
         for key in [
             "data_dir",
             "listen",
@@ -277,8 +293,10 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_file_is_the_defaults() {
-        assert_eq!(Config::parse("").expect("is allowed"), Config::default());
+    fn only_the_data_directory_has_no_default() {
+        let expected = Config { data_dir: PathBuf::from("d"), ..Config::default() };
+        assert_eq!(Config::parse("data_dir = 'd'").expect("is allowed"), expected);
+        assert!(complaint("").contains("LEASEHOLD__DATA_DIR"));
     }
 
     #[test]
@@ -335,7 +353,7 @@ mod tests {
     #[test]
     fn a_setting_that_the_engine_does_not_use_is_refused() {
         assert!(complaint("postgres.url = 'postgresql://db/x'").contains("engine = \"postgres\""));
-        for setting in ["floor = 7", "cluster_id = 'c'", "resources_max = 5"] {
+        for setting in ["floor = 7", "resources_max = 5"] {
             let said = complaint(&format!("engine = 'postgres'\n{setting}"));
             assert!(said.contains(setting.split(' ').next().expect("a key")), "{said}");
         }

@@ -15,6 +15,14 @@ pub enum StorageFault {
     Damaged(String),
     #[error("the file store.commit-marker cannot be read or written")]
     CommitMarker(#[from] io::Error),
+    /// The database's file was deleted, replaced or unmounted.
+    #[error(transparent)]
+    Moved(io::Error),
+    #[error(
+        "another process has overwritten the files of the running store; restore a backup into an \
+         empty directory"
+    )]
+    Overwritten,
     #[error("the operating system gives no random bytes: {0}")]
     Random(getrandom::Error),
     #[error("a thread of the store panicked")]
@@ -54,5 +62,6 @@ from_redb!(
     redb::TransactionError,
     redb::SetDurabilityError,
     redb::CommitError,
+    redb::CompactionError,
     redb::DatabaseError
 );

@@ -3,7 +3,9 @@
 #![allow(missing_docs, reason = "used only by tests/fuzz")]
 
 use leasehold_fence::{Floor, Mark};
-use leasehold_types::{CheckedStoreGet, CheckedStoreList, CheckedWrite, StoreRefusal};
+use leasehold_types::{
+    CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, FencingToken, StoreRefusal,
+};
 
 use crate::engine::Counters;
 use crate::engine::redb::commit_marker::LastCommit;
@@ -26,6 +28,7 @@ pub enum StoreRequest {
 pub struct Store(Storage);
 
 impl Store {
+    /// Opens the store, and binds it to the cluster "home".
     pub fn open(
         backend: impl redb::StorageBackend,
         floor: Floor,
@@ -39,9 +42,12 @@ impl Store {
             bytes_per_client_max: None,
             verify: true,
         };
-        open_backend(backend, &options, LastCommit::None)
-            .map(Self)
-            .map_err(|error| error.to_string())
+        let opened = open_backend(backend, &options, LastCommit::None);
+        let mut storage = opened.map_err(|error| error.to_string())?;
+        let cluster_id = ClusterId::new("home").expect("a valid id");
+        let adopt =
+            Request::Adopt { cluster_id, first_token: FencingToken::new(1).expect("not 0") };
+        storage.apply([&adopt]).map(|_| Self(storage)).map_err(|fault| fault.to_string())
     }
 
     /// Applies the requests in one transaction.
@@ -80,7 +86,7 @@ impl Store {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageFault> {
-        Snapshot::take(&self.0.database)
+        Snapshot::take(&self.0.database.read())
     }
 }
 

@@ -22,8 +22,8 @@ pub fn verify(config: &Config) -> Result<Counters, OpenError> {
 }
 
 /// Makes a store with all values of the backup. The store refuses all tokens below `floor`, which
-/// must be above every token issued so far. It belongs to `cluster_id`, or to the first cluster
-/// that a request names. Returns the number of keys.
+/// must be above every token issued so far. It belongs to `cluster_id`, or else to the cluster
+/// of the backup. Returns the number of keys.
 pub fn restore(
     config: &Config,
     backup: &Path,

@@ -15,7 +15,7 @@ use leasehold_limits::table::{
     STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
 };
 use leasehold_net::{Incoming, LoadError, PortOptions};
-use leasehold_types::Fault;
+use leasehold_types::{Fault, Source, StoreRefusal};
 use tracing::{info, warn};
 
 use crate::config::{Config, EngineConfig};
@@ -103,7 +103,15 @@ fn monitor_of(config: &Config) -> Arc<Monitor> {
 
 async fn open(config: Config, execution: Execution) -> Result<Store, ServeError> {
     if let EngineConfig::Postgres(database) = &config.engine {
-        return Store::connect(database, config.queue_max).await.map_err(ServeError::Open);
+        let store = Store::connect(database, &config).await.map_err(ServeError::Open)?;
+        let own = store.engine.probe(Source::NODE, false).await;
+        return match (config.cluster_id, own.map_err(|it| ServeError::Open(it.into()))?) {
+            (Some(configured), Some(pinned)) if configured != pinned => {
+                let path = "the database".into();
+                Err(ServeError::BadConfig(OpenError::WrongCluster { path, configured, pinned }))
+            }
+            _ => Ok(store),
+        };
     }
     let opened = execution.clone().run(move || Store::open(&config, execution)).await;
     opened.map_err(|_| ServeError::Panicked)?.map_err(|error| match error {
@@ -150,6 +158,9 @@ impl Server {
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send) -> Result<(), ServeError> {
         let Self { store, address, incoming, protection, monitor } = self;
         info!(%address, "listening");
+        if matches!(store.engine.probe(Source::NODE, false).await, Ok(None)) {
+            warn!("{}, or `leasehold cluster init` for a new cluster", StoreRefusal::Unbound);
+        }
         let served = serve_port(&store, protection, monitor, incoming, shutdown.boxed()).await;
         let health = store.health.check().map_err(ServeError::Disk);
         let closed = store.stop().await.map_err(ServeError::Close);

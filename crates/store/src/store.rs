@@ -4,7 +4,9 @@ use std::future::ready;
 use std::sync::Arc;
 
 use leasehold_api::Problem;
-use leasehold_types::{CheckedStoreList, CheckedWrite, Fault, Source};
+use leasehold_types::{
+    BadField, CheckedStoreList, CheckedWrite, ClusterId, Fault, FencingToken, Source,
+};
 
 use crate::config::Config;
 use crate::engine::health::Health;
@@ -24,6 +26,8 @@ pub struct Store {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) health: Health,
     pub(crate) execution: Execution,
+    /// The setting `cluster_id`.
+    configured: Option<ClusterId>,
 }
 
 impl Store {
@@ -51,17 +55,50 @@ impl Store {
         let health = Health::default();
         let engine = Redb::start(storage, config.queue_max, &health, &execution);
         let engine = engine.map_err(OpenError::directory(&config.data_dir))?;
-        Ok(Self { engine: Arc::new(engine), health, execution })
+        Ok(Self {
+            engine: Arc::new(engine),
+            health,
+            execution,
+            configured: config.cluster_id.clone(),
+        })
     }
 
     /// Opens a store whose data is in PostgreSQL.
     pub(crate) async fn connect(
         database: &PostgresConfig,
-        queue_max: usize,
+        config: &Config,
     ) -> Result<Self, AnyError> {
         let health = Health::default();
-        let engine = postgres::open(database, queue_max, &health).await?;
-        Ok(Self { engine, health, execution: Execution::Threads })
+        let engine = postgres::open(database, config.queue_max, &health).await?;
+        Ok(Self {
+            engine,
+            health,
+            execution: Execution::Threads,
+            configured: config.cluster_id.clone(),
+        })
+    }
+
+    /// Binds the store to a cluster. It refuses all tokens below `floor` from now on.
+    pub async fn adopt(&self, cluster_id: ClusterId, floor: FencingToken) -> Result<(), Problem> {
+        let request = Request::Adopt { cluster_id, first_token: floor };
+        self.apply(Source::NODE, request).await.map(drop)
+    }
+
+    /// Applies a request. An unbound store adopts no other cluster than the configured one, because
+    /// it could not start again.
+    pub(crate) async fn apply(
+        &self,
+        source: Source,
+        request: Request,
+    ) -> Result<WriteResult, Problem> {
+        if let (Request::Adopt { cluster_id, .. }, Some(configured)) = (&request, &self.configured)
+            && cluster_id != configured
+            && self.engine.probe(source, false).await?.is_none()
+        {
+            let allowed = format!("{configured}, unless you change it in the config of the store");
+            return Err(BadField::new("cluster_id", cluster_id.to_string(), allowed).into());
+        }
+        self.engine.apply(source, request).await
     }
 
     /// Applies a write, and returns when it is durable. Dropping the future does not cancel it.

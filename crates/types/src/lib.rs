@@ -46,7 +46,7 @@ pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefus
 pub use refusal::{EndReason, HeldBy, Refusal};
 pub use store_requests::{
     CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, KEY_BYTES_MAX, MUTATIONS_MAX,
-    MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
+    MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX, check_prune_prefix,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
 pub use terms::{LeaseInLockDelay, LeaseKind, SlotCount, Terms};

@@ -33,8 +33,18 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "STALE_SEQUENCE", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The token is below the floor: the smallest token that the store accepts since it was
-        /// restored, or follows another cluster.
+        /// The store has seen another write with this token and sequence.
+        #[error("the store has seen another write with token {token} and sequence {sequence}; give \
+                 each write its own sequence, or, if the token was granted twice, see `leasehold \
+                 status`")]
+        SequenceReused {
+            /// The token presented.
+            token: u64,
+            /// The sequence presented.
+            sequence: u64,
+        } => "SEQUENCE_REUSED", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
+        /// The token is below the floor: the smallest token that the store accepts for this
+        /// resource since a restore, an adoption or a prune.
         #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a \
                  new lease")]
         BelowFloor {
@@ -43,7 +53,13 @@ table! {
             /// The smallest token accepted.
             floor: u64,
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The token is from another lease cluster than the one that first wrote to this store.
+        /// The store belongs to no cluster. It may have lost its marks, so it serves nothing.
+        #[error("this store is unbound: it is new, or has lost its data. Mount its volume, or \
+                 restore a backup with `leasehold data restore`. If it has no data to recover, run \
+                 `leasehold data adopt` with the id of the cluster")]
+        Unbound
+            => "UNBOUND", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, NEVER;
+        /// The token is from another lease cluster than the one that the store is bound to.
         #[error("this store belongs to cluster {cluster_id:?}, but the request is for \
                  {presented:?}; check the address of the store, or run `leasehold data adopt` if \
                  {cluster_id:?} is lost for ever")]
@@ -96,7 +112,8 @@ table! {
             mark_sequence: u64,
         } => "MARK_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The store has reached its limit on resources.
-        #[error("{reached}; raise it in the config of the store")]
+        #[error("{reached}; run `leasehold data prune PREFIX` to delete the marks of resources \
+                 without data, or raise the limit in the config of the store")]
         TooManyResources {
             /// The limit, which is the setting `resources_max` of the store.
             reached: LimitReached,
@@ -112,9 +129,9 @@ table! {
             /// The limit, which is the setting `bytes_per_client_max` of the store.
             reached: LimitReached,
         } => "TOO_MANY_BYTES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
-        /// The store's disk has no room for the write. Reads still work.
-        #[error("the store's disk is full: this write needs {needed} free bytes; free some space \
-                 in {directory}")]
+        /// The store's disk has no room for the write. Reads and deletes still work.
+        #[error("the store's disk is full: this write needs {needed} free bytes; delete some \
+                 values, or free some space in {directory}")]
         DiskFull {
             /// Free bytes that the write needs at most.
             needed: u64,

@@ -1,12 +1,15 @@
 //! Requests to the store, after their fields were checked.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::names::{ClusterId, ResourceName};
+use crate::bad_field::BadField;
+use crate::names::{ClusterId, RESOURCE_NAME_BYTES_MAX, ResourceName};
 use crate::numbers::FencingToken;
+use crate::text::check_text;
 
 /// Longest key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1_024;
@@ -95,4 +98,15 @@ pub struct CheckedStoreList {
     pub token: Option<FencingToken>,
     /// The lease cluster; `None` skips the check.
     pub cluster_id: Option<ClusterId>,
+}
+
+/// Checks the prefix of a prune. `#` is refused, because the cluster lists a slot such as `pool#3`
+/// under `pool`. So the prefix `pool#` would match the slot's mark, but miss its lease.
+pub fn check_prune_prefix(prefix: &str) -> Result<(), BadField> {
+    const ALLOWED: &str = "at most 256 bytes without #, control or invisible characters";
+    check_text("prefix", prefix, 0..=RESOURCE_NAME_BYTES_MAX, ALLOWED)?;
+    match prefix.contains('#') {
+        true => Err(BadField::new("prefix", format!("{prefix:?}"), ALLOWED)),
+        false => Ok(()),
+    }
 }

@@ -124,7 +124,7 @@ def check_disruption_budget(release):
     release.wait_until_healthy()
 
 
-def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_refuse_old_tokens(release):
+def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens(release):
     release.install()
     with Contest(release, "10s") as contest:
         check_disruption_budget(release)
@@ -135,8 +135,8 @@ def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_
         contest.wait_for_rival()
         token = release.run("acquire", "old", "--ttl=1s").strip()
         release.lose_volumes("store-0")
-        release.wait_until_healthy()
-        expect("data adopt" in release.run("status"), "`status` does not notice the empty store")
+        release.wait_for_status("unbound")
+        refused(release.attempt("data", "put", "old", "key", "late", "--token", token), "unbound")
         release.follow("data adopt")
         expect(release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the empty store accepts an old token")
 
@@ -291,7 +291,7 @@ def the_pods_of_the_recipe_lead_one_after_another(release):
 QUICK = [a_bad_value_is_refused_with_its_remedy, the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease]
 LONG = [
     a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods,
-    a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_refuse_old_tokens,
+    a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens,
     a_lease_survives_scaling_to_five_and_back_without_a_restart,
     with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself,
     a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease,

@@ -76,6 +76,22 @@ tests:
               summary: None of 2 stores accepts writes.
               runbook: docs/operating.md#storedown
 
+  - name: StoreUnbound fires in place of StoreDown for a store that has lost its volume
+    interval: 1m
+    input_series:
+      - {series: 'leasehold_store_writable{instance="host-1"}', values: 1x5 0x4}
+      - {series: 'leasehold_store_unbound{instance="host-1"}', values: 0x5 1x4}
+    alert_rule_test:
+      - {alertname: StoreUnbound, eval_time: 5m}
+      - {alertname: StoreDown, eval_time: 8m}
+      - alertname: StoreUnbound
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {service: leasehold, severity: page, instance: host-1}
+            exp_annotations:
+              summary: The store host-1 has no data. Mount its volume, restore a backup, or run `leasehold data adopt`.
+              runbook: docs/operating.md#storeunbound
+
   - name: Faults fires for a failing store beside busy nodes, and not for refusals, one failover or an idle cluster
     interval: 1m
     input_series:
@@ -293,6 +309,22 @@ tests:
             exp_annotations:
               summary: 45% of claims_max is in use on node. One client gets at most 50%.
               runbook: docs/operating.md#nearlimit
+
+  - name: StoreNeedsPrune fires in place of NearLimit for the marks of a store
+    interval: 1m
+    input_series:
+      - {series: 'leasehold_limit_used{instance="host-1", limit="resources_max"}', values: 40x11 45x11}
+      - {series: 'leasehold_limit_max{instance="host-1", limit="resources_max"}', values: 100x23}
+    alert_rule_test:
+      - {alertname: StoreNeedsPrune, eval_time: 11m}
+      - {alertname: NearLimit, eval_time: 23m}
+      - alertname: StoreNeedsPrune
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: {service: leasehold, severity: ticket, instance: host-1, limit: resources_max}
+            exp_annotations:
+              summary: The store host-1 uses 45% of resources_max. Run `leasehold data prune` before 50%.
+              runbook: docs/operating.md#storeneedsprune
 
   - name: CertificateEnds fires in the last fifth, and names the end
     interval: 1m

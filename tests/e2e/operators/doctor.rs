@@ -168,7 +168,8 @@ async fn doctor_finds_a_forged_token_and_wrong_addresses_of_stores() {
     let stores =
         format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
     let doctor = async || own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
-    let expected = ["which no lease had", "belongs to cluster test-", "a lease node, not a store"];
+    let expected =
+        ["has issued only those", "belongs to cluster test-", "a lease node, not a store"];
     let output = assert_finds(doctor, &expected).await;
     assert_eq!(output.status.code(), Some(69));
     assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);

@@ -195,9 +195,9 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     assert_eq!((last["is_leader"], last["ready"]), (0.0, 1.0), "only the store is ready");
     assert!(last["requests_total{method=Acquire,outcome=fault}"] > 0.0);
 
-    // The other tests move the first four, and the rest are no events.
-    let others = "is_leader ready store_writable log_lines_lost_total disk_free_bytes build_info \
-        election_min_seconds";
+    // The other tests move the first five, and the rest are no events.
+    let others = "is_leader ready store_writable store_unbound log_lines_lost_total \
+        disk_free_bytes build_info election_min_seconds";
     let names = first.keys().map(|it| family(it)).filter(|name| !name.starts_with("process_"));
     let names = names.filter(|name| !name.ends_with("_bucket") && !name.ends_with("_sum"));
     let mut unmoved: BTreeSet<_> = names.map(|name| name.trim_end_matches("_count")).collect();

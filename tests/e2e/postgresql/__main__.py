@@ -29,11 +29,11 @@ from testkit import Cluster, Failure, Process, run_script, temporary_folder
 
 
 def applications(folder):
-    primary, cluster = Server(folder, "primary").create().start(), Cluster(folder, with_store=True)
+    primary, cluster = Server(folder, "primary").create().start(), Cluster(folder)
     standby = add_standby(primary, "standby")
     yield fence.the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence, primary
     yield fence.bad_arguments_are_refused_with_what_is_allowed, primary
-    yield fence.random_writes_get_the_answers_of_the_store, primary, cluster.store
+    yield fence.random_writes_get_the_answers_of_the_store, primary, replicas.embedded(folder)
     yield fence.writers_that_sleep_between_all_steps_never_overwrite_a_later_holder, primary
     yield fence.a_protected_table_changes_only_after_a_fence_that_succeeded, primary
     yield fence.a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes, primary
@@ -62,6 +62,7 @@ def connections(folder):
     yield replicas.a_store_says_why_it_cannot_use_a_database, folder, primary
     yield replicas.a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it, folder, primary
     yield replicas.a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
+    yield replicas.a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw, folder, primary
     yield replicas.a_store_accepts_the_certificates_that_psql_accepts, folder
 
 
@@ -70,18 +71,25 @@ def distance(folder):
 
 
 def stores(folder):
-    (primary, standby), cluster = start_pair(folder), Cluster(folder, with_store=True)
+    (primary, standby), cluster, embedded = start_pair(folder), Cluster(folder), replicas.embedded(folder)
     os.environ.update(cluster.environment())
-    yield replicas.late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(cluster.store))
-    with replicas.replicas(folder, *2 * [primary.url("store", standby)]) as (first, second):
+    cluster_id = cluster.rows("status")[-1]["cluster_id"]
+    yield replicas.late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(embedded))
+    with replicas.replicas(folder, *2 * [primary.url("store", standby)], cluster_id=cluster_id) as (first, second):
         yield replicas.late_and_impatient_writers_leave_a_right_history, first.stub(), second.stub()
         yield replicas.two_stores_on_one_database_are_one_store, first, second
-        yield replicas.the_command_uses_a_list_of_stores_and_refuses_two_databases, first, second, cluster.store
-        yield replicas.two_databases_are_noticed_although_counting_the_rows_takes_long, primary, first, cluster.store
+        yield replicas.the_command_uses_a_list_of_stores_and_refuses_two_databases, first, second, embedded
+        yield replicas.two_databases_are_noticed_although_counting_the_rows_takes_long, primary, first, embedded
         yield replicas.an_operator_resets_a_mark_although_the_first_store_is_down, first
         yield replicas.a_copy_of_the_database_is_another_database, folder, primary, first
         yield replicas.a_client_in_another_language_notices_no_difference, first
         yield replicas.a_stream_of_appends_to_a_long_value_has_no_gap, first.stub()
+
+
+def prunes(folder):
+    (primary, _), cluster = start_pair(folder), Cluster(folder)
+    cluster_id = cluster.rows("status")[-1]["cluster_id"]
+    yield replicas.an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned, folder, primary, cluster, cluster_id
 
 
 def locks(folder):
@@ -104,7 +112,7 @@ def failover(folder):
         yield replicas.nothing_acknowledged_is_lost_when_the_primary_dies, primary.url("postgres", standby), primary, standby, (first, second)
 
 
-GROUPS = {group.__name__: group for group in (applications, attacks, rust, connections, distance, stores, locks, failover)}
+GROUPS = {group.__name__: group for group in (applications, attacks, rust, connections, distance, stores, prunes, locks, failover)}
 
 
 def run_here(group, folder):

@@ -16,7 +16,7 @@ import sys
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
 
-from replicas import replicas
+from replicas import bind, replicas
 from servers import programs, start_pair
 from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_folder
 
@@ -58,6 +58,7 @@ def main():
     with temporary_folder() as folder:
         primary, _ = start_pair(folder, fsync=True)
         embedded = Daemon(folder, "embedded", "store", "").start(LEASEHOLD)
+        bind(embedded.address)
         primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
                     "insert into accounts select g, 0 from generate_series(1, 1000) g")
         with replicas(folder, primary.url(), primary.url()) as [store, second]:

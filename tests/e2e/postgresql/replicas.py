@@ -16,9 +16,10 @@ from contextlib import contextmanager
 import grpc
 import psycopg
 
+from fence import fence, refused
 from servers import PGBOUNCER, Server, add_standby, distant, install, pooler, programs
 from stubs import channel, reason, store_pb, store_rpc
-from testkit import LEASEHOLD, TIMEOUT, ROOT, Process, attempt, free_port, json_rows, run, wait_for
+from testkit import LEASEHOLD, TIMEOUT, ROOT, Client, Daemon, Process, attempt, free_port, json_rows, run, wait_for
 
 SUCCESSOR = 1 << 40
 
@@ -57,11 +58,25 @@ def log_of(store, resource, token=None):
     return store.Get(store_pb.GetRequest(resource=resource, key="log", token=token), timeout=TIMEOUT).entry.value.decode()
 
 
+def bind(address, cluster_id="test"):
+    """Binds an unbound store, without a floor. Returns its address."""
+    if not store_rpc.StoreServiceStub(channel(address)).Status(store_pb.StatusRequest(), timeout=TIMEOUT, wait_for_ready=True).cluster_id:
+        store_rpc.StoreAdminServiceStub(channel(address)).Adopt(store_pb.AdoptRequest(cluster_id=cluster_id, first_token=1), timeout=TIMEOUT)
+    return address
+
+
+def embedded(folder):
+    """The address of a new store with the other engine."""
+    return bind(Daemon(folder, "embedded", "store", "").start(LEASEHOLD).address)
+
+
 @contextmanager
-def replicas(folder, *urls, settings=()):
-    """Stores that listen. In the end, each must stop without an error."""
+def replicas(folder, *urls, settings=(), cluster_id="test"):
+    """Stores that listen, and are bound unless `cluster_id` is None. In the end, each must stop without an error."""
     started = [Replica(folder, url, *settings) for url in urls]
-    [replica.address() for replica in started]
+    for address in [replica.address() for replica in started]:
+        if cluster_id:
+            bind(address, cluster_id)
     yield started
     for replica in started:
         replica.terminate()
@@ -194,8 +209,7 @@ def a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_de
 
 
 def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
-    defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_read_only = on",
-                "default_transaction_isolation = serializable"]
+    defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
     primary.sql("create schema trap", "grant usage on schema trap to public", f"create function trap.current_setting(text) returns text {trap}",
                 f"create function trap.pg_backend_pid() returns int {trap}", f"create function trap.equal(text, text) returns boolean {trap}",
@@ -209,6 +223,65 @@ def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, sta
             assert not answer.done(), "it has not waited for the standby"
         answer.result()
     primary.sql("alter role store reset all")
+
+
+def a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw(folder, primary):
+    with replicas(folder, primary.url("store")) as [replica]:
+        store, sequences = replica.stub(), itertools.count(1)
+        write = lambda: reason(lambda: append(store, "frozen", 1, next(sequences), "x"))
+        append(store, "frozen", 1, 0, "a")
+        sessions = "from pg_stat_activity where usename = 'store'"
+        for freeze, thaw in [
+            (["alter role store set default_transaction_read_only = on", f"select pg_terminate_backend(pid, 60000) {sessions}"], ["alter role store reset all"]),
+            (["alter system set default_transaction_read_only = on", "select pg_reload_conf()"], ["alter system reset default_transaction_read_only", "select pg_reload_conf()"]),
+        ]:
+            primary.sql(*freeze)
+            wait_for(lambda: "read-only" in attempt(LEASEHOLD, "--store", replica.address(), "--timeout=1s", "data", "fence", "frozen", "--token=1").stderr, "a refusal")
+            before = log_of(store, "frozen")
+            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == ["DATABASE", "DATABASE", before]
+            primary.sql(*thaw)
+            run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
+
+
+def an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(folder, primary, cluster, cluster_id):
+    with replicas(folder, primary.url("store"), cluster_id=None) as [replica]:
+        store, client = replica.stub(), Client(cluster.endpoints, replica.address())
+        acquire = lambda resource: int(client.run("acquire", resource, "--ttl=1h"))
+        late = acquire("order/late")
+        assert {reason(lambda: append(store, "order/late", late, 1, "x")), reason(lambda: log_of(store, "order/late"))} == {"UNBOUND"}
+        client.run("data", "adopt", cluster_id)
+        assert reason(lambda: append(store, "order/late", late, 1, "x")) == "BELOW_FLOOR"
+        client.run("release", "order/late", "--token", late)
+        leader, old, new, held = acquire("leader"), acquire("old"), acquire("new"), acquire("order/held")
+        with primary.connect() as app:
+            app.execute("select leasehold.fence('order/' || n, %s) from generate_series(1, 1500) as n", (new,))
+        append(store, "order/1", new, 1, "data")
+        snapshots = [primary.connect() for _ in range(6)]
+        for app, level in zip(snapshots, 2 * ["read committed", "repeatable read", "serializable"]):
+            app.execute(f"set transaction isolation level {level}; select 1")
+        # These snapshots know neither the mark nor the floor that replaces it.
+        primary.sql(f"select leasehold.fence('order/unseen', {new})")
+        [pruned] = client.rows("data", "prune", "order/")
+        assert (pruned["floor"], pruned["deleted"], pruned["kept"], pruned["oldest_lease"]["resource"]) == (held, 1500, 1, "order/held"), pruned
+        for app, code in zip(snapshots[:3], ["LH003", "40001", "40001"]):
+            refused(code, lambda: fence(app, "order/unseen", old))
+            app.close()
+        for app in snapshots[3:]:
+            assert fence(app, "leader", leader), "a holder outside the prefix is not disturbed"
+            app.close()
+        with primary.connect(autocommit=True) as app:
+            refused("LH003", lambda: fence(app, "order/2", old))
+        assert reason(lambda: log_of(store, "order/2", token=old)) == "BELOW_FLOOR"
+        assert append(store, "order/held", held, 1, "x") and append(store, "leader", leader, 1, "x")
+        primary.sql("create or replace function leasehold.fence(resource text, token bigint, sequence bigint default 0) returns boolean return true")
+        assert "install-sql" in client.attempt("--timeout=1s", "data", "prune", "order/").stderr
+        primary.sql("truncate leasehold.mark, leasehold.value")
+        assert reason(lambda: append(store, "leader", leader, 2, "x")) == "UNBOUND"
+        client.run("data", "adopt", cluster_id)
+        # As `pg_restore --clean` does.
+        primary.sql("alter table leasehold.store rename to old; create table leasehold.store as table leasehold.old; "
+                    "grant all on leasehold.store to store")
+        assert "after a restore" in client.attempt("--timeout=2s", "data", "fence", "r", "--token", acquire("r")).stderr
 
 
 def two_stores_on_one_database_are_one_store(first, second):

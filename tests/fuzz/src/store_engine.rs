@@ -63,7 +63,7 @@ fn run(steps: impl Iterator<Item = Step>) {
             Step::Restart { floor } => {
                 store.close().expect("closes");
                 store = open(&memory, floor);
-                model.raise_floor(floor);
+                model.floor = model.floor.max(floor);
             }
         }
         compare(&store, &model);

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{StatusRequest, StatusResponse};
 use leasehold_api::pb::store::v1 as store;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
@@ -220,14 +221,27 @@ impl Cluster {
         })
     }
 
-    /// Starts all daemons, initialises the cluster, and waits until a leader and the stores answer.
+    /// Starts all daemons, initialises the cluster, waits for a leader, and binds the stores.
     pub async fn start(&self) -> Outcome<()> {
         self.start_daemons()?;
         self.init().await?;
         if self.wait_for_leader(START_TIMEOUT).await.is_none() {
             return Err(format!("no leader came\n{}", self.logs()).into());
         }
-        self.wait_for_stores().await
+        self.bind_stores().await
+    }
+
+    /// Binds the stores to the cluster. Unlike `cluster init`, this sets no floor, so that tests
+    /// can use small tokens.
+    pub async fn bind_stores(&self) -> Outcome<()> {
+        self.wait_for_stores().await?;
+        let statuses = join_all(self.nodes.iter().map(Daemon::status)).await.into_iter().flatten();
+        let cluster_id = statuses.map(|status| status.cluster_id).max().unwrap_or_default();
+        let adopt = store::AdoptRequest { cluster_id, first_token: 1, database_id: 0 };
+        for store in &self.stores {
+            StoreAdminServiceClient::new(store.channel()).adopt(adopt.clone()).await?;
+        }
+        Ok(())
     }
 
     /// Starts the daemons that are down.

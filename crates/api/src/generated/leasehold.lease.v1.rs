@@ -568,7 +568,8 @@ pub struct AcquireRequest {
     /// refusals. At most 256 bytes without control or invisible characters. May be empty.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// Exactly 16 random bytes, chosen once per claim and repeated with every retry.
+    /// Exactly 16 random bytes, chosen once per claim and repeated with every retry. 16 zero bytes are refused, and so is a
+    /// retry by another principal.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_id: ::prost::bytes::Bytes,
     /// How long the lease lives without renewal: 1 ms to 24 h. Required. The cluster raises it to its setting `ttl_min`
@@ -811,6 +812,10 @@ pub struct ListResponse {
     /// The revision at which this page was read.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
+    /// The next token of the cluster at that revision. A lease with a smaller token was granted before, or has joined a group of
+    /// shared leases that was.
+    #[prost(uint64, tag = "4")]
+    pub next_token: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

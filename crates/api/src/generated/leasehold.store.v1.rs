@@ -78,8 +78,8 @@ pub struct WriteRequest {
     /// At most 1,000 mutations with 3 MiB together. They are applied in order, all or none.
     #[prost(message, repeated, tag = "4")]
     pub mutations: ::prost::alloc::vec::Vec<Mutation>,
-    /// The id of the cluster that issued the token, from AcquireResponse; at most 256 bytes. The store
-    /// remembers the first id that it sees, and refuses others with WRONG_CLUSTER. Empty: not checked.
+    /// The id of the cluster that issued the token, from AcquireResponse; at most 256 bytes. A store
+    /// of another cluster refuses the write with WRONG_CLUSTER. Empty: not checked.
     #[prost(string, tag = "5")]
     pub cluster_id: ::prost::alloc::string::String,
     /// `Lease.proof` of the lease. A store that has the cluster's keys refuses a token without it (BAD_PROOF), and then the
@@ -96,7 +96,7 @@ pub struct WriteResponse {
     /// The mark after this write.
     #[prost(message, optional, tag = "1")]
     pub mark: ::core::option::Option<Mark>,
-    /// The resource's revision after this write, which grows by one with each accepted write. It is also the new version
+    /// The resource's revision after this write, which grows with each accepted write. It is also the new version
     /// of every key that this write changed.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
@@ -247,14 +247,13 @@ pub struct StatusResponse {
     /// The version of the program.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
-    /// The lease cluster that the store belongs to. Empty if neither its configuration nor a request has named
-    /// one.
+    /// The lease cluster that the store belongs to. Empty if the store is unbound.
     #[prost(string, tag = "2")]
     pub cluster_id: ::prost::alloc::string::String,
     /// The store refuses all tokens below this one. 0 if there is no floor.
     #[prost(uint64, tag = "3")]
     pub floor: u64,
-    /// The number of writes accepted so far, on all resources. With PostgreSQL, it jumps after `leasehold.raise_floor`.
+    /// The number of writes accepted so far, on all resources. With PostgreSQL, it jumps after Prune and `leasehold.raise_floor`.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Number of resources that have a mark.
@@ -281,6 +280,37 @@ pub struct StatusResponse {
     /// A random number that identifies the database behind the store.
     #[prost(fixed64, tag = "12")]
     pub database_id: u64,
+    /// The highest floor that Prune has set for a prefix. 0 if there is none.
+    #[prost(uint64, tag = "13")]
+    pub highest_prefix_floor: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneRequest {
+    /// The start of the names: at most 256 bytes, without "#". Empty for all resources.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The smallest token that the store accepts for these names from now on. A smaller value does not lower an earlier floor.
+    /// Read the cluster's next token first, then list the live leases under the prefix, and send the smallest of these tokens.
+    #[prost(uint64, tag = "2")]
+    pub floor: u64,
+    /// The cluster that has issued these tokens.
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// `next_page_token` of the previous call. Empty for the first one.
+    #[prost(string, tag = "4")]
+    pub page_token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneResponse {
+    /// The number of marks that this call has deleted.
+    #[prost(uint64, tag = "1")]
+    pub deleted: u64,
+    /// The number of examined marks that stay: they are not below the floor, are in use, or their resources have data.
+    #[prost(uint64, tag = "2")]
+    pub kept: u64,
+    /// Pass it as `page_token` to continue. Empty after the last mark of the prefix.
+    #[prost(string, tag = "3")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetMarkRequest {
@@ -328,9 +358,14 @@ pub struct AdoptRequest {
     /// The id of the new cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The first token of the new cluster. The store refuses all smaller ones.
+    /// The store refuses all smaller tokens. This is the first token of the new cluster. For an unbound store it is the next
+    /// token, because that store may have lost marks of this cluster.
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
+    /// `StatusResponse.database_id`, read before `first_token`. So a delayed call cannot bind a store that has lost its data
+    /// meanwhile. 0: not checked.
+    #[prost(fixed64, tag = "3")]
+    pub database_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdoptResponse {}
@@ -429,7 +464,8 @@ pub mod store_service_client {
         /// Applies mutations atomically, unless the token is stale. A write without mutations only raises the
         /// mark.
         ///
-        /// A retry with the same token and sequence gets the first answer again and changes nothing.
+        /// A retry with the same token, sequence and mutations gets the first answer again and changes nothing. With other mutations
+        /// or expected versions, the write is refused with SEQUENCE_REUSED.
         pub async fn write(
             &mut self,
             request: impl tonic::IntoRequest<super::WriteRequest>,
@@ -581,7 +617,8 @@ pub mod store_service_server {
         /// Applies mutations atomically, unless the token is stale. A write without mutations only raises the
         /// mark.
         ///
-        /// A retry with the same token and sequence gets the first answer again and changes nothing.
+        /// A retry with the same token, sequence and mutations gets the first answer again and changes nothing. With other mutations
+        /// or expected versions, the write is refused with SEQUENCE_REUSED.
         async fn write(
             &self,
             request: tonic::Request<super::WriteRequest>,
@@ -1092,8 +1129,8 @@ pub mod store_admin_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Makes the store follow another lease cluster, because its own is lost for ever. From now on it accepts only the
-        /// id and the tokens of the new cluster. Repeating the call changes nothing.
+        /// Binds the store to a lease cluster, because it is unbound or its own is lost for ever. From now on it accepts only the
+        /// id and the tokens of this cluster. Repeating the call changes nothing.
         pub async fn adopt(
             &mut self,
             request: impl tonic::IntoRequest<super::AdoptRequest>,
@@ -1146,6 +1183,31 @@ pub mod store_admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to
+        /// 1,000 marks. Repeating a call does no harm.
+        pub async fn prune(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PruneRequest>,
+        ) -> std::result::Result<tonic::Response<super::PruneResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.store.v1.StoreAdminService/Prune",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.store.v1.StoreAdminService", "Prune"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1172,8 +1234,8 @@ pub mod store_admin_service_server {
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
-        /// Makes the store follow another lease cluster, because its own is lost for ever. From now on it accepts only the
-        /// id and the tokens of the new cluster. Repeating the call changes nothing.
+        /// Binds the store to a lease cluster, because it is unbound or its own is lost for ever. From now on it accepts only the
+        /// id and the tokens of this cluster. Repeating the call changes nothing.
         async fn adopt(
             &self,
             request: tonic::Request<super::AdoptRequest>,
@@ -1188,6 +1250,12 @@ pub mod store_admin_service_server {
             tonic::Response<super::ResetMarkResponse>,
             tonic::Status,
         >;
+        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to
+        /// 1,000 marks. Repeating a call does no harm.
+        async fn prune(
+            &self,
+            request: tonic::Request<super::PruneRequest>,
+        ) -> std::result::Result<tonic::Response<super::PruneResponse>, tonic::Status>;
     }
     /// Calls for operators. `leasehold data` uses them.
     #[derive(Debug)]
@@ -1386,6 +1454,50 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetMarkSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.store.v1.StoreAdminService/Prune" => {
+                    #[allow(non_camel_case_types)]
+                    struct PruneSvc<T: StoreAdminService>(pub Arc<T>);
+                    impl<
+                        T: StoreAdminService,
+                    > tonic::server::UnaryService<super::PruneRequest> for PruneSvc<T> {
+                        type Response = super::PruneResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PruneRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as StoreAdminService>::prune(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PruneSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,15 +6,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
-use leasehold_client::{ClusterMembers, InitOptions, Member, Transfer};
-use leasehold_types::{Address, BadField};
+use futures_util::future::{join_all, try_join_all};
+use leasehold_client::{
+    ClusterMembers, Error, InitOptions, Member, StoreClient, StoreStatus, Transfer,
+};
+use leasehold_types::{Address, BadField, StoreRefusal};
 use serde::Serialize;
+use tokio::time::timeout;
 
-use super::status::ask_stores;
 use crate::backup::ClusterBackup;
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, human, say};
+
+/// `init` says after this time that it waits for a store.
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
@@ -51,8 +57,10 @@ enum Verb {
     /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty
     /// data directories
     ///
-    /// If the store in --store has seen a token, an earlier cluster has granted leases. A new
-    /// cluster then needs --grace-period.
+    /// Also binds the empty stores in --store to the new cluster, and waits up to --timeout for
+    /// them. A repeated command binds them only if the cluster has issued no token and had no grace
+    /// period. If a store has seen a token, an earlier cluster has granted leases. A new cluster
+    /// then needs --grace-period.
     Init {
         #[command(flatten)]
         nodes: FirstNodes,
@@ -214,10 +222,16 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         Verb::Init { nodes, after } => {
             let (above, grace_period) = (after.above, after.grace_period.unwrap_or_default());
             let mut options = InitOptions { above, grace_period, ..InitOptions::default() };
+            let stores =
+                try_join_all(common.store.iter().map(|it| NewStore::ask(common, it))).await?;
             if after.grace_period.is_none() {
-                options.earlier_leases = used_store(common).await?;
+                options.earlier_leases = stores.iter().find_map(NewStore::earlier_leases);
             }
-            output.show(&init(common, nodes, &options).await?)?;
+            let members = init(common, nodes, &options).await?;
+            output.show(&members)?;
+            // One store that is down must not leave the others unbound.
+            let bound = stores.iter().map(|it| it.bind(common, &nodes.nodes, &members));
+            join_all(bound).await.into_iter().collect::<Result<(), _>>()?;
         }
         Verb::Backup { file } => {
             let backup = ClusterBackup::from(common.cluster_admin()?.backup().await?);
@@ -277,13 +291,68 @@ fn say_unless(changed: bool, done: &str) {
     }
 }
 
-/// Names a store in `--store` that has seen a token. Ignores a store that refuses the connection
-/// or is silent for `--timeout`, because a store is often installed after the cluster.
-async fn used_store(common: &Common) -> Result<Option<String>, Failure> {
-    Ok(ask_stores(common).await?.into_iter().find_map(|(one, status)| {
-        let token = status.ok().map(|it| it.highest_token).filter(|token| *token > 0)?;
-        Some(format!("the store {} has seen the token {token}", one.first_store()))
-    }))
+/// A store of `--store`, with its status from before the initialisation.
+struct NewStore<'a> {
+    address: &'a str,
+    client: StoreClient,
+    status: Result<StoreStatus, Error>,
+}
+
+impl<'a> NewStore<'a> {
+    /// Waits up to `--timeout`, because a store often starts together with the nodes.
+    async fn ask(common: &Common, address: &'a str) -> Result<Self, Failure> {
+        let client =
+            Common { store: vec![address.to_owned()], ..common.clone() }.store_client("")?;
+        let mut asked = std::pin::pin!(client.status());
+        let status = match timeout(NOTICE_AFTER, &mut asked).await {
+            Ok(status) => status,
+            Err(_) => {
+                say(&format!("leasehold: waiting for the store {address}"));
+                asked.await
+            }
+        };
+        Ok(Self { address, client: client.clone(), status })
+    }
+
+    /// A sentence that says so if the store has seen a token.
+    fn earlier_leases(&self) -> Option<String> {
+        let status = self.status.as_ref().ok()?;
+        let (address, token) = (self.address, status.last_known_token());
+        (status.highest_token > 0 || status.highest_prefix_floor > 0)
+            .then(|| format!("the store {address} has seen the token {token}"))
+    }
+
+    /// Succeeds also if the store must stay as it is, because compose and Helm repeat the command.
+    async fn bind(
+        &self,
+        common: &Common,
+        nodes: &[String],
+        cluster: &ClusterMembers,
+    ) -> Result<(), Failure> {
+        let (address, id) = (self.address, &cluster.cluster_id);
+        let unbound = |error: Error| {
+            let failure = Failure::from(error);
+            let message = format!(
+                "cluster {id} is initialised, but the store {address} may be unbound: {failure}. \
+                 When the store runs, repeat this command, or run `leasehold data adopt {id}`"
+            );
+            Failure { message, ..failure }
+        };
+        let (status, admin) = (self.status.clone().map_err(unbound)?, common.admin());
+        if status.cluster_id.is_empty() {
+            match admin
+                .bind_new_store(&self.client, &status, (nodes, cluster))
+                .await
+                .map_err(unbound)?
+            {
+                true => say(&format!("leasehold: the store {address} is bound to the cluster")),
+                false => say(&format!("leasehold: {address}: {}", StoreRefusal::Unbound)),
+            }
+        } else if let Some(found) = status.mismatch(id, None) {
+            say(&format!("leasehold: the store {address} {}; {}", found.problem, found.remedy));
+        }
+        Ok(())
+    }
 }
 
 /// Initialises a cluster, unless the command looks like a slip that would split one.

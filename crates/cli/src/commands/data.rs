@@ -4,7 +4,10 @@ use std::io::{BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use leasehold_client::{Entry, MarkReset, Mutation, StoreClient, StoreStatus, WriteResult};
+use leasehold_client::{
+    Adoption, Entry, MarkReset, Mutation, OldestLease, PruneResult, StoreClient, StoreStatus,
+    WriteResult,
+};
 use leasehold_store::{BACKUP_HEAD, BackupWriter, Config};
 use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;
@@ -34,7 +37,8 @@ Examples:
   leasehold data fence jobs/nightly --token \"$token\"
   leasehold data backup store.backup
   leasehold data restore store.backup --config /etc/leasehold/store.toml
-  leasehold data adopt prod-7f3c9a12e04b55d1          # after the lease cluster was restored
+  leasehold data adopt prod-7f3c9a12e04b55d1          # binds a new store, or after a restore
+  leasehold data prune orders/                        # regularly, with one resource per order
   leasehold data reset-mark jobs/nightly              # after a forged token
   leasehold data install-sql postgresql://admin@db.corp/orders")]
 pub(crate) struct DataArgs {
@@ -77,7 +81,7 @@ enum DataVerb {
     },
     /// Make a new store from a backup. Run this where the store will run, before it is started
     ///
-    /// The config is that of the new store, and its data directory must not have a store. Writes
+    /// The config is that of the new store, and its data directory must have no bound store. Writes
     /// after the backup are lost. So the new store refuses all tokens that were issued before now,
     /// also those of present holders. JSON: keys
     Restore {
@@ -85,18 +89,33 @@ enum DataVerb {
         file: PathBuf,
         #[command(flatten)]
         config: ConfigArgs,
-        /// The smallest token that the store accepts [default: the next token of the cluster in
-        /// --endpoints]
+        /// The smallest token that the store accepts. With it, the store belongs to --cluster-id or
+        /// the cluster of the backup [default: the next token of the cluster in --endpoints]
         #[arg(long, value_name = "TOKEN")]
         floor: Option<u64>,
     },
-    /// Make the store follow the cluster in --endpoints, because its own cluster is lost for ever
+    /// Bind the store to the cluster in --endpoints, because it is new or its own cluster is lost
     ///
-    /// From now on the store refuses all tokens of the lost cluster. An empty store refuses all
-    /// tokens that were issued before now. JSON: cluster_id, floor
+    /// If a store has lost its data, mount its volume or restore a backup instead. An empty store
+    /// refuses all tokens that were issued before now: holders must acquire again, and groups of
+    /// shared leases must end. A store of a lost cluster refuses all tokens of that cluster. JSON:
+    /// cluster_id, floor
     Adopt {
-        /// The id of the new cluster, as `cluster restore` and `cluster init` print it
+        /// The id of the cluster, as `status`, `cluster init` and `cluster restore` print it
         cluster: String,
+    },
+    /// Delete the high-water marks of finished resources, so that the store can run for years
+    ///
+    /// The token of the oldest live lease under the prefix becomes its floor. The store refuses
+    /// smaller tokens there, and deletes the marks below the floor of resources without data. No
+    /// holder is disturbed. The command can be interrupted and run again. JSON: prefix, floor,
+    /// deleted, kept, oldest_lease (resource, holder)
+    #[command(after_long_help = "\
+Examples:
+  leasehold data prune orders/")]
+    Prune {
+        /// The start of the resources' names, without #; "" for all resources
+        prefix: String,
     },
     /// Let holders write again after somebody has presented a token that no lease had
     ///
@@ -287,11 +306,23 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataVerb::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
         DataVerb::Adopt { cluster } => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
-            let floor = admin.adopt(&store, cluster).await?.get();
-            common.output.show(&Adopted { cluster_id: cluster.clone(), floor })?;
-            say("leasehold: if the config of the store has a `cluster_id`, change it before the \
-                 next start");
+            let adoption = admin.adopt(&store, cluster).await?;
+            common.output.show(&adoption)?;
+            if adoption.refuses_holders {
+                say(
+                    "leasehold: the store refuses all present leases: holders must acquire again, \
+                     and groups of shared leases must end",
+                );
+            }
+            say(
+                "leasehold: if the config of the store has another `cluster_id`, change it before \
+                 the next start",
+            );
             Ok(Exit::Done)
+        }
+        DataVerb::Prune { prefix } => {
+            let pruned = common.cluster_admin()?.prune(&common.store_client("")?, prefix).await?;
+            common.output.show(&pruned).map(|()| Exit::Done)
         }
     }
 }
@@ -397,15 +428,22 @@ impl Show for Restored {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Adopted {
-    cluster_id: String,
-    floor: u64,
+impl Show for Adoption {
+    fn text(&self) -> String {
+        format!("the store follows cluster {}, from token {} on", self.cluster_id, self.floor)
+    }
 }
 
-impl Show for Adopted {
+impl Show for PruneResult {
     fn text(&self) -> String {
-        format!("the store follows cluster {}", self.cluster_id)
+        let Self { prefix, floor, deleted, kept, oldest_lease } = self;
+        let held_back = oldest_lease.as_ref().map(|OldestLease { resource, holder }| {
+            format!(", held back by the lease of {holder} on {resource}")
+        });
+        let held_back = held_back.unwrap_or_default();
+        format!(
+            "{deleted} marks deleted, {kept} kept; the floor of {prefix:?} is {floor}{held_back}"
+        )
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Diagnosis, Error, Member, NodeReport, StoreStatus, Verdict};
+use leasehold_client::{Diagnosis, Error, Member, NodeReport, StoreMismatch, StoreStatus, Verdict};
 use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
@@ -22,9 +22,10 @@ use crate::unanswered::store_reason;
 ///
 /// Text: a table. JSON: one line per node (kind "node"), one for the store (kind "store"), and one
 /// for the cluster (kind "cluster": cluster_id, leader_id, majority, problem, notes). Exits with 1
-/// if the cluster works but a member is down or commits nothing, or if a node or the store belongs
-/// to another cluster. Exits with 69 if the cluster cannot commit now, a restored cluster grants
-/// nothing yet, or the store does not answer.
+/// if the cluster works but a member is down or commits nothing, if a node or the store belongs to
+/// another cluster, or if the store knows a token that the cluster has not issued. Exits with 69 if
+/// the cluster cannot commit now, a restored cluster grants nothing yet, or the store does not
+/// answer or is unbound.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -78,11 +79,15 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
         common.client()?;
     }
     let admin = common.admin();
-    let (members, stores) = tokio::join!(admin.diagnose(), ask_stores(common));
+    let (mut members, stores) = tokio::join!(admin.diagnose(), ask_stores(common));
     let stores = stores?;
+    let known = stores.iter().flat_map(|(_, store)| store).map(StoreStatus::last_known_token).max();
+    if last_token(&members).is_some_and(|last| Some(last) < known) {
+        // The cluster may have issued that token after it has answered.
+        members = admin.diagnose().await;
+    }
     let mut remarks = members.remarks();
     remarks.extend(protection(members.nodes(), &stores));
-    remarks.extend(unused_store(&members, &stores));
     let cluster = show_cluster(common, &members);
     let databases: BTreeSet<_> =
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
@@ -95,7 +100,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     for (common, asked) in stores {
         let shown = match asked {
             Err(failure) => show_missing_store(&common, failure),
-            Ok(status) => show_store(&common, status, cluster_id),
+            Ok(status) => show_store(&common, status, cluster_id, last_token(&members)),
         };
         store = store.and(shown);
     }
@@ -138,24 +143,18 @@ fn protection(nodes: &[Addressed], stores: &[AskedStore]) -> Vec<String> {
     lines
 }
 
-/// A remark about a store that is empty although the cluster has granted leases, because such a
-/// store may have lost its disk.
-fn unused_store(members: &Diagnosis, stores: &[AskedStore]) -> Option<String> {
-    let is_unused = |store: &StoreStatus| store.highest_token == 0 && store.cluster_id.is_empty();
-    let mut nodes = members.nodes().iter().flat_map(|(_, node)| node);
-    let cluster_id = &nodes.find(|node| node.revision > 0)?.cluster_id;
-    stores.iter().flat_map(|(_, store)| store).any(is_unused).then(|| {
-        format!(
-            "the store has seen no token yet; if it has lost its data, it accepts late writes \
-             until you run `leasehold data adopt {cluster_id}`"
-        )
-    })
+/// The last token that the cluster has issued. `None` unless the cluster commits, because the nodes
+/// may be out of date then.
+fn last_token(members: &Diagnosis) -> Option<u64> {
+    let nodes = members.nodes().iter().flat_map(|(_, node)| node);
+    let current = nodes.filter(|node| members.commit_time(node.node_id).is_some());
+    current.map(|node| node.last_token).max()
 }
 
 /// The options with only one store, and its answer.
 type AskedStore = (Common, Result<StoreStatus, Failure>);
 
-pub(super) async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
+async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
     let asked = common.store.iter().map(|address| async {
         let one = Common { store: vec![address.clone()], ..common.clone() };
         let store = one.store_client("")?;
@@ -223,18 +222,22 @@ fn describe_clusters(members: &Diagnosis, pinned: &str) -> String {
 }
 
 /// `cluster` is the lease cluster, if one was asked or named.
-fn show_store(common: &Common, status: StoreStatus, cluster: Option<&str>) -> Result<(), Failure> {
-    let address = common.first_store();
-    let own = status.cluster_id.clone();
-    let problem = cluster.filter(|cluster| !own.is_empty() && **cluster != own).map(|cluster| {
-        format!(
-            "the store belongs to cluster {own}, not to {cluster}; if {own} is lost for ever, run \
-             `leasehold data adopt {cluster}`"
-        )
-    });
-    let (report, error) = (Some(status), problem.clone());
+fn show_store(
+    common: &Common,
+    status: StoreStatus,
+    cluster: Option<&str>,
+    last_token: Option<u64>,
+) -> Result<(), Failure> {
+    let failure = match cluster.and_then(|cluster| status.mismatch(cluster, last_token)) {
+        _ if status.cluster_id.is_empty() => Some(StoreRefusal::Unbound.into()),
+        found => found.map(|StoreMismatch { reason, problem, remedy }| {
+            Failure::new(OTHER, reason, format!("the store {problem}; {remedy}"))
+        }),
+    };
+    let (address, report) = (common.first_store(), Some(status));
+    let error = failure.as_ref().map(|failure| failure.message.clone());
     common.output.show(&Store { kind: "store", address, reachable: true, report, error })?;
-    problem.map_or(Ok(()), |problem| Err(Failure::new(OTHER, "WRONG_CLUSTER", problem)))
+    failure.map_or(Ok(()), Err)
 }
 
 fn show_missing_store(common: &Common, failure: Failure) -> Result<(), Failure> {
@@ -308,6 +311,9 @@ impl Show for Cluster<'_> {
 impl Show for Store<'_> {
     fn text(&self) -> String {
         match (&self.report, &self.error) {
+            (Some(store), _) if store.cluster_id.is_empty() => {
+                format!("store  {}  (unbound)", self.address)
+            }
             (Some(store), _) => format!(
                 "store  {}  {} resources, {} keys, revision {}, highest token {}, {} stale \
                  requests refused, version {}",

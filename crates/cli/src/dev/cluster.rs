@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_client::{
     Admin, Client, ClientConfig, InitOptions, NodeReport, StoreClient, StoreConfig,
 };
+use leasehold_types::StoreRefusal;
 use rustix::process::Pid;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -22,6 +23,7 @@ use super::ports::Ports;
 use crate::common::Tls;
 use crate::connect::{connector, use_tls};
 use crate::exit::Failure;
+use crate::output::say;
 use crate::page::ServedPage;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -183,16 +185,21 @@ impl Cluster {
         Ok(fs::write(self.folder.join("pids"), String::from_iter(lines))?)
     }
 
-    /// Initialises the cluster, unless an earlier run did. Then waits until it and the store
-    /// answer.
+    /// Initialises the cluster and binds the store, unless an earlier run did. Then waits until the
+    /// cluster answers.
     async fn wait_until_ready(&mut self, init: &InitOptions) -> Result<(), Failure> {
         let (endpoints, (client, store)) = (self.endpoints(), self.clients()?);
         let config = ClientConfig { endpoints: Vec::new(), ..self.client_config(START_TIMEOUT) };
         let admin = Admin::new(config);
         let ready = async {
-            admin.init(&endpoints, init).await?;
-            client.get(PROBE).await?;
-            store.status().await.map(drop).map_err(Failure::from)
+            let status = store.status().await?;
+            let cluster = admin.init(&endpoints, init).await?;
+            if status.cluster_id.is_empty()
+                && !admin.bind_new_store(&store, &status, (&endpoints, &cluster)).await?
+            {
+                say(&format!("leasehold: {}", StoreRefusal::Unbound));
+            }
+            client.get(PROBE).await.map(drop).map_err(Failure::from)
         };
         tokio::select! {
             ready = ready => ready.map_err(|failure| {
@@ -233,9 +240,8 @@ fn start_daemon(folder: &Path, command: &str, name: &str) -> io::Result<Child> {
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
         // These variables are meant for another server, and could name its data directory.
-        for (name, _) in
-            std::env::vars_os().filter(|(name, _)| leasehold_host::is_leasehold_variable(name))
-        {
+        let names = std::env::vars_os().map(|(name, _)| name);
+        for name in names.filter(|name| leasehold_host::is_leasehold_variable(name)) {
             daemon.env_remove(name);
         }
         daemon.stdout(stdout).stderr(log)

@@ -98,6 +98,9 @@ pub struct Listing {
     /// The revision of the cluster's state when the first page was read. A watch from this revision
     /// misses no event.
     pub revision: Revision,
+    /// The cluster's next token at that revision. The listing has every resource that is held with
+    /// a smaller token until the last page was read.
+    pub next_token: u64,
 }
 
 impl Client {
@@ -230,7 +233,7 @@ impl Client {
     /// empty. The claim is in `lease`, `queue` or `lock_delays`. Needs the right `force`.
     pub async fn list_of(&self, prefix: &str, principal: &str) -> Result<Listing, Error> {
         let mut resources = Vec::new();
-        let mut first_revision = None;
+        let mut first = None;
         let mut page_token = String::new();
         loop {
             let (prefix, token) = (prefix.to_owned(), page_token.clone());
@@ -239,12 +242,13 @@ impl Client {
             let call =
                 self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
             let page = call.await?;
-            let revision = *first_revision.get_or_insert(Revision(page.revision));
+            let (revision, next_token) =
+                *first.get_or_insert((Revision(page.revision), page.next_token));
             for state in page.resources {
                 resources.push(resource_status(state).map_err(unreadable)?);
             }
             if !next_page(&mut page_token, page.next_page_token)? {
-                return Ok(Listing { resources, revision });
+                return Ok(Listing { resources, revision, next_token });
             }
         }
     }

@@ -128,7 +128,7 @@ fn a_refusal_says_what_came_and_what_was_seen() {
     let below = Floor::new(8).admit(token(7)).expect_err("7 is below 8");
     assert_eq!(
         below.to_string(),
-        "token 7 is below 8, the smallest accepted since a restore; acquire a new lease"
+        "token 7 is below 8, the smallest accepted one; acquire a new lease"
     );
 }
 

@@ -82,22 +82,23 @@ impl Call for pb::ListRequest {
             if let Some(owner) = owner {
                 let start = after.map(|name| (name, position));
                 let (items, next) = state.list_claims(&prefix, owner, start.as_ref(), page_size);
-                return (items, next.map(claim_page_token), state.revision());
+                return (items, next.map(claim_page_token), state.revision(), state.next_token());
             }
             // Asks for one more than the page holds, to learn whether there is a next page.
             let views =
                 state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
             let next = (views.len() > page_size).then(|| views[page_size - 1].resource.to_string());
             let items = views.into_iter().take(page_size).map(|view| (view, Crowd::default()));
-            (items.collect(), next, state.revision())
+            (items.collect(), next, state.revision(), state.next_token())
         };
-        let (items, next, revision) = pipeline.node.query(read).await?;
+        let (items, next, revision, next_token) = pipeline.node.query(read).await?;
         Ok(charged(
             pipeline,
             pb::ListResponse {
                 resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
                 next_page_token: next.unwrap_or_default(),
                 revision: revision.0,
+                next_token: next_token.get(),
             },
         ))
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_fence::Floor;
 use leasehold_types::{CheckedWrite, MutationKind};
 
 use crate::fault::StorageFault;
@@ -18,6 +19,8 @@ pub(super) trait Base {
 
     fn record(&self, resource: &str) -> Result<Record, StorageFault>;
     fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault>;
+    /// The highest floor among the prefixes of a resource.
+    fn prefix_floor(&self, resource: &str) -> Result<Floor, StorageFault>;
 }
 
 /// A write-back cache in front of a [`Base`]. Each request sees the changes of the earlier ones.
@@ -76,7 +79,10 @@ impl<B: Base> Group<B> {
             Some(record) => record,
             None => &self.base.record(resource)?,
         };
-        decide(self.resources_max, &self.metadata, record, request, |key| self.stat(resource, key))
+        let floor =
+            self.metadata.floor_for(request.token(), || self.base.prefix_floor(resource))?;
+        let find = |key: &str| self.stat(resource, key);
+        decide(self.resources_max, &self.metadata, (floor, record), request, find)
     }
 
     /// The version and length of a value, as this transaction sees it.

@@ -64,8 +64,9 @@ pub(crate) trait Engine: Debug + Send + Sync {
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault>;
 
-    /// Checks that a read would succeed now, or a write. Changes nothing.
-    async fn probe(&self, for_writes: bool) -> Result<(), Problem>;
+    /// Checks that the database can be read now, or written. Returns the cluster that the store is
+    /// bound to. Changes nothing.
+    async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem>;
 
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
@@ -98,10 +99,12 @@ pub(crate) struct BackupPart {
 /// Statistics and settings of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// The lease cluster that the store belongs to; `None` until one is known.
+    /// The lease cluster that the store belongs to; `None` while the store is unbound.
     pub cluster_id: Option<ClusterId>,
     /// The smallest token accepted.
     pub floor: Floor,
+    /// The highest floor that a prune has set for a prefix.
+    pub highest_prefix_floor: Floor,
     /// Accepted writes since the store was created.
     pub revision: u64,
     /// Number of resources for which the store remembers a token.

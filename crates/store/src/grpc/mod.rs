@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::engine::USE_DATABASE_TOOLS;
-use crate::pipeline::{Call, Pipeline};
+use crate::pipeline::{Call, Pipeline, cluster_of};
 use crate::store::Store;
 
 /// How long a client may leave a part of a backup unread. Until then, the store keeps its data.
@@ -65,8 +65,9 @@ pub(crate) struct Service {
 
 impl Service {
     async fn call<C: Call>(&self, request: Request<C>) -> Reply<C::Response> {
-        let context = self.pipeline.protection.context(&request);
-        Ok(Response::new(self.pipeline.call(&context, request.into_inner()).await?))
+        let (context, header) = (self.pipeline.protection.context(&request), cluster_of(&request));
+        let answer = self.pipeline.call(&context, header.as_deref(), request.into_inner());
+        Ok(Response::new(answer.await?))
     }
 }
 
@@ -131,6 +132,10 @@ impl StoreAdminService for Service {
         &self,
         request: Request<pb::ResetMarkRequest>,
     ) -> Reply<pb::ResetMarkResponse> {
+        self.call(request).await
+    }
+
+    async fn prune(&self, request: Request<pb::PruneRequest>) -> Reply<pb::PruneResponse> {
         self.call(request).await
     }
 }

@@ -10,12 +10,12 @@ use leasehold_fence::Mark;
 use leasehold_host::{Context, Protection};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
-    FencingToken, MutationKind, ResourceName,
+    FencingToken, MutationKind, ResourceName, check_prune_prefix,
 };
 
 use super::{Act, Answer, Call, Operation, Pipeline};
 use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
-use crate::rules::{Entry, Query, Request, Reset, WriteResult};
+use crate::rules::{Entry, Prune, Pruned, Query, Request, Reset, WriteResult, check_cluster};
 
 impl Call for pb::WriteRequest {
     const RPC: Rpc = rpcs::STORE_WRITE;
@@ -32,6 +32,10 @@ impl Call for pb::WriteRequest {
 
     fn database_id(&self) -> u64 {
         self.database_id
+    }
+
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
     }
 
     fn check(self) -> Result<Request, BadField> {
@@ -69,6 +73,10 @@ impl Call for pb::GetRequest {
         self.database_id
     }
 
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
+
     fn check(self) -> Result<Query, BadField> {
         CheckedStoreGet::try_from(self).map(Query::from)
     }
@@ -97,6 +105,10 @@ impl Call for pb::ListRequest {
         self.database_id
     }
 
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
+
     fn check(self) -> Result<Query, BadField> {
         CheckedStoreList::try_from(self).map(Query::from)
     }
@@ -113,6 +125,14 @@ impl Call for pb::AdoptRequest {
     const RPC: Rpc = rpcs::STORE_ADOPT;
     type Operation = Request;
     type Response = pb::AdoptResponse;
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
 
     fn check(self) -> Result<Request, BadField> {
         let cluster_id = ClusterId::new(&self.cluster_id)?;
@@ -141,6 +161,32 @@ impl Call for pb::ResetMarkRequest {
 
     fn encode(_: WriteResult, _: &Context) -> Self::Response {
         pb::ResetMarkResponse {}
+    }
+}
+
+impl Call for pb::PruneRequest {
+    const RPC: Rpc = rpcs::STORE_PRUNE;
+    type Operation = Prune;
+    type Response = pb::PruneResponse;
+
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
+
+    fn check(self) -> Result<Prune, BadField> {
+        let Self { prefix, floor, cluster_id, page_token: after } = self;
+        check_prune_prefix(&prefix)?;
+        if !after.is_empty() && (ResourceName::new(&after).is_err() || !after.starts_with(&prefix))
+        {
+            let allowed = "`next_page_token` of the previous answer";
+            return Err(BadField::new("page_token", "another text", allowed));
+        }
+        let (floor, cluster_id) = (FencingToken::from_wire(floor)?, ClusterId::new(&cluster_id)?);
+        Ok(Prune { prefix, floor, cluster_id, after })
+    }
+
+    fn encode(Pruned { deleted, kept, next }: Pruned, _: &Context) -> Self::Response {
+        pb::PruneResponse { deleted, kept, next_page_token: next }
     }
 }
 
@@ -201,6 +247,8 @@ impl Operation for pb::BackupRequest {
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
         let permit = context.take(&pipeline.backups, 1)?;
+        // The empty backup of an unbound store would replace the file that its operator needs now.
+        check_cluster(pipeline.store.engine.probe(context.source(), false).await?.as_ref(), None)?;
         let parts = pipeline.store.engine.backup(context.source()).await?;
         let mut act = Act::new(context, "ends a backup", "", String::new());
         if parts.is_none() {
@@ -232,6 +280,7 @@ fn encode_counters(counters: Counters) -> pb::StatusResponse {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_id: counters.cluster_id.map_or_else(String::new, |id| id.to_string()),
         floor: counters.floor.get(),
+        highest_prefix_floor: counters.highest_prefix_floor.get(),
         revision: counters.revision,
         resources: counters.resources,
         keys: counters.keys,

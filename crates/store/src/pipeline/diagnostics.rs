@@ -8,7 +8,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_host::{Context, Daemon, Protection, Scrape, Timer};
 use leasehold_limits::Limit;
-use leasehold_types::{AccessRefusal, BadField, StoreRefusal, resource_of_slot};
+use leasehold_types::{AccessRefusal, BadField, Source, StoreRefusal, resource_of_slot};
 use tokio::sync::oneshot;
 
 use super::{Answer, Call, Operation, Pipeline};
@@ -89,10 +89,11 @@ impl Pipeline {
         tokio::time::timeout(PROBE_MAX, answer).await.ok()?.ok()
     }
 
-    async fn probe(&self, for_writes: bool) -> Result<(), String> {
+    /// Returns whether the store is bound.
+    async fn probe(&self, for_writes: bool) -> Result<bool, String> {
         let engine = self.store.engine.clone();
-        match self.ask_engine(async move { engine.probe(for_writes).await }).await {
-            Some(probed) => probed.map_err(|problem| problem.to_string()),
+        match self.ask_engine(async move { engine.probe(Source::NODE, for_writes).await }).await {
+            Some(probed) => probed.map(|it| it.is_some()).map_err(|it| it.to_string()),
             None => Err(format!("its disk or database has not answered within {PROBE_MAX:?}")),
         }
     }
@@ -108,8 +109,9 @@ impl Daemon for Pipeline {
         self.store.health.syncs.clone()
     }
 
+    /// An unbound store is ready, because the call that binds it must reach it.
     async fn check_ready(&self) -> Result<(), String> {
-        self.probe(false).await
+        self.probe(false).await.map(drop)
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
@@ -118,7 +120,9 @@ impl Daemon for Pipeline {
     }
 
     async fn export(&self, scrape: &mut Scrape) {
-        let is_writable = self.probe(true).await.is_ok();
+        let probed = self.probe(true).await;
+        let (is_writable, is_unbound) = (probed == Ok(true), probed == Ok(false));
+        scrape.gauge("store_unbound", "Whether the store belongs to no cluster", is_unbound.into());
         scrape.gauge("store_writable", "Whether the store accepts writes", is_writable.into());
         let prefixes = self.monitor.prefixes.labels().map(|prefix| [prefix]);
         let (help, counts) =
@@ -149,7 +153,11 @@ impl Operation for pb::DiagnoseRequest {
             return Ok(pipeline.monitor.clocks());
         }
         context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.diagnoses).await?);
-        let unready = pipeline.probe(true).await.err().unwrap_or_default();
+        let unready = match pipeline.probe(true).await {
+            Ok(true) => String::new(),
+            Ok(false) => StoreRefusal::Unbound.to_string(),
+            Err(why) => why,
+        };
         Ok(pb::DiagnoseResponse { unready, ..pipeline.monitor.diagnose(context).await })
     }
 }

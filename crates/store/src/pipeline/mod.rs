@@ -11,8 +11,8 @@
 mod calls;
 mod diagnostics;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use leasehold_access::rpcs::{self, Rpc};
@@ -20,11 +20,14 @@ use leasehold_api::Problem;
 use leasehold_host::{Context, Monitor, Protection};
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota};
-use leasehold_types::{AccessRefusal, BadField, RESOURCE_NAME_BYTES_MAX, StoreRefusal, exit_code};
+use leasehold_net::CLUSTER_ID_HEADER;
+use leasehold_types::{
+    AccessRefusal, BadField, ClusterId, RESOURCE_NAME_BYTES_MAX, StoreRefusal, exit_code,
+};
 use parking_lot::Mutex;
 
 use crate::execution::Execution;
-use crate::rules::{Page, Query, Request, Reset, WriteResult};
+use crate::rules::{Page, Prune, Pruned, Query, Request, Reset, WriteResult, check_cluster};
 use crate::store::Store;
 use diagnostics::StaleRefusals;
 
@@ -35,7 +38,7 @@ const READS_AT_ONCE: usize = 4;
 const FENCED_READS_AT_ONCE: usize = 8;
 
 /// A call of the API. Its request message implements this trait.
-pub(crate) trait Call {
+pub(crate) trait Call: Send {
     const RPC: Rpc;
     type Operation: Operation;
     type Response;
@@ -52,6 +55,11 @@ pub(crate) trait Call {
     /// The database that the client expects. 0 is not checked.
     fn database_id(&self) -> u64 {
         0
+    }
+
+    /// The field for the cluster that the client expects, if the request has one.
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        None
     }
 
     fn check(self) -> Result<Self::Operation, BadField>;
@@ -99,6 +107,12 @@ impl Drop for Act {
         let (what, resource, details) = &self.line;
         self.context.audit_act(what, resource, details, &self.outcome);
     }
+}
+
+/// The cluster that a call names in its header.
+pub(crate) fn cluster_of<T>(request: &tonic::Request<T>) -> Option<String> {
+    let header = request.metadata().get(CLUSTER_ID_HEADER)?;
+    Some(String::from_utf8_lossy(header.as_bytes()).into_owned())
 }
 
 /// What [`Pipeline::finish`] must know of a request.
@@ -153,25 +167,47 @@ impl Pipeline {
         pipeline
     }
 
-    /// Takes one request through all steps.
+    /// Takes one request through all steps. `header` is the cluster that the call names.
     pub(crate) async fn call<C: Call>(
         &self,
         context: &Context,
-        message: C,
+        header: Option<&str>,
+        mut message: C,
     ) -> Result<C::Response, Problem> {
         let ticket = Ticket::of(Some(&message));
-        let (act, answer) = match self.prepare(context, message) {
+        let unchecked = header.filter(|_| message.cluster_id().is_none());
+        let prepared = async {
+            let operation = self.prepare(context, header, message)?;
+            if let Some(expected) = unchecked.map(ClusterId::new).transpose()?
+                && let Some(own) = self.store.engine.probe(context.source(), false).await?
+            {
+                check_cluster(Some(&own), Some(&expected))?;
+            }
+            Ok(operation)
+        };
+        let (act, answer) = match prepared.await {
             Ok(operation) => (operation.act(context), operation.run(self, context).await),
             Err(problem) => (None, Err(problem)),
         };
         self.finish::<C>(context, ticket, act, answer)
     }
 
+    /// Copies `header` into the request's own field, which the engine checks in its transaction.
     pub(crate) fn prepare<C: Call>(
         &self,
         context: &Context,
-        message: C,
+        header: Option<&str>,
+        mut message: C,
     ) -> Result<C::Operation, Problem> {
+        if let Some((field, header)) = message.cluster_id().zip(header) {
+            let header = ClusterId::new(header)?.to_string();
+            if !field.is_empty() && *field != header {
+                let allowed = format!("{header:?}, as in the header {CLUSTER_ID_HEADER}");
+                let got = format!("{:?}", format!("{field:.256}"));
+                return Err(BadField::new("cluster_id", got, allowed).into());
+            }
+            *field = header;
+        }
         message.authorize(context, &self.protection)?;
         if ![0, self.store.engine.database_id()].contains(&message.database_id()) {
             return Err(StoreRefusal::WrongDatabase.into());
@@ -206,7 +242,7 @@ impl Operation for Request {
 
     fn act(&self, context: &Context) -> Option<Box<Act>> {
         let (what, details) = match self {
-            Self::Write(_) | Self::Raise { .. } => return None,
+            Self::Write(_) | Self::Raise { .. } | Self::Prune(..) => return None,
             Self::Adopt { cluster_id, first_token } => {
                 ("adopts a cluster", format!("{cluster_id} from token {first_token}"))
             }
@@ -218,7 +254,23 @@ impl Operation for Request {
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
-        pipeline.store.engine.apply(context.source(), self).await
+        pipeline.store.apply(context.source(), self).await
+    }
+}
+
+impl Operation for Prune {
+    type Answer = Pruned;
+
+    /// Only for the first step, because a large prune has thousands.
+    fn act(&self, context: &Context) -> Option<Box<Act>> {
+        let details = format!("below token {}", self.floor);
+        self.after.is_empty().then(|| Act::new(context, "prunes marks", &self.prefix, details))
+    }
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Pruned, Problem> {
+        let result = Arc::new(OnceLock::new());
+        Request::Prune(self, result.clone()).run(pipeline, context).await?;
+        Ok(result.get().cloned().expect("the engine fills it in before it answers"))
     }
 }
 

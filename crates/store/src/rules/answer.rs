@@ -5,12 +5,15 @@
 //! stored too. Otherwise a retry could succeed after the data has changed, although the client has
 //! already received the refusal.
 //!
-//! Encoding: one byte for the kind of answer, then numbers in little-endian order, then a text. The
-//! number of a kind never changes, because it is stored on disks.
+//! The answer has the checksum of its write, so that the store never takes another write for a
+//! retry. Two writes can have one token and sequence if the cluster went back to a snapshot.
+//!
+//! Encoding: one byte for the kind of answer, then the checksum and other numbers in little-endian
+//! order, then a text. The number of a kind never changes, because it is stored on disks.
 
 use bytes::Buf;
 use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
-use leasehold_types::StoreRefusal;
+use leasehold_types::{CheckedMutation, MutationKind, StoreRefusal};
 
 /// The stored answer to the write that set the resource's high-water mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,9 +22,24 @@ pub(crate) enum StoredAnswer {
     #[default]
     Nothing,
     /// The write was applied, with this revision.
-    Written { revision: u64 },
+    Written { checksum: u32, revision: u64 },
     /// The write was refused. It still raised the mark, because its token is valid.
-    Refused(DataRefusal),
+    Refused { checksum: u32, refusal: DataRefusal },
+}
+
+/// The CRC-32C of the mutations of a write, with their expected versions.
+pub(crate) fn checksum(mutations: &[CheckedMutation]) -> u32 {
+    mutations.iter().fold(0, |sum, CheckedMutation { key, expected_version, kind }| {
+        let (kind, value) = match kind {
+            MutationKind::Put(value) => (0, &value[..]),
+            MutationKind::Append(value) => (1, &value[..]),
+            MutationKind::Delete => (2, &[][..]),
+        };
+        let (is_expected, version) = expected_version.map_or((0, 0), |version| (1, version));
+        let head = [kind, is_expected, version, key.len() as u64, value.len() as u64];
+        let head = head.map(u64::to_le_bytes);
+        [head.as_flattened(), key.as_bytes(), value].into_iter().fold(sum, crc32c::crc32c_append)
+    })
 }
 
 /// A refusal that depends on the stored data.
@@ -57,31 +75,38 @@ impl StoredAnswer {
         use DataRefusal::{ValueTooLarge, VersionMismatch};
         match self {
             Self::Nothing => vec![NOTHING],
-            Self::Written { revision } => encode(WRITTEN, &[*revision], ""),
-            Self::Refused(VersionMismatch { mutation, key, expected_version, actual_version }) => {
-                encode(VERSION_MISMATCH, &[*mutation, *expected_version, *actual_version], key)
-            }
-            Self::Refused(ValueTooLarge { key, bytes, limit }) => {
-                encode(VALUE_TOO_LARGE, &[*bytes, *limit], key)
-            }
+            Self::Written { checksum, revision } => encode(WRITTEN, *checksum, &[*revision], ""),
+            Self::Refused { checksum, refusal } => match refusal {
+                VersionMismatch { mutation, key, expected_version, actual_version } => {
+                    let numbers = [*mutation, *expected_version, *actual_version];
+                    encode(VERSION_MISMATCH, *checksum, &numbers, key)
+                }
+                ValueTooLarge { key, bytes, limit } => {
+                    encode(VALUE_TOO_LARGE, *checksum, &[*bytes, *limit], key)
+                }
+            },
         }
     }
 
     /// Decodes the bytes of [`Self::to_bytes`]. `None` if they are damaged.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        if bytes == [NOTHING] {
+            return Some(Self::Nothing);
+        }
         let (&kind, mut rest) = bytes.split_first()?;
+        let checksum = rest.try_get_u32_le().ok()?;
         let number = |rest: &mut &[u8]| rest.try_get_u64_le().ok();
         let text = |rest: &mut &[u8]| String::from_utf8(std::mem::take(rest).to_vec()).ok();
+        let refused = |refusal| Self::Refused { checksum, refusal };
         let answer = match kind {
-            NOTHING => Self::Nothing,
-            WRITTEN => Self::Written { revision: number(&mut rest)? },
-            VERSION_MISMATCH => Self::Refused(DataRefusal::VersionMismatch {
+            WRITTEN => Self::Written { checksum, revision: number(&mut rest)? },
+            VERSION_MISMATCH => refused(DataRefusal::VersionMismatch {
                 mutation: number(&mut rest)?,
                 expected_version: number(&mut rest)?,
                 actual_version: number(&mut rest)?,
                 key: text(&mut rest)?,
             }),
-            VALUE_TOO_LARGE => Self::Refused(DataRefusal::ValueTooLarge {
+            VALUE_TOO_LARGE => refused(DataRefusal::ValueTooLarge {
                 bytes: number(&mut rest)?,
                 limit: number(&mut rest)?,
                 key: text(&mut rest)?,
@@ -92,9 +117,9 @@ impl StoredAnswer {
     }
 }
 
-fn encode(kind: u8, numbers: &[u64], text: &str) -> Vec<u8> {
+fn encode(kind: u8, checksum: u32, numbers: &[u64], text: &str) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|number| number.to_le_bytes());
-    [kind].into_iter().chain(numbers).chain(text.bytes()).collect()
+    [kind].into_iter().chain(checksum.to_le_bytes()).chain(numbers).chain(text.bytes()).collect()
 }
 
 #[cfg(test)]
@@ -109,18 +134,21 @@ mod tests {
         let large = DataRefusal::ValueTooLarge { key: "key".into(), bytes: 9, limit: 8 };
         vec![
             (StoredAnswer::Nothing, vec![0]),
-            (StoredAnswer::Written { revision: 258 }, vec![1, 2, 1, 0, 0, 0, 0, 0, 0]),
-            (StoredAnswer::Refused(mismatch), vec![
-                2, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, b'k',
+            (StoredAnswer::Written { checksum: 5, revision: 258 }, vec![
+                1, 5, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0,
             ]),
-            (StoredAnswer::Refused(large), vec![
-                3, 9, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, b'k', b'e', b'y',
+            (StoredAnswer::Refused { checksum: 5, refusal: mismatch }, vec![
+                2, 5, 0, 0, 0,
+                2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, b'k',
+            ]),
+            (StoredAnswer::Refused { checksum: 5, refusal: large }, vec![
+                3, 5, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, b'k', b'e', b'y',
             ]),
         ]
     }
 
     #[test]
-    fn the_bytes_of_format_1_stay_what_they_are() {
+    fn the_stored_bytes_stay_what_they_are() {
         for (answer, bytes) in golden() {
             assert_eq!(answer.to_bytes(), bytes, "{answer:?}");
             assert_eq!(StoredAnswer::from_bytes(&bytes), Some(answer));
@@ -138,7 +166,7 @@ mod tests {
             assert_ne!(StoredAnswer::from_bytes(cut), Some(answer), "cut short");
         }
         assert_eq!(StoredAnswer::from_bytes(&[NOTHING, 0]), None, "too long");
-        let mut not_utf8 = encode(VALUE_TOO_LARGE, &[1, 2], "");
+        let mut not_utf8 = encode(VALUE_TOO_LARGE, 0, &[1, 2], "");
         not_utf8.push(0xff);
         assert_eq!(StoredAnswer::from_bytes(&not_utf8), None);
     }

@@ -2,8 +2,8 @@
 //! the answer and the changes to store. Every engine uses this function, so all engines give the
 //! same answers.
 //!
-//! Every read and write passes three checks: the cluster it names, the store's [`Floor`], and the
-//! resource's high-water [`Mark`]. Then all its mutations are checked before the first is applied.
+//! Every read and write passes three checks: the store's cluster, the resource's [`Floor`], and its
+//! high-water [`Mark`]. Then all its mutations are checked before the first is applied.
 //! So a refused request leaves no change in the transaction that it shares with others.
 
 pub(crate) mod answer;
@@ -11,32 +11,50 @@ pub(crate) mod mutations;
 mod query;
 mod request;
 
-pub(crate) use query::Query;
 pub use query::{Entry, Page};
+pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
-pub(crate) use request::{Outcome, Request, Reset};
+pub(crate) use request::{Outcome, Prune, Pruned, Request, Reset};
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_limits::table::STORE_RESOURCES;
 use leasehold_types::{CheckedWrite, ClusterId, FencingToken, StoreRefusal};
 
 use crate::fault::StorageFault;
-use answer::StoredAnswer;
+use answer::{StoredAnswer, checksum};
 use mutations::{ValueStat, ValueStats, check};
 
 /// Stored facts about the store as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Metadata {
-    /// The lease cluster that the store belongs to; `None` until one is known.
+    /// The lease cluster that the store belongs to; `None` while the store is unbound.
     pub(crate) cluster_id: Option<ClusterId>,
     /// Every write gets a larger revision than this, even if its resource's record has a smaller
     /// one.
     pub(crate) first_revision: u64,
     /// Number of resources that have a [`Mark`].
     pub(crate) resources: u64,
+    /// The floor of all resources.
     pub(crate) floor: Floor,
+    /// The highest floor of any prefix.
+    pub(crate) highest_prefix_floor: Floor,
     /// How many marks were set back since the store was created.
     pub(crate) resets: u64,
+}
+
+impl Metadata {
+    /// The floor that decides about `token`. `of_prefixes` finds the highest floor among the
+    /// prefixes of the resource. It is not called for a token that passes all floors.
+    pub(crate) fn floor_for<E>(
+        &self,
+        token: FencingToken,
+        of_prefixes: impl FnOnce() -> Result<Floor, E>,
+    ) -> Result<Floor, E> {
+        match self.highest_prefix_floor.admit(token) {
+            Ok(()) => Ok(self.floor),
+            Err(_) => Ok(self.floor.raised_to(of_prefixes()?)),
+        }
+    }
 }
 
 /// Stored facts about one resource, without its values. The default is that of an unknown resource.
@@ -68,6 +86,14 @@ pub(crate) enum Decision<'a> {
     Effect(Effect<'a>),
 }
 
+impl Decision<'_> {
+    /// Accepts a request that concerns no single resource.
+    fn of_store(metadata: Metadata) -> Self {
+        let outcome = Ok(WriteResult::NONE);
+        Self::Effect(Effect { outcome, metadata, record: None, values: None })
+    }
+}
+
 /// The changes of one request, which an engine stores atomically.
 #[derive(Debug)]
 pub(crate) struct Effect<'a> {
@@ -81,15 +107,16 @@ pub(crate) struct Effect<'a> {
     pub(crate) values: Option<(&'a CheckedWrite, ValueStats<'a>)>,
 }
 
-/// Decides whether a request is accepted, and what it changes. `find` looks up a key of the
-/// request's resource.
+/// Decides whether a request is accepted, and what it changes. `floor` is from
+/// [`Metadata::floor_for`], and `find` looks up a key of the request's resource. The engine
+/// completes an accepted [`Prune`].
 ///
 /// # Errors
 /// A fault of the storage, or a damaged record.
 pub(crate) fn decide<'a>(
     resources_max: usize,
     metadata: &Metadata,
-    record: &Record,
+    (floor, record): (Floor, &Record),
     request: &'a Request,
     find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
 ) -> Result<Decision<'a>, StorageFault> {
@@ -97,17 +124,25 @@ pub(crate) fn decide<'a>(
         Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
             cluster_id.as_ref()
         }
+        Request::Prune(prune, _) => Some(&prune.cluster_id),
+        Request::Reset(_) => None,
         Request::Adopt { cluster_id, first_token } => {
             return Ok(adopt(metadata, cluster_id, *first_token));
         }
-        Request::Reset(request) => return Ok(reset(metadata, record, request)),
     };
-    let admission = check_cluster(metadata.cluster_id.as_ref(), cluster_id)
-        .and_then(|()| metadata.floor.admit(request.token()).map_err(refusal_of))
-        .and_then(|()| record.mark.admit(request.token(), request.sequence()).map_err(refusal_of));
+    if let Err(refusal) = check_cluster(metadata.cluster_id.as_ref(), cluster_id) {
+        return Ok(Decision::Answer(Err(refusal)));
+    }
+    let token = request.token();
+    let admission = match (request, floor.admit(token)) {
+        (Request::Prune(..), _) => return Ok(prune(metadata, token)),
+        (_, Err(stale)) => Err(stale),
+        (Request::Reset(request), Ok(())) => return Ok(reset(metadata, record, request)),
+        (_, Ok(())) => record.mark.admit(token, request.sequence()),
+    };
     let mark = match admission {
-        Err(refusal) => return Ok(Decision::Answer(Err(refusal))),
-        Ok(Admission::Repeat) => return repeat(request.resource(), record).map(Decision::Answer),
+        Err(stale) => return Ok(Decision::Answer(Err(refusal_of(stale)))),
+        Ok(Admission::Repeat) => return repeat(request, record).map(Decision::Answer),
         Ok(Admission::Accept(mark)) => mark,
     };
     let mut metadata = metadata.clone();
@@ -118,21 +153,21 @@ pub(crate) fn decide<'a>(
         }
         metadata.resources += 1;
     }
-    metadata.cluster_id = metadata.cluster_id.or_else(|| cluster_id.cloned());
     let before = record.revision.max(metadata.first_revision);
     let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing, ..*record };
     let (mut outcome, mut values) = (Ok(WriteResult { mark, revision: before }), None);
     if let Request::Write(write) = request {
         let revision = before.checked_add(1).ok_or(StorageFault::Exhausted("revision"))?;
+        let checksum = checksum(&write.mutations);
         new.answer = match check(&write.mutations, revision, find)? {
             Ok(stats) => {
                 outcome = Ok(WriteResult { mark, revision });
                 (values, new.revision) = (Some((write, stats)), revision);
-                StoredAnswer::Written { revision }
+                StoredAnswer::Written { checksum, revision }
             }
             Err(refusal) => {
                 outcome = Err(refusal.clone().into());
-                StoredAnswer::Refused(refusal)
+                StoredAnswer::Refused { checksum, refusal }
             }
         };
         if write.sequence == 0 {
@@ -150,9 +185,6 @@ pub(crate) fn decide<'a>(
 
 fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<'a> {
     let Reset { resource, from, to, resets } = request;
-    if let Err(stale) = metadata.floor.admit(*to) {
-        return Decision::Answer(Err(refusal_of(stale)));
-    }
     let mark = Mark::new(*to, 0);
     if record.mark != *from || metadata.resets != *resets || mark >= *from {
         let (resource, (mark_token, mark_sequence)) = (resource.clone(), record.mark.to_parts());
@@ -170,32 +202,44 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
 /// The marks stay. They are below the new floor, so they refuse nothing more than it does.
 fn adopt<'a>(metadata: &Metadata, cluster: &ClusterId, first_token: FencingToken) -> Decision<'a> {
     let floor = metadata.floor.raised_to(Floor::new(first_token.get()));
-    let metadata = Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata };
-    let outcome = Ok(WriteResult { mark: Mark::NONE, revision: 0 });
-    Decision::Effect(Effect { outcome, metadata, record: None, values: None })
+    Decision::of_store(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
 }
 
-fn repeat(resource: &str, record: &Record) -> Result<Outcome, StorageFault> {
-    let mark = record.mark;
-    match &record.answer {
-        StoredAnswer::Written { revision } => Ok(Ok(WriteResult { mark, revision: *revision })),
-        StoredAnswer::Refused(refusal) => Ok(Err(refusal.clone().into())),
-        StoredAnswer::Nothing => Err(StorageFault::Damaged(format!(
-            "the row of {resource:?} lacks the answer to write {mark} (token, sequence)"
-        ))),
-    }
+fn prune<'a>(metadata: &Metadata, floor: FencingToken) -> Decision<'a> {
+    let highest_prefix_floor = metadata.highest_prefix_floor.raised_to(Floor::new(floor.get()));
+    Decision::of_store(Metadata { highest_prefix_floor, ..metadata.clone() })
 }
 
-/// Refuses a request that names another cluster than the store's. A request without a cluster id is
-/// accepted.
+fn repeat(
+    request: &Request,
+    Record { mark, answer, .. }: &Record,
+) -> Result<Outcome, StorageFault> {
+    let (first, outcome) = match answer {
+        StoredAnswer::Written { checksum, revision } => {
+            (checksum, Ok(WriteResult { mark: *mark, revision: *revision }))
+        }
+        StoredAnswer::Refused { checksum, refusal } => (checksum, Err(refusal.clone().into())),
+        StoredAnswer::Nothing => {
+            return Err(StorageFault::Damaged(format!(
+                "the row of {:?} lacks the answer to write {mark} (token, sequence)",
+                request.resource()
+            )));
+        }
+    };
+    let (token, sequence) = mark.to_parts();
+    let is_same = *first == checksum(request.mutations());
+    Ok(if is_same { outcome } else { Err(StoreRefusal::SequenceReused { token, sequence }) })
+}
+
+/// Refuses every request to an unbound store, and one that names another cluster than the store's.
 pub(crate) fn check_cluster(
-    pinned: Option<&ClusterId>,
+    own: Option<&ClusterId>,
     presented: Option<&ClusterId>,
 ) -> Result<(), StoreRefusal> {
-    match (pinned, presented) {
-        (Some(pinned), Some(presented)) if pinned != presented => Err(StoreRefusal::WrongCluster {
+    match (own.ok_or(StoreRefusal::Unbound)?, presented) {
+        (own, Some(presented)) if own != presented => Err(StoreRefusal::WrongCluster {
             presented: presented.to_string(),
-            cluster_id: pinned.to_string(),
+            cluster_id: own.to_string(),
         }),
         _ => Ok(()),
     }

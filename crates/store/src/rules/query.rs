@@ -71,7 +71,7 @@ impl From<CheckedStoreList> for Query {
 }
 
 /// A text after all keys with this prefix, and before all others that come after them.
-fn end_of(prefix: &str) -> String {
+pub(crate) fn end_of(prefix: &str) -> String {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
         // The range leaves out the numbers that are no characters.

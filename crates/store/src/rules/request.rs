@@ -1,5 +1,7 @@
 //! Requests that change the store, and their outcomes.
 
+use std::sync::{Arc, OnceLock};
+
 use leasehold_fence::Mark;
 use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
@@ -15,10 +17,47 @@ pub(crate) enum Request {
     Write(CheckedWrite),
     /// Raise the mark only. A read with a token needs this.
     Raise { resource: String, token: FencingToken, cluster_id: Option<ClusterId> },
-    /// Follow another lease cluster, and refuse all tokens before its first one.
+    /// Bind the store to a lease cluster, and refuse all tokens before its first one.
     Adopt { cluster_id: ClusterId, first_token: FencingToken },
     /// Set a mark back that no lease has set.
     Reset(Reset),
+    /// Raise the floor of a prefix, and delete marks below it. The engine fills in the result.
+    Prune(Prune, Arc<OnceLock<Pruned>>),
+}
+
+/// One step of a prune.
+///
+/// A mark below a floor refuses no token that the floor accepts, so the engine can delete it. A
+/// resource with data keeps its mark, because the mark's row has the revision of that data.
+#[derive(Clone, Debug)]
+pub(crate) struct Prune {
+    pub(crate) prefix: String,
+    pub(crate) floor: FencingToken,
+    pub(crate) cluster_id: ClusterId,
+    /// The last resource that an earlier step has examined.
+    pub(crate) after: String,
+}
+
+impl Prune {
+    /// How many marks one step examines, because other writes wait for it.
+    pub(crate) const MARKS_MAX: usize = 1_000;
+}
+
+/// The result of a [`Prune`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pruned {
+    pub(crate) deleted: u64,
+    pub(crate) kept: u64,
+    /// The resource after which the next step begins. Empty after the last step.
+    pub(crate) next: String,
+}
+
+impl Pruned {
+    /// `examined` has the resources of one step, in order.
+    pub(crate) fn new(examined: &[String], deleted: usize) -> Self {
+        let next = examined.get(Prune::MARKS_MAX - 1).cloned().unwrap_or_default();
+        Self { deleted: deleted as u64, kept: (examined.len() - deleted) as u64, next }
+    }
 }
 
 /// A mark that is set back.
@@ -54,12 +93,17 @@ impl Request {
         self.mutations().len() <= 2 && !self.mutations().iter().any(is_append)
     }
 
+    /// Whether the request stores no bytes of values.
+    pub(crate) fn adds_no_data(&self) -> bool {
+        self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)
+    }
+
     /// Empty if the request concerns no single resource.
     pub(crate) fn resource(&self) -> &str {
         match self {
             Self::Write(write) => write.resource.as_str(),
             Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
-            Self::Adopt { .. } => "",
+            Self::Adopt { .. } | Self::Prune(..) => "",
         }
     }
 
@@ -68,6 +112,7 @@ impl Request {
             Self::Write(write) => write.token,
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
+            | Self::Prune(Prune { floor: token, .. }, _)
             | Self::Reset(Reset { to: token, .. }) => *token,
         }
     }
@@ -85,6 +130,11 @@ pub struct WriteResult {
     pub mark: Mark,
     /// The resource's revision after the request. A retry gets the same number again.
     pub revision: u64,
+}
+
+impl WriteResult {
+    /// The answer to a request that concerns no single resource.
+    pub(crate) const NONE: Self = Self { mark: Mark::NONE, revision: 0 };
 }
 
 pub(crate) type Outcome = Result<WriteResult, StoreRefusal>;

@@ -12,7 +12,6 @@ use leasehold_types::with_causes;
 
 use super::*;
 use crate::backup_file::BackupWriter;
-use crate::engine::redb::open::open_directory;
 use crate::engine::redb::restore::RestoreError;
 use crate::offline::restore;
 use crate::pipeline::Pipeline;
@@ -31,7 +30,7 @@ async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
     let monitor = Monitor::new(DaemonKind::Store, Default::default(), Arc::new(MachineClock));
     let pipeline = Pipeline::new(store.clone(), Default::default(), monitor);
     let context = pipeline.protection.context(&tonic::Request::new(()));
-    let parts = pipeline.call(&context, pb::BackupRequest {}).await;
+    let parts = pipeline.call(&context, None, pb::BackupRequest {}).await;
     let parts = parts.expect("reads").expect("this engine makes backups");
     let Request::Write(meanwhile) = meanwhile else { unreachable!("a write") };
     store.write(meanwhile).await.expect("accepted");
@@ -52,13 +51,21 @@ fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let (file, revision) = (dir.path().join("backup"), 1 << 60);
     let [home, away] = ["home", "away"].map(|id| ClusterId::new(id).ok());
-    // The highest token and the floor of the old store, and the smallest floor of the new one.
-    for (highest_token, floor, least) in [(9, 5, 10), (9, 20, 20)] {
+    // The highest token and the floors of the old store, and the smallest floor of the new one.
+    for (highest_token, floor, highest_prefix_floor, least) in
+        [(9, 5, 0, 10), (9, 20, 7, 20), (9, 5, 30, 30)]
+    {
         let new =
             Config { cluster_id: home.clone(), ..config(&dir.path().join(least.to_string())) };
         let save_with = |keys| {
-            let end =
-                pb::StatusResponse { highest_token, floor, revision, keys, ..Default::default() };
+            let end = pb::StatusResponse {
+                highest_token,
+                floor,
+                highest_prefix_floor,
+                revision,
+                keys,
+                ..Default::default()
+            };
             save(&[pb::BackupResponse { entries: Vec::new(), end: Some(end) }], &file);
         };
         let refusal = |floor, cluster: &Option<ClusterId>| {
@@ -128,13 +135,16 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     store.close().expect("closes");
     crate::verify(&config(&new)).expect("is consistent");
 
+    // A supervisor has started an unbound store there.
     let again = dir.path().join("again");
+    drop(crate::engine::redb::open::open_directory(&again, &options()).expect("opens"));
     restore(&config(&again), &file, token(11), None).expect("restores");
+    assert_eq!(crate::verify(&config(&again)).expect("is well").cluster_id, after.cluster_id);
     assert_ne!(contents(&opened(&again)).revision, after.revision, "two restores share versions");
 }
 
 #[tokio::test]
-async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_no_store() {
+async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_the_store_unbound() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let (old, file, new) =
         (dir.path().join("old"), dir.path().join("backup"), dir.path().join("new"));
@@ -167,8 +177,8 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_no_store() {
             continue;
         }
         assert!(!crate::engine::redb::directory::unfinished(&new).exists(), "{why}");
-        let started = open_directory(&new, &options()).map(drop);
-        assert!(matches!(started, Err(OpenError::Behind { .. })), "{started:?}");
+        let started = crate::engine::redb::open::open_directory(&new, &options());
+        assert_eq!(contents(&started.expect("starts")).cluster_id, None);
     }
     fs::write(&file, whole).expect("writes");
     restore(&config(&new), &file, token(9), None).expect("the backup is whole again");
@@ -177,10 +187,10 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_no_store() {
 #[test]
 fn a_store_that_follows_another_cluster_refuses_the_tokens_of_the_lost_one() {
     let (backend, mut store) = new_store();
-    apply(&mut store, from_cluster("lost", write("r", 7, 1, [put("k", "old")]))).expect("accepted");
+    apply(&mut store, from_cluster("home", write("r", 7, 1, [put("k", "old")]))).expect("accepted");
     apply(&mut store, adopt("new", 100)).expect("accepted");
     apply(&mut store, adopt("new", 100)).expect("once more changes nothing");
-    let late = apply(&mut store, from_cluster("lost", write("r", 8, 1, [])));
+    let late = apply(&mut store, from_cluster("home", write("r", 8, 1, [])));
     assert_eq!(late.expect_err("the lost cluster").reason(), "WRONG_CLUSTER");
     let late = apply(&mut store, write("r", 99, 1, []));
     assert_eq!(late, Err(StoreRefusal::BelowFloor { token: 99, floor: 100 }));

@@ -4,12 +4,12 @@ use leasehold_types::CheckedStoreList;
 use proptest::prelude::*;
 use tokio::runtime::Runtime;
 
-use super::model::{Model, later, request};
+use super::model::{Model, group, later};
 use super::*;
 
 /// Groups of random requests. Each group is queued at once.
 fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
-    let groups = prop::collection::vec(prop::collection::vec(request(), 1..8), 1..12);
+    let groups = prop::collection::vec(group(7), 1..14);
     groups.prop_map(|mut groups| {
         for (at, group) in groups.iter_mut().enumerate() {
             group.iter_mut().for_each(|request| *request = later(request, at / 2));
@@ -19,8 +19,13 @@ fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
 }
 
 async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
-    let (mut model, stream) = (Model::default(), std::sync::Arc::default());
+    let (mut model, stream) = (Model::new(), std::sync::Arc::default());
     for group in &story {
+        if let [step @ Request::Prune(..)] = &group[..] {
+            let expected = model.apply(step).map_err(leasehold_api::Problem::from);
+            assert_eq!(store.engine.apply(Source::NODE, step.clone()).await, expected);
+            continue;
+        }
         let mut pending = Vec::new();
         for request in group {
             let queued = store.engine.enqueue(Source::NODE, request.clone(), &stream).await;
@@ -59,8 +64,12 @@ async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
     }
     assert_eq!(values, expected.values, "after {story:?}");
     let counters = store.counters().await.expect("reads");
-    let counted = (counters.revision, counters.highest_token, counters.cluster_id);
-    assert_eq!(counted, (expected.revision, expected.highest_token, expected.cluster_id));
+    assert_eq!(counters.resources, expected.marks.len() as u64);
+    // PostgreSQL computes these from the marks that are left.
+    if !story.iter().flatten().any(|request| matches!(request, Request::Prune(..))) {
+        let counted = (counters.revision, counters.highest_token);
+        assert_eq!(counted, (expected.revision, expected.highest_token));
+    }
 }
 
 proptest! {
@@ -95,8 +104,8 @@ mod postgres {
         let (client, connection) = connected.expect("connects");
         tokio::spawn(connection);
         let done = client.batch_execute(
-            "truncate leasehold.mark, leasehold.value;
-             update leasehold.store set cluster_id = null, resets = 0, first_revision = 0;
+            "truncate leasehold.mark, leasehold.value, leasehold.prefix_floor;
+             update leasehold.store set cluster_id = 'home', resets = 0, first_revision = 0;
              select setval('leasehold.floor', 0)",
         );
         done.await.expect("is empty");
@@ -110,7 +119,7 @@ mod postgres {
             Runtime::new().expect("starts").block_on(async {
                 let database = database();
                 empty(&database).await;
-                let store = Store::connect(&database, 100).await.expect("connects");
+                let store = Store::connect(&database, &Config::default()).await.expect("connects");
                 answers_as_the_model_does(&store, story).await;
                 store.stop().await.expect("stops");
             });

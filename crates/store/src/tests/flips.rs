@@ -22,7 +22,7 @@ fn image(closed: bool) -> (Vec<u8>, Contents, LastCommit) {
     for round in 1..=20 {
         if round == 12 {
             // A checkpoint, so that the data is partly in pages and partly in the log.
-            apply(&mut store, from_cluster("c", raise("other", 1))).expect("accepted");
+            apply(&mut store, from_cluster("home", raise("other", 1))).expect("accepted");
         }
         let resource = format!("resource {}", round % 7);
         let long = "x".repeat(300 * round);

@@ -11,7 +11,6 @@ use redb::StorageBackend;
 use super::*;
 use crate::engine::redb::database_file::reading;
 use crate::engine::redb::directory;
-use crate::engine::redb::open::open_directory;
 use crate::engine::redb::verify::{open_file, verify_directory};
 
 fn value(database: &redb::Database, key: &str) -> Option<Entry> {
@@ -43,14 +42,14 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
             assert!(!written.is_finished(), "there was no space to commit in");
             thread::yield_now();
         }
-        assert!(value(&database, "k").is_some());
-        assert_eq!(value(&database, "large"), None, "is not durable yet");
+        assert!(value(&database.read(), "k").is_some());
+        assert_eq!(value(&database.read(), "large"), None, "is not durable yet");
         disk.free();
         let outcome = written.join().expect("does not panic").expect("the disk is well");
         assert_eq!(outcome, super::written(7, 2, 2));
     });
     assert_eq!(space.check(), Ok(()));
-    assert!(value(&database, "large").is_some());
+    assert!(value(&database.read(), "large").is_some());
     drop(database);
     store.close().expect("closes");
     let store = open_directory(&dir, &options()).expect("opens again");

@@ -9,11 +9,14 @@ mod long_values;
 mod model;
 mod opening;
 mod power_cuts;
+mod prune;
 mod random;
 mod rules;
 mod store;
 mod usage;
 mod wal;
+
+use std::path::Path;
 
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
@@ -32,7 +35,7 @@ use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
 use crate::execution::Execution;
 use crate::rules::{Entry, Query};
-use crate::rules::{Outcome, Request, Reset, WriteResult};
+use crate::rules::{Outcome, Prune, Request, Reset, WriteResult};
 use crate::store::Store;
 use backend::Backend;
 
@@ -47,7 +50,7 @@ struct Contents {
 }
 
 fn contents(storage: &Storage) -> Contents {
-    let snapshot = Snapshot::take(&storage.database).expect("reads");
+    let snapshot = Snapshot::take(&storage.database.read()).expect("reads");
     let marks = snapshot.marks.iter().expect("reads").map(|row| {
         let (resource, mark) = row.expect("reads");
         let (token, sequence, revision, _, answer) = mark.value();
@@ -76,7 +79,20 @@ fn options() -> Options {
 }
 
 fn open(backend: &Backend, options: &Options) -> Result<Storage, OpenError> {
-    open_backend(backend.clone(), options, LastCommit::None)
+    open_backend(backend.clone(), options, LastCommit::None).and_then(bound)
+}
+
+fn open_directory(dir: &Path, options: &Options) -> Result<Storage, OpenError> {
+    crate::engine::redb::open::open_directory(dir, options).and_then(bound)
+}
+
+/// Binds a new store to the cluster "home".
+fn bound(mut storage: Storage) -> Result<Storage, OpenError> {
+    if contents(&storage).cluster_id.is_none() {
+        let adopted = storage.apply([&adopt("home", 1)]);
+        adopted.map_err(|source| OpenError::Storage { path: "(a test)".into(), source })?;
+    }
+    Ok(storage)
 }
 
 /// A new store in memory.
@@ -144,6 +160,12 @@ fn adopt(id: &str, first_token: u64) -> Request {
     }
 }
 
+fn prune(prefix: &str, floor: u64) -> Request {
+    let (cluster_id, after) = (ClusterId::new("home").expect("a good id"), String::new());
+    let step = Prune { prefix: prefix.into(), floor: token(floor), cluster_id, after };
+    Request::Prune(step, Default::default())
+}
+
 fn reset(resource: &str, (from, sequence): (u64, u64), to: u64, resets: u64) -> Request {
     let from = Mark::from_parts(from, sequence).expect("a mark");
     Request::Reset(Reset { resource: resource.into(), from, to: token(to), resets })
@@ -154,7 +176,9 @@ fn from_cluster(id: &str, mut request: Request) -> Request {
         Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
             *cluster_id = ClusterId::new(id).ok();
         }
-        Request::Adopt { cluster_id, .. } => *cluster_id = ClusterId::new(id).expect("a good id"),
+        Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }, _) => {
+            *cluster_id = ClusterId::new(id).expect("a good id")
+        }
         Request::Reset(_) => {}
     }
     request
@@ -186,6 +210,10 @@ fn stale_token(presented: u64, mark_token: u64, mark_sequence: u64) -> Outcome {
     Err(StoreRefusal::StaleToken { token: presented, mark_token, mark_sequence })
 }
 
+fn below_floor(token: u64, floor: u64) -> Outcome {
+    Err(StoreRefusal::BelowFloor { token, floor })
+}
+
 fn query(resource: &str, key: &str, presented: Option<u64>) -> Query {
     let resource = ResourceName::new(resource).expect("tests use good names");
     let (key, token) = (key.to_owned(), presented.map(token));
@@ -198,6 +226,6 @@ fn entry_of(database: &redb::Database, resource: &str, key: &str) -> Option<Entr
 }
 
 fn value_of(storage: &Storage, resource: &str, key: &str) -> Option<String> {
-    let entry = entry_of(&storage.database, resource, key)?;
+    let entry = entry_of(&storage.database.read(), resource, key)?;
     Some(String::from_utf8(entry.value.to_vec()).expect("tests write text"))
 }

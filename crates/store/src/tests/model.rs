@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::random::Random;
 use super::*;
-use crate::rules::answer::{DataRefusal, StoredAnswer};
+use crate::rules::answer::{DataRefusal, StoredAnswer, checksum};
 
 /// The model's data about one resource.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +16,8 @@ struct Known {
     revision: u64,
     /// The outcome of the write that set the mark.
     outcome: Option<Outcome>,
+    /// The mutations of that write.
+    mutations: Vec<CheckedMutation>,
     /// Version, token and bytes of every key.
     values: BTreeMap<String, (u64, u64, Vec<u8>)>,
 }
@@ -29,19 +31,30 @@ pub(super) struct Model {
     writes: u64,
     /// The revision of a resource that is not known, or not any more.
     first_revision: u64,
-    floor: u64,
+    /// All floors that were ever set, each with its prefix.
+    floors: Vec<(String, u64)>,
     highest_token: u64,
     resets: u64,
 }
 
 impl Model {
-    /// Does what every start of the store does: drops the marks below the floor that guard no keys.
-    pub(super) fn start_again(&mut self) {
-        let (floor, first_revision) = (self.floor, &mut self.first_revision);
-        self.resources.retain(|_, known| {
-            let stays = known.token >= floor || !known.values.is_empty();
+    /// A store that is bound to the cluster "home".
+    pub(super) fn new() -> Self {
+        Self { cluster_id: ClusterId::new("home").ok(), ..Self::default() }
+    }
+
+    fn floor_of(&self, resource: &str) -> u64 {
+        let matching = self.floors.iter().filter(|(prefix, _)| resource.starts_with(prefix));
+        matching.map(|(_, floor)| *floor).max().unwrap_or(0)
+    }
+
+    fn prune(&mut self, prefix: &str, floor: u64) {
+        self.floors.push((prefix.to_owned(), floor));
+        self.resources.retain(|name, known| {
+            let stays =
+                !name.starts_with(prefix) || known.token >= floor || !known.values.is_empty();
             if !stays {
-                *first_revision = (*first_revision).max(known.revision);
+                self.first_revision = self.first_revision.max(known.revision);
             }
             stays
         });
@@ -49,8 +62,8 @@ impl Model {
 
     fn reset(&mut self, reset: &Reset) -> Outcome {
         let Reset { resource, from, to, resets } = reset;
-        if to.get() < self.floor {
-            return Err(StoreRefusal::BelowFloor { token: to.get(), floor: self.floor });
+        if to.get() < self.floor_of(resource) {
+            return below_floor(to.get(), self.floor_of(resource));
         }
         let known = self.resources.entry(resource.clone()).or_default();
         let mark = (known.token, known.sequence);
@@ -81,10 +94,13 @@ impl Model {
             }
             Request::Adopt { cluster_id, first_token } => {
                 self.cluster_id = Some(cluster_id.clone());
-                self.floor = self.floor.max(first_token.get());
+                self.floors.push((String::new(), first_token.get()));
                 return Ok(WriteResult { mark: Mark::NONE, revision: 0 });
             }
             Request::Reset(reset) => return self.reset(reset),
+            Request::Prune(step, _) => {
+                (&*step.prefix, step.floor.get(), 0, None, &Some(step.cluster_id.clone()))
+            }
         };
         if let (Some(pinned), Some(presented)) = (&self.cluster_id, cluster_id)
             && pinned != presented
@@ -92,8 +108,12 @@ impl Model {
             let (presented, cluster_id) = (presented.to_string(), pinned.to_string());
             return Err(StoreRefusal::WrongCluster { presented, cluster_id });
         }
-        if presented < self.floor {
-            return Err(StoreRefusal::BelowFloor { token: presented, floor: self.floor });
+        if let Request::Prune(..) = request {
+            self.prune(name, presented);
+            return Ok(WriteResult::NONE);
+        }
+        if presented < self.floor_of(name) {
+            return below_floor(presented, self.floor_of(name));
         }
         let known = self.resources.get(name).cloned().unwrap_or_default();
         let (mark_token, mark_sequence) = (known.token, known.sequence);
@@ -102,11 +122,15 @@ impl Model {
         }
         if presented == mark_token && sequence != 0 && sequence <= mark_sequence {
             return match known.outcome {
-                Some(outcome) if sequence == mark_sequence => outcome,
+                Some(outcome) if sequence == mark_sequence => {
+                    match mutations == Some(&known.mutations) {
+                        true => outcome,
+                        false => Err(StoreRefusal::SequenceReused { token: presented, sequence }),
+                    }
+                }
                 _ => Err(StoreRefusal::StaleSequence { sequence, mark_token, mark_sequence }),
             };
         }
-        self.cluster_id = self.cluster_id.take().or_else(|| cluster_id.clone());
         let mut after = known;
         after.revision = after.revision.max(self.first_revision);
         if presented > mark_token {
@@ -115,7 +139,8 @@ impl Model {
         after.sequence = after.sequence.max(sequence);
         let outcome = self.judge(&mut after, presented, mutations);
         if sequence != 0 {
-            after.outcome = Some(outcome.clone());
+            (after.outcome, after.mutations) =
+                (Some(outcome.clone()), mutations.unwrap_or_default().into());
         }
         self.highest_token = self.highest_token.max(after.token);
         // Otherwise the store writes no row. The next write still skips to `first_revision`.
@@ -155,7 +180,7 @@ impl Model {
             ..Contents::default()
         };
         for (name, known) in &self.resources {
-            let answer = remembered(known.outcome.as_ref()).to_bytes();
+            let answer = remembered(known.outcome.as_ref(), checksum(&known.mutations)).to_bytes();
             let row = (name.clone(), known.token, known.sequence, known.revision, answer);
             contents.marks.push(row);
             for (key, (version, token, bytes)) in &known.values {
@@ -202,21 +227,24 @@ fn step(
     Ok(())
 }
 
-fn remembered(outcome: Option<&Outcome>) -> StoredAnswer {
+fn remembered(outcome: Option<&Outcome>, checksum: u32) -> StoredAnswer {
     match outcome {
         None => StoredAnswer::Nothing,
-        Some(Ok(written)) => StoredAnswer::Written { revision: written.revision },
+        Some(Ok(written)) => StoredAnswer::Written { checksum, revision: written.revision },
         Some(Err(StoreRefusal::VersionMismatch {
             mutation,
             key,
             expected_version,
             actual_version,
-        })) => StoredAnswer::Refused(DataRefusal::VersionMismatch {
-            mutation: *mutation,
-            key: key.clone(),
-            expected_version: *expected_version,
-            actual_version: *actual_version,
-        }),
+        })) => StoredAnswer::Refused {
+            checksum,
+            refusal: DataRefusal::VersionMismatch {
+                mutation: *mutation,
+                key: key.clone(),
+                expected_version: *expected_version,
+                actual_version: *actual_version,
+            },
+        },
         Some(Err(other)) => panic!("{other} is not remembered"),
     }
 }
@@ -236,7 +264,7 @@ fn mutation() -> impl Strategy<Value = CheckedMutation> {
 
 /// Random requests with only a few resources, tokens and sequences, so that most requests conflict
 /// with an earlier one.
-pub(super) fn request() -> impl Strategy<Value = Request> {
+fn request() -> impl Strategy<Value = Request> {
     let resource = prop::sample::select(vec!["r", "r/1", "s"]);
     let cluster = prop::sample::select(vec![None, None, None, Some("home"), Some("away")]);
     let mutations = prop::collection::vec(mutation(), 0..4);
@@ -257,6 +285,15 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
     )
 }
 
+/// A group of requests that are applied together: mostly up to `most` of [`request`], or a prune.
+pub(super) fn group(most: usize) -> impl Strategy<Value = Vec<Request>> {
+    let prefix = prop::sample::select(vec!["", "r", "r/", "r/1", "r/2", "s"]);
+    prop_oneof![
+        5 => prop::collection::vec(request(), 1..=most),
+        1 => (prefix, 1..7_u64).prop_map(|(prefix, floor)| vec![prune(prefix, floor)]),
+    ]
+}
+
 /// The same request under a larger token. Without it, nearly all requests would soon be stale.
 pub(super) fn later(request: &Request, by: usize) -> Request {
     let later = |old: FencingToken| token(old.get() + by as u64);
@@ -269,6 +306,9 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
         }
         Request::Adopt { cluster_id, first_token } => {
             Request::Adopt { cluster_id, first_token: later(first_token) }
+        }
+        Request::Prune(step, _) => {
+            Request::Prune(Prune { floor: later(step.floor), ..step }, Default::default())
         }
         Request::Reset(reset) => {
             let (from, sequence) = reset.from.to_parts();
@@ -283,11 +323,10 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
 #[test]
 fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
     let (backend, mut store) = new_store();
-    let (mut model, mut base) = (Model::default(), 0);
+    let (mut model, mut base) = (Model::new(), 0);
     // The floor is at 2, an honest token at 3, and the forged one at 6.
     for (to, sequence) in [1, 2, 4, 6, 7].into_iter().flat_map(|to| [(to, 0), (to, 1)]) {
         store = restarted(&backend, store);
-        model.start_again();
         for wrong in [[0, 0, 0], [1, 0, 0], [0, 1, 0], [0, 0, 1], [0, 0, -1], [-1, 0, 0]] {
             base += 10;
             let right = [base + 6, sequence, model.resets];
@@ -298,9 +337,6 @@ fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
                 write("r", base + 3, 1, [put("honest", "1")]),
                 write("r", base + 6, sequence, [put("forged", "2")]),
                 write("r/1", base + 5, 1, [put("neighbour", "3")]),
-                // A start drops this mark when the floor has passed it, but no revision may come
-                // back.
-                write("without keys", base + 2, 1, []),
             ];
             let set_back = vec![
                 write("r", base + 6, 0, [put("in the same commit", "4")]),
@@ -327,7 +363,7 @@ enum Step {
 
 fn step_of_a_story() -> impl Strategy<Value = Step> {
     prop_oneof![
-        12 => prop::collection::vec(request(), 1..5).prop_map(Step::Group),
+        12 => group(4).prop_map(Step::Group),
         1 => Just(Step::Restart),
         1 => Just(Step::Kill),
         1 => any::<u64>().prop_map(|seed| Step::PowerCut { seed }),
@@ -342,7 +378,7 @@ proptest! {
         story in prop::collection::vec(step_of_a_story(), 1..40)
     ) {
         let (mut backend, mut store) = new_store();
-        let mut model = Model::default();
+        let mut model = Model::new();
         for (at, step) in story.into_iter().enumerate() {
             match step {
                 Step::Group(mut requests) => {
@@ -352,17 +388,14 @@ proptest! {
                 }
                 Step::Restart => {
                     store = restarted(&backend, store);
-                    model.start_again();
                 }
                 Step::Kill => {
                     backend = Backend::holding(backend.live());
                     store = open(&backend, &options()).expect("opens again");
-                    model.start_again();
                 }
                 Step::PowerCut { seed } => {
                     backend = backend.after_power_cut(&mut Random::new(seed));
                     store = open(&backend, &options()).expect("opens again");
-                    model.start_again();
                 }
             }
             prop_assert_eq!(contents(&store), model.contents());

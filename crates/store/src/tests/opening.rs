@@ -5,12 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use leasehold_fence::Floor;
-use leasehold_types::{ClusterId, StoreRefusal, with_causes};
+use leasehold_types::{ClusterId, with_causes};
 use redb::Database;
 
 use super::*;
 use crate::engine::redb::directory;
-use crate::engine::redb::open::open_directory;
 use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
 use crate::engine::redb::verify::open_file;
 use crate::offline::verify;
@@ -27,10 +26,6 @@ fn with_floor(floor: u64) -> Options {
     Options { floor: Floor::new(floor), ..options() }
 }
 
-fn below_floor(token: u64, floor: u64) -> Outcome {
-    Err(StoreRefusal::BelowFloor { token, floor })
-}
-
 #[test]
 fn a_floor_outlives_the_setting_that_raised_it_and_is_never_lowered() {
     let (backend, store) = new_store();
@@ -45,19 +40,27 @@ fn a_floor_outlives_the_setting_that_raised_it_and_is_never_lowered() {
 }
 
 #[test]
-fn a_raised_floor_drops_the_marks_below_it_that_guard_no_keys() {
-    let (backend, mut store) = new_store();
-    apply(&mut store, write("empty", 10, 1, [])).expect("accepted");
-    apply(&mut store, write("full", 10, 1, [put("k", "v")])).expect("accepted");
-    apply(&mut store, write("new", 20, 1, [])).expect("accepted");
-    store.close().expect("closes");
-    let store = open(&backend, &with_floor(20)).expect("opens");
-    let kept: Vec<_> = contents(&store).marks.into_iter().map(|mark| mark.0).collect();
-    assert_eq!(kept, ["full", "new"]);
+fn an_empty_store_refuses_everything_until_it_is_bound_whatever_its_config_says() {
+    let backend = Backend::default();
+    let configured = Options { cluster_id: ClusterId::new("home").ok(), ..with_floor(5) };
+    let start = || open_backend(backend.clone(), &configured, LastCommit::None).expect("opens");
+    let requests = [write("r", 7, 1, []), raise("r", 7), reset("r", (9, 0), 7, 0), prune("", 7)];
+    for _ in 0..2 {
+        let mut store = start();
+        for request in &requests {
+            let refused = apply(&mut store, from_cluster("home", request.clone()));
+            assert_eq!(refused, Err(StoreRefusal::Unbound), "{request:?}");
+        }
+        store.close().expect("closes");
+    }
+    let mut store = start();
+    apply(&mut store, adopt("home", 7)).expect("binds");
+    assert_eq!(apply(&mut store, write("r", 6, 1, [])), below_floor(6, 7));
+    assert_eq!(apply(&mut store, write("r", 7, 1, [])), written(7, 1, 1));
 }
 
 #[test]
-fn a_configured_cluster_is_pinned_at_the_start_and_must_be_the_stored_one() {
+fn a_configured_cluster_must_be_the_stored_one() {
     let backend = Backend::default();
     let home = Options { cluster_id: ClusterId::new("home").ok(), ..options() };
     let mut store = open(&backend, &home).expect("opens");
@@ -112,12 +115,12 @@ fn a_database_that_is_gone_is_not_made_anew() {
 fn a_verified_store_reports_what_it_holds_and_is_unchanged() {
     let dir = temporary();
     let mut store = open_directory(dir.path(), &options()).expect("opens");
-    apply(&mut store, from_cluster("c", write("r", 7, 1, [put("k", "v")]))).expect("accepted");
+    apply(&mut store, from_cluster("home", write("r", 7, 1, [put("k", "v")]))).expect("accepted");
     let before = contents(&store);
     store.close().expect("closes");
     for _ in 0..2 {
         let counters = verify(&config(dir.path())).expect("is well");
-        assert_eq!(counters.cluster_id, ClusterId::new("c").ok());
+        assert_eq!(counters.cluster_id, ClusterId::new("home").ok());
         assert_eq!((counters.resources, counters.keys), (1, 1));
         assert_eq!((counters.revision, counters.highest_token), (1, 7));
     }
@@ -212,7 +215,7 @@ fn a_database_of_another_format_or_another_program_is_refused() {
 fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
-    let txn = store.database.begin_write().expect("begins");
+    let txn = store.database.read().begin_write().expect("begins");
     spoil(&txn);
     crate::engine::redb::storage::checkpoint(txn).expect("commits");
     store.close().expect("closes");
@@ -238,7 +241,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
                 .expect("writes");
         })
     };
-    let written = &[1, 1, 0, 0, 0, 0, 0, 0, 0];
+    let written = &[1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
     for (error, named) in [
         (mark((6, 1, 1, written)), "F2"),
         (mark((8, 1, 1, written)), "F1"),
@@ -259,7 +262,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
 fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
-    let txn = store.database.begin_write().expect("begins");
+    let txn = store.database.read().begin_write().expect("begins");
     let nothing: &[u8] = &[0];
     let mut marks = txn.open_table(crate::engine::redb::tables::MARKS).expect("opens");
     marks.insert("r", (7, 1, 1, 0, nothing)).expect("writes");
@@ -267,4 +270,24 @@ fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
     txn.commit().expect("commits");
     let fault = store.apply([&write("r", 7, 1, [])]).expect_err("cannot be answered");
     assert!(fault.to_string().contains("lacks the answer"), "{fault}");
+}
+
+#[test]
+fn a_running_store_under_an_old_copy_of_its_files_stops_and_does_not_start_again() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let mut store = open_directory(dir.path(), &options()).expect("opens");
+    let files = ["store.redb", "store.commit-marker"].map(|name| dir.path().join(name));
+    let copies = files.clone().map(|file| fs::read(file).expect("reads"));
+    apply(&mut store, write("r", 7, 1, [])).expect("accepted");
+    for (file, copy) in files.iter().zip(copies) {
+        fs::write(file, copy).expect("writes");
+    }
+    let lost = store.apply([&write("r", 7, 2, [])]);
+    assert!(matches!(lost, Err(crate::StorageFault::Overwritten)), "{lost:?}");
+    let killed = tempfile::tempdir().expect("a directory for the test");
+    for file in files {
+        fs::copy(&file, killed.path().join(file.file_name().expect("has one"))).expect("copies");
+    }
+    let started = open_directory(killed.path(), &options()).map(drop);
+    assert!(matches!(started, Err(OpenError::Behind { .. })), "{started:?}");
 }

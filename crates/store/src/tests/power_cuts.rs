@@ -26,13 +26,14 @@ fn script() -> Vec<Vec<Request>> {
         ]);
     }
     groups.push(vec![write("r", 99, 1, [delete("k"), delete("log")])]);
+    groups.extend([vec![prune("r", 100)], vec![write("r", 99, 2, []), write("r", 100, 1, [])]]);
     groups
 }
 
 /// Runs the script until the disk dies. Returns the model of all acknowledged groups, and the same
 /// model with the group whose outcome is unknown.
 fn run(store: &mut Storage) -> (Model, Option<Model>) {
-    let mut acknowledged = Model::default();
+    let mut acknowledged = Model::new();
     for group in script() {
         let mut tried = acknowledged.clone();
         let expected: Vec<_> = group.iter().map(|request| tried.apply(request)).collect();

@@ -50,7 +50,7 @@ fn every_verb(resource: &str, presented: u64, sequence: u64) -> Vec<(&'static st
 #[test]
 fn every_verb_is_fenced_alike() {
     let (backend, mut store) = new_store();
-    apply(&mut store, from_cluster("c", write("r", 34, 1, [put("k", "v")]))).expect("accepted");
+    apply(&mut store, from_cluster("home", write("r", 34, 1, [put("k", "v")]))).expect("accepted");
     apply(&mut store, write("r", 34, 5, [put("k", "value")])).expect("accepted");
     let before = contents(&store);
     let refuse = |store: &mut Storage, verb: &str, request: Request, reason: &str| {
@@ -70,6 +70,10 @@ fn every_verb_is_fenced_alike() {
     for (verb, request) in every_verb("r", 99, 1).into_iter().chain([("read", raise("r", 99))]) {
         refuse(&mut store, verb, from_cluster("other", request), "WRONG_CLUSTER");
     }
+    apply(&mut store, prune("r", 50)).expect("accepted");
+    for (verb, request) in every_verb("r", 49, 9).into_iter().chain([("read", raise("r", 49))]) {
+        refuse(&mut store, verb, request, "BELOW_FLOOR");
+    }
     store.close().expect("closes");
     let with_floor = Options { floor: Floor::new(100), ..options() };
     let mut store = open(&backend, &with_floor).expect("opens");
@@ -88,6 +92,28 @@ fn a_repeat_is_answered_as_the_first_time_and_not_applied_again() {
     let mut store = restarted(&backend, store);
     assert_eq!(apply(&mut store, request), written(7, 1, 1));
     assert_eq!(value_of(&store, "r", "log").as_deref(), Some("x"));
+}
+
+#[test]
+fn another_write_with_the_same_token_and_sequence_is_refused_and_not_taken_for_a_repeat() {
+    let (backend, mut store) = new_store();
+    apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
+    let mut store = restarted(&backend, store);
+    let others = every_verb("r", 7, 1).into_iter().map(|(_, request)| request).chain([
+        write("r", 7, 1, [put("kv", "")]),
+        write("r", 7, 1, [append("k", "v")]),
+        write("r", 7, 1, [at_version(0, put("k", "v"))]),
+        write("r", 7, 1, [put("k", "v"), put("k", "v")]),
+    ]);
+    for other in others {
+        let refused = apply(&mut store, other.clone());
+        assert_eq!(
+            refused,
+            Err(StoreRefusal::SequenceReused { token: 7, sequence: 1 }),
+            "{other:?}"
+        );
+    }
+    assert_eq!(apply(&mut store, write("r", 7, 1, [put("k", "v")])), written(7, 1, 1));
 }
 
 #[test]
@@ -230,36 +256,6 @@ fn refusals_and_repeats_cost_no_sync() {
 }
 
 #[test]
-fn of_two_clusters_in_one_group_only_one_is_the_first() {
-    let (_, mut store) = new_store();
-    let home = from_cluster("home", write("r", 7, 1, []));
-    let away = from_cluster("away", write("r", 9, 1, []));
-    let outcomes = store.apply([&home, &away]).expect("the disk is well");
-    let (presented, cluster_id) = ("away".to_owned(), "home".to_owned());
-    let refused = Err(StoreRefusal::WrongCluster { presented, cluster_id });
-    assert_eq!(outcomes, [written(7, 1, 1), refused]);
-}
-
-#[test]
-fn the_first_cluster_that_is_admitted_is_remembered_and_another_refused() {
-    let (backend, mut store) = new_store();
-    let wrong = |presented: &str| {
-        let (presented, cluster_id) = (presented.to_owned(), "home".to_owned());
-        Err(StoreRefusal::WrongCluster { presented, cluster_id })
-    };
-    apply(&mut store, write("r", 7, 1, [])).expect("an untold cluster is not checked");
-    // A stale write does not set the store's cluster, because its sender may be the one from the
-    // wrong cluster.
-    apply(&mut store, from_cluster("away", write("r", 6, 1, []))).expect_err("is stale");
-    apply(&mut store, from_cluster("home", write("r", 7, 2, []))).expect("is the first");
-    assert_eq!(apply(&mut store, from_cluster("away", write("r", 9, 1, []))), wrong("away"));
-    let mut store = restarted(&backend, store);
-    assert_eq!(apply(&mut store, from_cluster("away", raise("r", 9))), wrong("away"));
-    apply(&mut store, write("r", 9, 1, [])).expect("an untold cluster is not checked");
-    apply(&mut store, from_cluster("home", write("r", 9, 2, []))).expect("is the one");
-}
-
-#[test]
 fn a_resource_more_than_allowed_is_refused_and_known_ones_go_on() {
     let backend = Backend::default();
     let two = Options { resources_max: 2, ..options() };
@@ -315,7 +311,11 @@ fn a_mark_that_no_lease_has_set_is_set_back_without_letting_an_old_token_in() {
         .expect("it looks like a token");
     assert_eq!(apply(&mut store, write("r", 8, 1, [])), stale_token(8, u64::MAX, 1));
     let resets = |store: &Storage| {
-        Snapshot::take(&store.database).expect("reads").counters().expect("reads").mark_resets
+        Snapshot::take(&store.database.read())
+            .expect("reads")
+            .counters()
+            .expect("reads")
+            .mark_resets
     };
     let set_back = reset("r", (u64::MAX, 2), 9, resets(&store));
     let together = [write("r", u64::MAX, 2, [put("also", "2")]), set_back.clone()];

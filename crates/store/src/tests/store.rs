@@ -30,9 +30,7 @@ fn checked<const N: usize>(
 ) -> CheckedWrite {
     match write(resource, token, sequence, mutations) {
         Request::Write(write) => write,
-        Request::Raise { .. } | Request::Adopt { .. } | Request::Reset(_) => {
-            unreachable!("it was made a write")
-        }
+        _ => unreachable!("it was made a write"),
     }
 }
 

@@ -37,7 +37,7 @@ fn a_commit_is_not_read_before_it_is_synced() {
     std::thread::scope(|scope| {
         scope.spawn(|| apply(&mut store, small(2)).expect("accepted"));
         backend.wait_for_held_sync();
-        let seen = entry_of(&database, "r", "k").map(|entry| entry.value);
+        let seen = entry_of(&database.read(), "r", "k").map(|entry| entry.value);
         backend.release();
         assert_eq!(seen.as_deref(), Some(&b"1"[..]));
     });
@@ -98,7 +98,7 @@ impl DiskFile for Marker {
 #[tokio::test]
 async fn the_commit_marker_is_synced_while_the_writer_is_busy_and_after_its_last_commit() {
     let ((_, mut storage), (syncs, mut synced)) = (new_store(), mpsc::unbounded_channel());
-    storage.marker = Some(CommitMarker(Box::new(Marker(0, syncs))));
+    storage.marker = Some(CommitMarker(Box::new(Marker(0, syncs)), None));
     let (mut last, store) = (storage.commits, start(storage, 100));
     for sequence in 1..=300 {
         store.engine.apply(Source::NODE, small(sequence)).await.expect("accepted");

@@ -62,3 +62,37 @@ async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() 
     store.client.write(write("large", 1, sequence, [])).await.expect("there is room");
     store.stop().await.expect("stops");
 }
+
+#[tokio::test]
+#[ignore = "needs root on Linux: tests/run privileged"]
+async fn a_store_that_has_filled_its_own_disk_deletes_and_then_writes_again() {
+    let disk = SmallDisk::temporary(32);
+    let mut store = start(on(&disk)).await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut keys = Vec::new();
+    for round in 1..=6 {
+        let before = keys.len();
+        for bytes in [1_000_000, 60_000, 2_000] {
+            loop {
+                let key = random.u64(..).to_string();
+                let request = write("r", round, 0, [put(&key, vec![b'x'; bytes])]);
+                match store.client.write(request).await {
+                    Ok(_) => keys.push(key),
+                    Err(full) => break assert_refused(&full, Code::ResourceExhausted, "DISK_FULL"),
+                }
+            }
+        }
+        assert!(keys.len() > before + 3, "round {round} had no room");
+        if round % 2 == 0 {
+            store.stop().await.expect("stops");
+            store = start(on(&disk)).await;
+        }
+        let fenced =
+            leasehold_api::pb::store::v1::GetRequest { token: Some(round + 1), ..get("r", "k") };
+        store.client.get(fenced).await.expect("the next holder can read");
+        random.shuffle(&mut keys);
+        for key in keys.drain(keys.len() / 5..) {
+            store.client.write(write("r", round + 1, 0, [delete(&key)])).await.expect("deletes");
+        }
+    }
+}

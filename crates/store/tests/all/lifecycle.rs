@@ -29,6 +29,8 @@ async fn a_store_remembers_everything_over_a_restart() {
         store.client.status(pb::StatusRequest::default()).await.expect("answers").into_inner();
     let expected = pb::StatusResponse {
         version: env!("CARGO_PKG_VERSION").into(),
+        cluster_id: "home".into(),
+        floor: 1,
         revision: 1,
         resources: 1,
         keys: 1,
@@ -65,6 +67,84 @@ async fn a_configuration_that_contradicts_the_directory_is_a_bad_configuration()
     start(with("home")).await.stop().await.expect("stops");
     let error = Server::bind(with("away")).await.expect_err("contradicts the directory");
     assert!(error.is_bad_config() && with_causes(&error).contains("cluster_id"), "{error:?}");
+}
+
+#[tokio::test]
+async fn an_unbound_store_gives_no_data_and_is_bound_only_by_a_call_that_is_meant_for_it() {
+    let dir = temporary();
+    let cluster_id = ClusterId::new("home").ok();
+    let mut store = start_unbound(Config { cluster_id, ..config(&dir) }).await;
+    let mut admin = store.admin().await;
+    let status = store.client.status(pb::StatusRequest::default()).await.expect("answers");
+    let database_id = status.into_inner().database_id;
+    let delayed = pb::AdoptRequest { database_id: !database_id, ..adopt("home") };
+    for (refused, reason) in [
+        (admin.adopt(adopt("away")).await.map(drop), "BAD_FIELD"),
+        (admin.adopt(delayed).await.map(drop), "WRONG_DATABASE"),
+        (store.client.get(get("r", "k")).await.map(drop), "UNBOUND"),
+        (store.client.list(list("r")).await.map(drop), "UNBOUND"),
+        (admin.backup(pb::BackupRequest {}).await.map(drop), "UNBOUND"),
+    ] {
+        assert_eq!(failure(&refused.expect_err(reason)).reason, reason);
+    }
+    admin.adopt(pb::AdoptRequest { database_id, ..adopt("home") }).await.expect("binds");
+    store.client.get(get("r", "k")).await.expect("answers");
+}
+
+#[tokio::test]
+async fn a_store_whose_file_is_gone_acknowledges_nothing_and_stops() {
+    let slips: [fn(&std::path::Path) -> std::io::Result<()>; 3] = [
+        |data| std::fs::remove_dir_all(data),
+        |data| std::fs::rename(data, data.with_extension("old")),
+        |data| {
+            std::fs::copy(data.join("store.redb"), data.join("copy"))?;
+            std::fs::rename(data.join("copy"), data.join("store.redb"))
+        },
+    ];
+    for (slip, is_write) in slips.into_iter().flat_map(|slip| [(slip, true), (slip, false)]) {
+        let dir = temporary();
+        let mut store = start(config(&dir)).await;
+        slip(&config(&dir).data_dir).expect("the files are there");
+        let answer = match is_write {
+            true => store.client.write(write("r", 7, 1, [])).await.map(drop),
+            false => store.client.status(pb::StatusRequest::default()).await.map(drop),
+        };
+        assert_eq!(failure(&answer.expect_err("the file is gone")).reason, "STORAGE");
+        let error = store.served.await.expect("does not panic").expect_err("the file is gone");
+        assert!(with_causes(&error).contains("mount the volume"), "{error:?}");
+    }
+}
+
+#[tokio::test]
+async fn every_call_whose_header_names_another_cluster_is_refused() {
+    fn of<T>(cluster: &str, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("leasehold-cluster-id", cluster.parse().expect("a header"));
+        request
+    }
+    let dir = temporary();
+    let mut store = start(config(&dir)).await;
+    let (mut admin, client) = (store.admin().await, &mut store.client);
+    let named = pb::WriteRequest { cluster_id: "home".into(), ..write("r", 9, 0, []) };
+    let reset = pb::ResetMarkRequest { resource: "r".into(), token: 1, ..Default::default() };
+    let prune = pb::PruneRequest { floor: 9, ..Default::default() };
+    for (answer, reason) in [
+        (client.write(of("away", write("r", 9, 0, []))).await.map(drop), "WRONG_CLUSTER"),
+        (client.write(of("away", named)).await.map(drop), "BAD_FIELD"),
+        (client.get(of("away", get("r", "k"))).await.map(drop), "WRONG_CLUSTER"),
+        (client.list(of("away", list("r"))).await.map(drop), "WRONG_CLUSTER"),
+        (client.status(of("away", pb::StatusRequest::default())).await.map(drop), "WRONG_CLUSTER"),
+        (admin.backup(of("away", pb::BackupRequest {})).await.map(drop), "WRONG_CLUSTER"),
+        (admin.reset_mark(of("away", reset)).await.map(drop), "WRONG_CLUSTER"),
+        (admin.prune(of("away", prune)).await.map(drop), "WRONG_CLUSTER"),
+    ] {
+        assert_eq!(failure(&answer.expect_err(reason)).reason, reason);
+    }
+    let streamed = pb::WriteStreamRequest { attempt: 1, write: Some(write("r", 9, 0, [])) };
+    let answers = client.write_stream(of("away", tokio_stream::once(streamed))).await;
+    let answer = answers.expect("opens").into_inner().message().await.expect("answers");
+    assert!(format!("{answer:?}").contains("WRONG_CLUSTER"), "{answer:?}");
+    client.write(of("home", write("r", 7, 0, []))).await.expect("no token 9 was accepted");
 }
 
 #[tokio::test]

@@ -256,7 +256,7 @@ async fn a_client_without_any_right_loses_its_idle_stream_and_cannot_open_anothe
         std::fs::write(&access, rule).expect("writes");
     };
     allow("anonymous");
-    let mut store = start(Config { access: Some(access.clone()), ..config(&dir) }).await;
+    let mut store = start_unbound(Config { access: Some(access.clone()), ..config(&dir) }).await;
     let mut idle = pipeline(&mut store.client).await;
     allow("cn:other");
     let end = timeout(BOUND, idle.responses.message()).await.expect("ends in time");

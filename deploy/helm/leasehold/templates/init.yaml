@@ -35,7 +35,7 @@ spec:
             - configMapRef: {name: {{ $name }}-disabled, optional: true}
           env:
             {{- if .Values.store.enabled }}
-            # Without a grace period, the command makes no new cluster if the store has seen a token.
+            # The command binds an empty store. Without a grace period, it makes no new cluster if the store has seen a token.
             - {name: LEASEHOLD_STORE, value: {{ include "leasehold.storeAddress" . | quote }}}
             {{- end }}
             {{- include "leasehold.credentials" . | nindent 12 }}

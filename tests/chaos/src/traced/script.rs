@@ -8,6 +8,7 @@ use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::lease::v1 as lease;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1 as store;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
@@ -130,7 +131,7 @@ impl Script {
                 Ok(Err(status)) if Instant::now() > deadline => return Err(status.into()),
                 Err(_) if Instant::now() > deadline => return Err("it does not answer".into()),
                 Ok(Err(_)) | Err(_) => {
-                    // A node that has acknowledged something must remember its cluster.
+                    // A daemon that has acknowledged something must remember its cluster.
                     if kept.is_empty() {
                         self.init(&channel).await;
                     }
@@ -140,9 +141,14 @@ impl Script {
         }
     }
 
-    /// Initialises a cluster of the node alone, as an operator does, unless it belongs to one.
+    /// Initialises a cluster of the node alone, or binds the store, unless that was done.
     async fn init(self, channel: &Channel) {
         let found = async {
+            if self == Self::Store {
+                let cluster_id = "script".into();
+                let adopt = store::AdoptRequest { cluster_id, first_token: 1, database_id: 0 };
+                return StoreAdminServiceClient::new(channel.clone()).adopt(adopt).await.map(drop);
+            }
             let mut node = AdminServiceClient::new(channel.clone());
             let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
             if info.cluster_id.is_empty() {
@@ -152,10 +158,8 @@ impl Script {
             }
             Ok::<(), tonic::Status>(())
         };
-        if self == Self::Lease {
-            // The caller repeats its request and this call until the node serves.
-            let _ = tokio::time::timeout(ANSWER, found).await;
-        }
+        // The caller repeats its request and this call until the daemon serves.
+        let _ = tokio::time::timeout(ANSWER, found).await;
     }
 }
 
@@ -163,7 +167,7 @@ fn acquire(number: u64) -> lease::AcquireRequest {
     lease::AcquireRequest {
         resource: format!("r/{number}"),
         holder: "script".into(),
-        request_id: vec![u8::try_from(number).unwrap_or(u8::MAX); 16].into(),
+        request_id: vec![u8::try_from(number + 1).unwrap_or(u8::MAX); 16].into(),
         // Lease time stands still while the daemon is down, so no lease expires.
         ttl: Some(duration_from_std(Duration::from_secs(600))),
         wait: None,

@@ -56,7 +56,7 @@ pub(crate) async fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             .serve_with_incoming(TcpListenerStream::new(store_proxy));
         tokio::join!(leases, stores)
     });
-    while let Err(status) = init(channel(ports[0])?).await {
+    while let Err(status) = init(channel(ports[0])?, channel(ports[2])?).await {
         println!("not initialised yet: {}", status.message());
         sleep(Duration::from_millis(50)).await;
     }
@@ -67,12 +67,20 @@ pub(crate) async fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Initialises a cluster of this node alone.
-async fn init(channel: Channel) -> Result<(), Status> {
+/// Initialises a cluster of this node alone, and binds the store.
+async fn init(channel: Channel, store: Channel) -> Result<(), Status> {
     let mut node = AdminServiceClient::new(channel);
     let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
-    let members = info.node.into_iter().collect();
-    node.init(admin::InitRequest { members, first_token: 1, ..Default::default() }).await.map(drop)
+    if info.cluster_id.is_empty() {
+        let members = info.node.into_iter().collect();
+        node.init(admin::InitRequest { members, first_token: 1, ..Default::default() }).await?;
+        return Err(Status::unavailable("the store is unbound"));
+    }
+    let adopt = store::AdoptRequest { cluster_id: info.cluster_id, first_token: 1, database_id: 0 };
+    store::store_admin_service_client::StoreAdminServiceClient::new(store)
+        .adopt(adopt)
+        .await
+        .map(drop)
 }
 
 async fn pending() {

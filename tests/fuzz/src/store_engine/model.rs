@@ -17,8 +17,8 @@ type Value = (u64, u64, Vec<u8>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     pub(crate) mark: (u64, u64),
-    /// The answer to the write that set the mark, if this write had a sequence.
-    answer: Option<Outcome>,
+    /// The write that set the mark and its answer, if this write had a sequence.
+    answer: Option<(Vec<CheckedMutation>, Outcome)>,
     revision: u64,
     pub(crate) values: BTreeMap<String, Value>,
 }
@@ -29,8 +29,6 @@ pub(crate) struct Model {
     pub(crate) cluster_id: Option<ClusterId>,
     /// Accepted writes.
     pub(crate) revision: u64,
-    /// The revision of a resource that is not known, or not any more.
-    first_revision: u64,
     pub(crate) floor: u64,
     resources_max: u64,
 }
@@ -38,29 +36,8 @@ pub(crate) struct Model {
 impl Model {
     pub(crate) fn new(resources_max: u64) -> Self {
         let resources = BTreeMap::new();
-        Self {
-            resources,
-            cluster_id: None,
-            revision: 0,
-            first_revision: 0,
-            floor: 0,
-            resources_max,
-        }
-    }
-
-    /// Raises the floor, which never goes down. The store forgets a resource below the floor if it
-    /// has no values.
-    pub(crate) fn raise_floor(&mut self, floor: u64) {
-        self.floor = self.floor.max(floor);
-        let floor = self.floor;
-        let first_revision = &mut self.first_revision;
-        self.resources.retain(|_, known| {
-            let stays = known.mark.0 >= floor || !known.values.is_empty();
-            if !stays {
-                *first_revision = known.revision.max(*first_revision);
-            }
-            stays
-        });
+        let cluster_id = ClusterId::new("home").ok();
+        Self { resources, cluster_id, revision: 0, floor: 1, resources_max }
     }
 
     pub(crate) fn apply(&mut self, ask: &StoreRequest) -> Outcome {
@@ -84,7 +61,12 @@ impl Model {
         }
         if token == mark_token && sequence != 0 && sequence <= mark_sequence {
             return match known.answer {
-                Some(answer) if sequence == mark_sequence => answer,
+                Some((first, answer)) if sequence == mark_sequence => {
+                    match mutations == Some(&first) {
+                        true => answer,
+                        false => Err(StoreRefusal::SequenceReused { token, sequence }),
+                    }
+                }
                 _ => Err(StoreRefusal::StaleSequence { sequence, mark_token, mark_sequence }),
             };
         }
@@ -93,15 +75,13 @@ impl Model {
             let reached = STORE_RESOURCES.with(limit as usize).reached();
             return Err(StoreRefusal::TooManyResources { reached });
         }
-        self.cluster_id = self.cluster_id.take().or_else(|| cluster_id.clone());
         if token > mark_token {
             (known.mark, known.answer) = ((token, 0), None);
         }
         known.mark.1 = known.mark.1.max(sequence);
-        known.revision = known.revision.max(self.first_revision);
         let outcome = self.judge(&mut known, token, mutations);
         if sequence != 0 {
-            known.answer = Some(outcome.clone());
+            known.answer = Some((mutations.unwrap_or_default().to_vec(), outcome.clone()));
         }
         self.resources.insert(name.to_string(), known);
         outcome

@@ -104,6 +104,7 @@ fn in_one_line(figures: &Figures, failures: u64, took: Duration) -> serde_json::
         "expiries": figures.of("expiries"),
         "writes_accepted": figures.of("writes accepted"),
         "stale_refused": figures.of("writes refused as stale"),
+        "marks_pruned": figures.of("marks pruned"),
         "duplicates_answered": figures.of("writes answered again"),
         "reads": figures.of("reads answered"),
         "leader_changes": figures.of("leader changes"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_client::{
-    Client, ClientConfig, Connector, LeaseGuard, Random, StoreClient, StoreConfig,
+    Admin, Client, ClientConfig, Connector, LeaseGuard, Random, StoreClient, StoreConfig,
 };
 use leasehold_raft::AsyncRuntime;
 use parking_lot::Mutex;
@@ -55,6 +55,11 @@ pub(crate) async fn run(boot: Boot) {
     let leases = lease_client(&name, boot.nodes, &dialler, &boot.clocks, &boot.ids);
     let store = store_client(&dialler, &boot.ids);
     let mut chance = boot.chance;
+    if boot.client == 1 {
+        let admin = Admin::new(lease_config(&name, boot.nodes, &dialler, &boot.clocks, &boot.ids));
+        let (reporter, ending) = (boot.reporter.clone(), boot.progress.is_ending.clone());
+        drop(SimProcesses::spawn(prune(admin, store.clone(), chance.fork(), reporter, ending)));
+    }
     let notes = SimNotes {
         pid: boot.pid,
         journal: boot.client << 32 | boot.life,
@@ -75,6 +80,12 @@ pub(crate) async fn run(boot: Boot) {
             false => worker.mix_kinds(ending).boxed(),
         };
         drop(SimProcesses::spawn(work.map(finish)));
+    }
+    if boot.client <= 2 {
+        let (name, stores) = (format!("{name}o"), vec![store.clone()]);
+        let (habits, leases, journal) = (boot.habits.clone(), leases.clone(), journal.clone());
+        let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
+        drop(SimProcesses::spawn(worker.process_orders(ending.clone()).map(finish)));
     }
     if boot.client == 2 {
         let (name, stores) = (format!("{name}r"), vec![store]);
@@ -101,6 +112,25 @@ pub(crate) async fn run(boot: Boot) {
     }
 }
 
+/// Prunes the store at random times, as `leasehold data prune` does.
+async fn prune(
+    admin: Admin,
+    store: StoreClient,
+    mut chance: fastrand::Rng,
+    reporter: Reporter,
+    ending: Arc<AtomicBool>,
+) {
+    const PREFIXES: [&str; 6] = ["", "raced/", "raced/", "raced/file", "raced/pool", "counter/"];
+    while !ending.load(Ordering::Relaxed) {
+        process::sleep(Duration::from_millis(chance.u64(..2_000))).await;
+        // A prune that fails may have raised its floor, or may still do so.
+        if let Ok(pruned) = admin.prune(&store, PREFIXES[chance.usize(..PREFIXES.len())]).await {
+            let (deleted, is_held_back) = (pruned.deleted, pruned.oldest_lease.is_some());
+            reporter.say(Seen::Pruned { deleted, is_held_back });
+        }
+    }
+}
+
 /// Panics if an application has got an answer that does not fit its request.
 fn finish(outcome: Outcome<()>) {
     outcome.expect("every answer fits its request");
@@ -114,7 +144,17 @@ pub(crate) fn lease_client(
     clocks: &MachineClocks,
     ids: &Arc<dyn Random>,
 ) -> Client {
-    let config = ClientConfig {
+    Client::new(lease_config(name, nodes, dialler, clocks, ids)).expect("a valid config")
+}
+
+fn lease_config(
+    name: &str,
+    nodes: u64,
+    dialler: &Dialler,
+    clocks: &MachineClocks,
+    ids: &Arc<dyn Random>,
+) -> ClientConfig {
+    ClientConfig {
         cluster_id: String::new(),
         endpoints: (1..=nodes).map(|node| format!("client-{node}:1")).collect(),
         holder: name.to_owned(),
@@ -124,8 +164,7 @@ pub(crate) fn lease_client(
         random: ids.clone(),
         connector: Arc::new(dialler.clone()),
         runtime: Arc::new(SimProcesses),
-    };
-    Client::new(config).expect("a valid config")
+    }
 }
 
 /// A client of the simulated store.

@@ -55,6 +55,9 @@ impl Fingerprint {
                 self.node(11, *journal).text(11, &format!("{record:?}"));
             }
             Seen::Calm { is_calm } => self.all([30, u64::from(*is_calm)]),
+            Seen::Pruned { deleted, is_held_back } => {
+                self.all([31, *deleted, u64::from(*is_held_back)])
+            }
             Seen::StoreFailed { why } => self.text(22, why),
             Seen::LogsOnDisk { index, logs } => {
                 self.all([25, *index]);

@@ -90,6 +90,9 @@ impl Bug {
                 self.call.lock().writes.insert(message.attempt, write.resource.clone());
                 self.write(write);
             }),
+            "Prune" => rewrite(data, |prune: &mut store::PruneRequest| {
+                prune.floor += u64::from(self.mutation == Mutation::PruneOverlooksALease);
+            }),
             "Get" if is_of_store(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
                 self.call.lock().resource.clone_from(&get.resource);
                 if self.mutation == Mutation::StoreReadsRaiseNothing {
@@ -230,6 +233,7 @@ const fn is_of_store(mutation: Mutation) -> bool {
             | Mutation::StoreReadsRaiseNothing
             | Mutation::StoreSaysYesToStale
             | Mutation::StoreKeepsAnotherToken
+            | Mutation::PruneOverlooksALease
     )
 }
 

@@ -145,6 +145,8 @@ pub enum Mutation {
     StoreSaysYesToStale,
     /// The store returns a value with another token than that of its write.
     StoreKeepsAnotherToken,
+    /// A prune raises the floor above a held lease.
+    PruneOverlooksALease,
     /// A node answers each read with its first answer, without asking a majority.
     ReadsAskNobody,
     /// Answers contain another token than the granted one.
@@ -193,6 +195,7 @@ impl Mutation {
             Self::ClientNeverEnds => Some("L6"),
             Self::EventsNameAnotherClaim => Some("L8"),
             Self::LeaderIsNotNamed => Some("L9"),
+            Self::PruneOverlooksALease => Some("F3"),
             Self::ServersKeepOldRules => Some("A1"),
             Self::StoreChecksNoProofs => Some("A2"),
             Self::WatchesShowARequestId => Some("A3"),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_history::record::Record;
 use leasehold_raft::{Change, Role};
 use leasehold_types::{EndReason, EventKind, LeaseKind};
 
@@ -28,7 +29,7 @@ pub struct Figures {
 
 /// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove
 /// little.
-const EXPECTED: [(&str, u64); 31] = [
+const EXPECTED: [(&str, u64); 34] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("slots", 2_000),
@@ -44,6 +45,9 @@ const EXPECTED: [(&str, u64); 31] = [
     ("writes answered again", 400),
     ("reads answered", 5_000),
     ("reads that raced with a write", 3_000),
+    ("marks pruned", 2_000),
+    ("prunes held back by a lease", 2_000),
+    ("reads below a floor", 1_000),
     ("leader changes", 2_000),
     ("looks at all disks", 3_000),
     ("snapshots installed", 1_900),
@@ -109,6 +113,15 @@ impl Figures {
                 self.count("nodes that noticed their removal");
             }
             Seen::Failed { .. } => self.count("nodes stopped by their disk"),
+            Seen::Pruned { deleted, is_held_back } => {
+                self.count_many("marks pruned", *deleted);
+                self.count_many("prunes held back by a lease", u64::from(*is_held_back));
+            }
+            Seen::Recorded { record: Record::Read(read), .. }
+                if read.outcome.refuses("BELOW_FLOOR") =>
+            {
+                self.count("reads below a floor");
+            }
             Seen::FellBehind { .. } => self.count("changes lost by services"),
             Seen::State { state, .. } if state.ends_left => {
                 self.count("ends left to the next entry")

@@ -89,6 +89,7 @@ impl World {
             queue_max: self.plan.store_queue_max,
             mutation: self.plan.mutation,
             memory: self.store.memory.clone(),
+            cluster_id: self.store.cluster_id.clone(),
         };
         process::spawn_in(pid, store::run(boot));
         self.set_sync(Place::Store);

@@ -49,6 +49,8 @@ pub(crate) enum Seen {
     Recorded { journal: u64, record: Record },
     /// From now on, nothing disturbs the cluster, or something may do so again.
     Calm { is_calm: bool },
+    /// An operator has pruned the store.
+    Pruned { deleted: u64, is_held_back: bool },
     /// The store has stopped because its disk failed.
     StoreFailed { why: String },
 }

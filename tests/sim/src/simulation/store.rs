@@ -1,12 +1,12 @@
 //! The shipped store, on a file that loses power.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_raft::AsyncRuntime;
 use leasehold_store::{Config, Execution, Store, store_service};
-use leasehold_types::with_causes;
+use leasehold_types::{ClusterId, FencingToken, with_causes};
 use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
@@ -14,7 +14,7 @@ use super::calls::{self, Call};
 use super::mutations::{Bug, Memory};
 use super::network::{Network, Place};
 use super::plan::Mutation;
-use super::process::{Pid, SimProcesses};
+use super::process::{self, Pid, SimProcesses};
 use super::security;
 use super::seen::{Reporter, Seen};
 
@@ -28,11 +28,14 @@ pub(crate) struct Boot {
     pub(crate) queue_max: usize,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) memory: Arc<Mutex<Memory>>,
+    /// Empty until the cluster has had a leader.
+    pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
 }
 
 /// Runs the store's process until its disk fails.
 pub(crate) async fn run(boot: Boot) {
-    let Boot { pid, file, network, reporter, commit, queue_max, mutation, memory } = boot;
+    let Boot { pid, file, network, reporter, commit, queue_max, mutation, memory, cluster_id } =
+        boot;
     memory.lock().restarted();
     let execution = Execution::Tasks { commit, runtime: Arc::new(SimProcesses) };
     let config = Config { queue_max, ..Config::default() };
@@ -50,6 +53,15 @@ pub(crate) async fn run(boot: Boot) {
     drop(SimProcesses::spawn(async move {
         let why = failed.failed().await;
         fails.say(Seen::StoreFailed { why });
+    }));
+    let unbound = store.clone();
+    drop(SimProcesses::spawn(async move {
+        while cluster_id.get().is_none() {
+            process::sleep(Duration::from_millis(10)).await;
+        }
+        // This changes nothing in a bound store. After a failure, the next start tries again.
+        let id = cluster_id.get().cloned().expect("it is set");
+        let _ = unbound.adopt(id, FencingToken::new(1).expect("not 0")).await;
     }));
     let mut connection = 0;
     while let Some(knock) = knocks.recv().await {

@@ -5,14 +5,14 @@
 //! everything, and the cluster must recover (see `healing`).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_disk::DiskId;
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{AsyncRuntime, Change, Node, Role};
-use leasehold_types::NodeId;
+use leasehold_types::{ClusterId, NodeId};
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -89,6 +89,8 @@ pub(crate) struct StoreMachine {
     pub(crate) file: StoreFile,
     pub(crate) pid: Option<Pid>,
     pub(crate) memory: Arc<Mutex<Memory>>,
+    /// The cluster that the store is bound to, from the first leader on.
+    pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
 }
 
 /// A planned action.
@@ -156,6 +158,7 @@ impl World {
                 file: StoreFile::new(plan.mutation == Some(Mutation::StoreAnswersBeforeSync)),
                 pid: None,
                 memory: Arc::default(),
+                cluster_id: Arc::default(),
             },
             court: Court::new(&plan),
             figures: Figures::of_one_seed(),
@@ -336,7 +339,11 @@ impl World {
                 self.kill_node(node, false);
                 self.later(Duration::from_millis(500), Due::StartNode(node));
             }
-            Seen::Stands { term, role: Role::Leader, serves: true, .. } => {
+            Seen::Stands { node, term, role: Role::Leader, serves: true, .. } => {
+                if let Some(id) = self.machines[&node].node.as_ref().and_then(|it| it.cluster_id())
+                {
+                    self.store.cluster_id.get_or_init(|| id);
+                }
                 self.terms_led.entry(term).or_insert(at);
             }
             Seen::Recorded { journal, record } => {

@@ -9,6 +9,8 @@ use std::time::Duration;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::store::v1::AdoptRequest;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_client::{Admin, Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
@@ -301,7 +303,7 @@ impl Lab {
         LeaseServiceClient::new(self.connector().connect_lazily(endpoint))
     }
 
-    /// Initialises the cluster, as `leasehold cluster init` does.
+    /// Initialises the cluster and binds the store, as `leasehold cluster init` does.
     async fn init(&self) {
         let admin = |node: &str| {
             let endpoint = Endpoint::from_shared(format!("http://{}", client_address(node)));
@@ -321,6 +323,17 @@ impl Lab {
                 .is_ok()
         };
         self.until("a cluster is initialised", init).await;
+        let bind = async || {
+            let Ok(info) = admin(NODES[0]).node_info(NodeInfoRequest {}).await else {
+                return false;
+            };
+            let cluster_id = info.into_inner().cluster_id;
+            let endpoint = Endpoint::from_shared(format!("http://{STORE_ADDRESS}"));
+            let channel = self.connector().connect_lazily(endpoint.expect("an address"));
+            let adopt = AdoptRequest { cluster_id, first_token: 1, database_id: 0 };
+            StoreAdminServiceClient::new(channel).adopt(adopt).await.is_ok()
+        };
+        self.until("the store is bound", bind).await;
     }
 
     fn connector(&self) -> Arc<dyn Connector> {

@@ -44,6 +44,8 @@ fn a_write_whose_reply_is_lost_is_repeated_and_applied_once() {
     });
     world.story("reader", async move |lab| {
         let store = lab.store();
+        let is_bound = async || store.status().await.is_ok_and(|it| !it.cluster_id.is_empty());
+        lab.until("the store is bound", is_bound).await;
         lab.until("the write", async || value(&store, "r", "log").await == "ab").await;
         lab.say("seen by another");
     });

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Entry, Error, Mutation, StoreClient};
+use leasehold_client::{Entry, Error, LeaseGuard, Mutation, StoreClient};
 use leasehold_history::record as line;
 use leasehold_history::record::{Outcome as Answer, Record, Token};
 use leasehold_types::FencingToken;
@@ -17,7 +17,7 @@ use super::Outcome;
 use super::increments::{answered, found};
 use super::journal::Journal;
 
-/// The resource of all races.
+/// The resource of all races, and the start of the names of all orders.
 pub const RACED: &str = "raced";
 const KEYS: [&str; 2] = ["a", "b"];
 /// Calls of each racer in one race.
@@ -25,10 +25,11 @@ const CALLS: usize = 3;
 /// The longest pause before a call. A commit takes about as long.
 const PAUSE_MAX: Duration = Duration::from_micros(300);
 
-/// The holder of a token for [`RACED`]. It never checks whether its lease has ended.
+/// The holder of a token for [`RACED`] or an order. It never checks whether its lease has ended.
 #[derive(Debug)]
 pub struct Racer {
     store: StoreClient,
+    resource: String,
     token: FencingToken,
     /// The number of its last write.
     sequence: u64,
@@ -67,9 +68,29 @@ pub fn raced_reads(records: &[Record]) -> u64 {
 }
 
 impl Racer {
-    /// A racer that has not written yet.
+    /// A racer for [`RACED`] that has not written yet.
     pub fn new(store: StoreClient, token: FencingToken) -> Self {
-        Self { store, token, sequence: 0 }
+        Self { store, resource: RACED.to_owned(), token, sequence: 0 }
+    }
+
+    /// The same for the resource, the token and the proof of a lease.
+    pub(super) fn of(store: &StoreClient, lease: &LeaseGuard) -> Self {
+        let racer = Self::new(store.with_proof(lease.proof()), lease.token());
+        Self { resource: lease.fenced_as().to_owned(), ..racer }
+    }
+
+    /// Makes one call with the token. Most writes leave the resource without data, so that a prune
+    /// can delete its mark.
+    pub(super) async fn step(
+        &mut self,
+        journal: &Journal,
+        random: &mut fastrand::Rng,
+        may_write: bool,
+    ) -> Outcome<()> {
+        match may_write && random.bool() {
+            true => self.write(journal, random, 1).await,
+            false => self.get(journal, KEYS[0], Some(self.token)).await,
+        }
     }
 
     async fn run(&mut self, journal: &Journal, mut random: fastrand::Rng) -> Outcome<()> {
@@ -81,28 +102,44 @@ impl Racer {
             match random.u8(..4) {
                 0 => self.get(journal, KEYS[random.usize(..KEYS.len())], token).await?,
                 1 => self.list(journal, token).await?,
-                _ => self.write(journal, &mut random).await?,
+                _ => self.write(journal, &mut random, 7).await?,
             }
         }
         Ok(())
     }
 
     async fn get(&self, journal: &Journal, key: &str, token: Option<FencingToken>) -> Outcome<()> {
-        let get = async { Ok(Vec::from_iter(self.store.get(RACED, key, token).await?.entry)) };
-        record_read(journal, &[key], token, get).await
+        let get =
+            async { Ok(Vec::from_iter(self.store.get(&self.resource, key, token).await?.entry)) };
+        record_read(journal, &self.resource, &[key], token, get).await
     }
 
     async fn list(&self, journal: &Journal, token: Option<FencingToken>) -> Outcome<()> {
-        record_read(journal, &KEYS, token, self.store.list(RACED, "", token)).await
+        record_read(
+            journal,
+            &self.resource,
+            &KEYS,
+            token,
+            self.store.list(&self.resource, "", token),
+        )
+        .await
     }
 
-    async fn write(&mut self, journal: &Journal, random: &mut fastrand::Rng) -> Outcome<()> {
+    /// Each key is stored with a chance of `eighths`, and otherwise deleted.
+    async fn write(
+        &mut self,
+        journal: &Journal,
+        random: &mut fastrand::Rng,
+        eighths: u8,
+    ) -> Outcome<()> {
         self.sequence += 1;
         let change = |key: &str| {
             let (key, value) = (key.to_owned(), format!("{};", self.sequence));
             match random.u8(..8) {
-                0 => (Mutation::delete(&key), line::Mutation::Delete { key }),
-                1 => (Mutation::append(&key, value.clone()), line::Mutation::Append { key, value }),
+                drawn if drawn >= eighths => {
+                    (Mutation::delete(&key), line::Mutation::Delete { key })
+                }
+                6 => (Mutation::append(&key, value.clone()), line::Mutation::Append { key, value }),
                 _ => (Mutation::put(&key, value.clone()), line::Mutation::Put { key, value }),
             }
         };
@@ -110,7 +147,7 @@ impl Racer {
         let mut call = line::Write {
             client: journal.client(),
             store: String::new(),
-            resource: RACED.to_owned(),
+            resource: self.resource.clone(),
             token: self.token.into(),
             sequence: self.sequence,
             mutations,
@@ -119,7 +156,7 @@ impl Racer {
             outcome: Answer::Unknown,
         };
         journal.write(&Record::Write(call.clone()))?;
-        let answer = self.store.write_with(RACED, self.token, self.sequence, sent).await;
+        let answer = self.store.write_with(&self.resource, self.token, self.sequence, sent).await;
         call.answered_ns = Some(journal.now());
         call.outcome = answered(answer, |written| line::Written { revision: written.revision })?;
         Ok(journal.write(&Record::Write(call))?)
@@ -129,6 +166,7 @@ impl Racer {
 /// Makes one call that reads these keys, and records a read of each key.
 async fn record_read(
     journal: &Journal,
+    resource: &str,
     keys: &[&str],
     token: Option<FencingToken>,
     read: impl Future<Output = Result<Vec<Entry>, Error>>,
@@ -138,7 +176,7 @@ async fn record_read(
         let call = line::Read {
             client: journal.client(),
             store: String::new(),
-            resource: RACED.to_owned(),
+            resource: resource.to_owned(),
             key: (*key).to_owned(),
             token: token.map(Token::from),
             invoked_ns: journal.begin(),

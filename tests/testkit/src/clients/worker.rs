@@ -128,13 +128,46 @@ impl Worker {
         while !ending.load(Ordering::Relaxed) {
             pause(&self.journal, &mut self.random, self.habits.pause).await;
             let Some(guard) = self.acquire(RACED, Terms::default()).await? else { continue };
-            racers.push(Racer::new(self.stores[0].with_proof(guard.proof()), guard.token()));
+            racers.push(Racer::of(&self.stores[0], &guard));
             self.release(guard, RACED.to_owned(), self.journal.begin()).await?;
             if racers.len() == 3 {
                 race(&mut racers, &self.journal, &mut self.random).await?;
                 // The newest racer is the oldest one of the next race.
                 racers.drain(..2);
             }
+        }
+        Ok(())
+    }
+
+    /// Uses the store under leases of all kinds, and later with their old tokens, until `ending` is
+    /// set. These resources seldom have data.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub async fn process_orders(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
+        let mut ended: Vec<(Racer, bool)> = Vec::new();
+        while !ending.load(Ordering::Relaxed) {
+            pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
+            let (name, terms) = match self.random.u8(..4) {
+                0 => ("file", Terms { shared: true, ..Terms::default() }),
+                1 => ("file", Terms::default()),
+                2 => ("pool", Terms { slots: Some(2), ..Terms::default() }),
+                _ => ("order", Terms::default()),
+            };
+            let Some(guard) = self.acquire(&format!("{RACED}/{name}"), terms).await? else {
+                continue;
+            };
+            let mut racer = Racer::of(&self.stores[0], &guard);
+            for _ in 0..2 {
+                pause(&self.journal, &mut self.random, self.habits.pause).await;
+                racer.step(&self.journal, &mut self.random, !terms.shared).await?;
+            }
+            // The guard ends its lease when it is dropped.
+            drop(guard);
+            ended.push((racer, !terms.shared));
+            let age = self.random.usize(..ended.len().min(8));
+            let (late, may_write) = ended.iter_mut().nth_back(age).expect("it has so many");
+            late.step(&self.journal, &mut self.random, *may_write).await?;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ use Severity::{Failure, Warning};
 const MIB: u64 = 1 << 20;
 /// The name of the caller's machine in findings.
 const HERE: &str = "this machine";
+const PRUNE: &str = "run `leasehold data prune PREFIX` regularly, or raise the limit";
 
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -295,8 +296,11 @@ impl<'a> Checks<'a> {
         for usage in answer.limits.iter().filter(|it| it.used * 10 > it.max * 4) {
             let value = format!("{name} uses {} of {} ({})", usage.used, usage.max, usage.name);
             let limit = "40 %, because one client gets half";
-            let texts = [&*value, limit, "raise the limit, or find the client that uses so much"];
-            self.add(Warning, "limit", name, texts);
+            let remedy = match &*usage.name {
+                "resources_max" => PRUNE,
+                _ => "raise the limit, or find the client that uses so much",
+            };
+            self.add(Warning, "limit", name, [&value, limit, remedy]);
         }
         let has_leader = self.nodes().any(|node| node.leader_id != 0);
         if let Some(why) = &server.unready {
@@ -403,7 +407,10 @@ impl<'a> Checks<'a> {
                 "{name} has refused {count} request(s) of {client}, the last one at {}",
                 utc(last.time_ms)
             );
-            let remedy = format!("make that client use less, or raise {name} if it is a setting");
+            let remedy = match name.starts_with("resources_") {
+                true => PRUNE.to_owned(),
+                false => format!("make that client use less, or raise {name} if it is a setting"),
+            };
             self.add(Warning, "limit", "", [&value, &last.limit, &remedy]);
         }
     }
@@ -430,22 +437,12 @@ impl<'a> Checks<'a> {
                 let texts = [&*value, "an answer within --timeout", "raise --timeout"];
                 self.add(Warning, "store", name, texts);
             }
-            Ok(store) if !store.cluster_id.is_empty() && store.cluster_id != *cluster_id => {
-                let value = format!("{name} belongs to cluster {}", store.cluster_id);
-                let remedy = format!(
-                    "correct --store; if that cluster is lost for ever, run `leasehold data adopt \
-                     {cluster_id}`"
-                );
-                let texts = [&*value, &format!("cluster {cluster_id}"), &remedy];
-                self.add(Failure, "store", name, texts);
-            }
-            Ok(StoreStatus { highest_token, .. }) => {
-                let value = format!("{name} has seen token {highest_token}, which no lease had");
-                let limit = format!("{last_token}, the last token of the cluster");
-                let remedy =
-                    "run `leasehold data reset-mark` for the resource that refuses its holders";
-                let texts = [&*value, &limit, remedy];
-                self.add((highest_token > last_token).then_some(Failure), "store", name, texts);
+            Ok(store) => {
+                if let Some(found) = store.mismatch(cluster_id, Some(*last_token)) {
+                    let value = format!("{name} {}", found.problem);
+                    let limit = format!("only the tokens of cluster {cluster_id}");
+                    self.add(Failure, "store", name, [&value, &limit, &found.remedy]);
+                }
             }
         }
     }

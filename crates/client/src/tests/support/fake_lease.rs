@@ -478,6 +478,7 @@ impl LeaseService for FakeNode {
             .map_or(0, |at| at.parse::<u64>().expect("our own token"));
         let state = pb::ResourceState { resource: format!("r{page}"), ..Default::default() };
         Ok(Response::new(pb::ListResponse {
+            next_token: 1,
             resources: vec![state],
             next_page_token: if page < 2 { format!("p{}", page + 1) } else { String::new() },
             revision: 7 + page,

@@ -8,7 +8,7 @@ use futures_util::future::{join3, try_join_all};
 use tokio_postgres::row::RowIndex;
 use tokio_postgres::{Client, Error, Row, Statement};
 
-use super::error::{TransactionError, explain};
+use super::error::{ConnectError, TransactionError, explain};
 
 /// The settings of each transaction. None outlives it, because a pooler can give the session to
 /// another application.
@@ -53,6 +53,10 @@ pub(super) struct Session {
     pub(super) standbys: String,
     /// The timeline of the primary. 0: the server is a standby.
     pub(super) timeline: u64,
+    /// Whether `default_transaction_read_only` was on when the session began.
+    pub(super) is_read_only: bool,
+    /// The `database_id` of the statement `state` when the session began.
+    pub(super) database_id: u64,
 }
 
 impl Session {
@@ -63,9 +67,22 @@ impl Session {
         query: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, TransactionError> {
         let commit = self.client.batch_execute("commit");
-        let (begun, found, ended) = join3(begin(&self.client, "read only"), query, commit).await;
+        let (begun, found, ended) = join3(begin(&self.client, READ_ONLY), query, commit).await;
         let found = begun.and(found).and_then(|found| ended.map(|()| found));
         found.map_err(|error| TransactionError::not_applied(explain(&error)))
+    }
+
+    /// Checks that a write is allowed and will last. `state` is the result of that statement.
+    pub(super) fn check_writable(&self, state: &Row) -> Result<(), ConnectError> {
+        if state.get("is_read_only") {
+            Err(ConnectError::ReadOnly)
+        } else if number(state, "database_id") != self.database_id {
+            Err(ConnectError::OtherDatabase)
+        } else if !self.waits_for_standby(state.get("standbys")) {
+            Err(ConnectError::Single)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at
@@ -75,7 +92,12 @@ impl Session {
     }
 }
 
-/// Begins a transaction with the [`SETTINGS`]. `access` is "read only" or "read write".
+pub(super) const READ_ONLY: &str = "read only";
+/// Not "read write", because that would override an administrator who has frozen the database with
+/// `default_transaction_read_only`.
+pub(super) const DEFAULT_ACCESS: &str = "";
+
+/// Begins a transaction with the [`SETTINGS`]. `access` is [`READ_ONLY`] or [`DEFAULT_ACCESS`].
 pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
     let begin = format!("begin isolation level read committed {access}; {SETTINGS}");
     client.batch_execute(&begin).await
@@ -119,10 +141,15 @@ statements! {
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
     /// Which of these resources have a mark.
     known: "select resource from leasehold.mark where resource = any($1)";
-    /// Settings and counters of the whole store.
-    state: "select database_id, cluster_id, resets, first_revision,
-              (select last_value from leasehold.floor) as floor,
+    /// Settings and counters of the whole store. A restored dump has the same id, but a new table.
+    state: "select database_id # tableoid::bigint as database_id, cluster_id, resets,
+              first_revision, (select last_value from leasehold.floor) as floor,
+              (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
+              current_setting('default_transaction_read_only')::bool as is_read_only,
               current_setting('synchronous_standby_names') as standbys from leasehold.store";
+    /// The floors above the token $2 that apply to one of the resources $1.
+    floors: "select prefix, floor from leasehold.prefix_floor where floor > $2
+             and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
     /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
     standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
     /// The versions and lengths of values. The limit forces one index look-up for each key, even if
@@ -172,6 +199,36 @@ statements! {
                   where cluster_id is not distinct from $2";
     set_resets: "update leasehold.store set resets = $1 where resets = $2";
     raise_floor: "select setval('leasehold.floor', greatest($1, last_value)) from leasehold.floor";
+    /// Lets prunes take turns. Also tells whether `fence` knows the floors of prefixes.
+    lock_store: "select cluster_id, exists (
+                   select from pg_proc where pronamespace = 'leasehold'::regnamespace
+                   and proname = 'fence' and strpos(prosrc, 'leasehold.last_prune') > 0)
+                 from leasehold.store for update";
+    /// Raises the floor of the prefix $1 to $3, in place of lower floors up to $2.
+    raise_prefix_floor: "with replaced as (
+                           delete from leasehold.prefix_floor
+                           where prefix > $1 and prefix < $2 and floor <= $3),
+                         raised as (
+                           insert into leasehold.prefix_floor as p values ($1, $3)
+                           on conflict (prefix) do update set floor = $3 where p.floor < $3
+                           returning 1)
+                         select setval('leasehold.last_prune', pg_current_xact_id()::text::int8)
+                         from raised";
+    /// The first $4 marks from $1 on and after $2, up to $3.
+    examine: "select resource from leasehold.mark
+              where resource >= $1 and resource > $2 and resource < $3 order by resource limit $4";
+    /// Locks those of these marks that are below $2, except those that others have locked.
+    lock_old: "select resource from leasehold.mark where resource = any($1) and token < $2
+               for update skip locked";
+    /// Deletes those of these locked marks that guard no values, and returns their number. A later
+    /// write to such a resource repeats no version.
+    delete_marks: "with deleted as (
+                     delete from leasehold.mark m where resource = any($1) and not exists (
+                       select from leasehold.value v where v.resource = m.resource)
+                     returning revision)
+                   update leasehold.store set first_revision =
+                     greatest(first_revision, (select max(revision) from deleted))
+                   returning (select count(*) from deleted)";
     /// No value has a larger token than the mark of its resource.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
     /// The transactions that lock or change marks now, and those of them that are still open.

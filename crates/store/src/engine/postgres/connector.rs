@@ -18,7 +18,7 @@ use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Socket};
 use tracing::{debug, warn};
 
-use super::connection::{Connection, Session, Statements, begin, number};
+use super::connection::{Connection, READ_ONLY, Session, Statements, begin, number};
 use super::error::{ConnectError, TransactionError};
 use super::tls::Tls;
 use super::url;
@@ -132,6 +132,9 @@ impl Connector {
             let silence = (!asked.is_empty()).then(|| ConnectError::Silence(began.elapsed()));
             return Err(failed.or(silence).unwrap_or(ConnectError::Standby));
         };
+        if for_writes && new.is_read_only {
+            return Err(ConnectError::ReadOnly);
+        }
         if for_writes && !new.waits_for_standby(&new.standbys) {
             return Err(ConnectError::Single);
         }
@@ -142,6 +145,7 @@ impl Connector {
     /// Whether a connection can be used again.
     pub(super) fn is_current(&self, session: &Session) -> bool {
         !session.client.is_closed()
+            && !session.is_read_only
             && session.timeline >= self.timeline.load(Ordering::SeqCst).max(1)
     }
 
@@ -166,7 +170,7 @@ impl Connector {
             self.is_checked[at].store(true, Ordering::SeqCst);
             opened
         };
-        begin(&client, "read only").await?;
+        begin(&client, READ_ONLY).await?;
         let facts = client.query_typed_one(&facts_query(), &[]).await?;
         let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
         if version < VERSION_MIN {
@@ -184,12 +188,23 @@ impl Connector {
             try_join(client.query_one(&sql.state, &[]), client.batch_execute("commit")).await?;
         // A dump copies the stored id. The numbers of the server and of the database tell the copy
         // from its original.
-        let found = number(&state, "database_id") ^ facts.get::<_, i64>(3).unsigned_abs();
+        let database_id = number(&state, "database_id");
+        let found = database_id ^ facts.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
             return Err(ConnectError::OtherDatabase);
         }
         let (single, standbys, timeline) = (self.single, state.get("standbys"), number(&facts, 2));
-        Ok(Session { client, sql, warnings, holds_mark: false.into(), single, standbys, timeline })
+        Ok(Session {
+            client,
+            sql,
+            warnings,
+            holds_mark: false.into(),
+            single,
+            standbys,
+            timeline,
+            is_read_only: state.get("is_read_only"),
+            database_id,
+        })
     }
 
     /// Waits for what is done over a connection. A commit can wait for a standby for ever. But if
@@ -259,7 +274,7 @@ async fn keeps_statements(client: &Client, other: &Client) -> Result<bool, Error
             // s0, s1 and so on.
             let is_renamed = "select exists (select from pg_prepared_statements
                               where statement = current_query() and name !~ '^s[0-9]+$')";
-            begin(client, "read only").await?;
+            begin(client, READ_ONLY).await?;
             // The statement is closed at the end of this line, and so in the same session.
             let is_renamed = client.query_one(is_renamed, &[]).await?.get(0);
             return client.batch_execute("commit").await.map(|()| is_renamed);

@@ -11,6 +11,8 @@ use crate::fault::StorageFault;
 const POOLER: &str = "postgres.url names a connection pooler that does not keep prepared \
                       statements: connect to PostgreSQL directly, use `pool_mode = session`, or \
                       set `max_prepared_statements` in PgBouncer 1.21 or later";
+const READ_ONLY: &str = "the database is read-only, so the store accepts no writes; to allow them, \
+                         switch `default_transaction_read_only` off there";
 const GRANTS: &str = "`leasehold data install-sql` prints the grants that";
 
 /// Why the store has no usable connection.
@@ -42,6 +44,8 @@ pub(super) enum ConnectError {
          `synchronous_standby_names` there, or `postgres.single = true` here if it has no standby"
     )]
     Single,
+    #[error("{READ_ONLY}")]
+    ReadOnly,
     #[error(
         "the servers of postgres.url do not have the same database: name only a primary and its \
          standbys, and restart the store after a restore"
@@ -94,6 +98,7 @@ pub(super) fn explain(error: &Error) -> String {
     match error.code() {
         _ if is_from_pooler(error) => format!("{why}; {POOLER}"),
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => format!("{why}; {GRANTS} the store needs"),
+        Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => READ_ONLY.to_owned(),
         Some(&SqlState::LOCK_NOT_AVAILABLE) => format!(
             "{why}; try again, or end the transaction that holds the lock (see pg_stat_activity)"
         ),
@@ -125,7 +130,14 @@ impl TransactionError {
     pub(super) fn of_statement(error: &Error, lost: fn(String) -> Self) -> Self {
         let severity = error.as_db_error().and_then(|error| error.parsed_severity());
         let why = format!("the database failed: {}", explain(error));
-        if severity == Some(Severity::Error) { Self::RolledBack(why) } else { lost(why) }
+        match severity == Some(Severity::Error) {
+            // The session can stay read-only after the database has become writable again.
+            true if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
+                Self::not_applied(why)
+            }
+            true => Self::RolledBack(why),
+            false => lost(why),
+        }
     }
 }
 

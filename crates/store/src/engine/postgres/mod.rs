@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use leasehold_api::Problem;
 use leasehold_limits::table::STORE_READS_WAITING;
 use leasehold_limits::{FairSemaphore, Limit};
-use leasehold_types::{BadField, Fault, Source};
+use leasehold_types::{BadField, ClusterId, Fault, Source};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::warn;
@@ -40,7 +40,9 @@ use connection::{Connection, number};
 use connector::Connector;
 use error::TransactionError;
 use rows::{WHOLE_PAGE, read_metadata, read_page};
-use transaction::{BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, transact, wait_for_mark};
+use transaction::{
+    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, prune, transact, wait_for_mark,
+};
 
 /// Limit on concurrent reads of each kind. Each has a connection.
 const READS_MAX: usize = 8;
@@ -109,6 +111,12 @@ impl Engine for Postgres {
             let adopted = self.run(source, true, |connection| adopt(connection, request)).await;
             return adopted.map_err(Fault::from)?;
         }
+        if let Request::Prune(step, result) = request {
+            let pruned = self.run(source, true, |it| async move { prune(&it, &step).await }).await;
+            let pruned = pruned.map_err(Fault::from)??;
+            result.get_or_init(|| pruned);
+            return Ok(WriteResult::NONE);
+        }
         self.queue.call(source, request)?.outcome().await
     }
 
@@ -166,6 +174,7 @@ impl Engine for Postgres {
             Ok(Counters {
                 cluster_id: state.cluster_id,
                 floor: state.floor,
+                highest_prefix_floor: state.highest_prefix_floor,
                 revision,
                 resources,
                 keys,
@@ -178,9 +187,13 @@ impl Engine for Postgres {
         Ok(counters.await?)
     }
 
-    async fn probe(&self, for_writes: bool) -> Result<(), Problem> {
-        let probe = self.run(Source::NODE, for_writes, |connection| async move {
-            connection.read(connection.client.query_one(&connection.sql.state, &[])).await.map(drop)
+    async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem> {
+        let probe = self.run(source, for_writes, move |session| async move {
+            let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
+            if for_writes {
+                session.check_writable(&state)?;
+            }
+            Ok(read_metadata(&state)?.cluster_id)
         });
         Ok(probe.await.map_err(Fault::from)?)
     }

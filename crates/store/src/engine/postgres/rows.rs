@@ -22,6 +22,7 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
         first_revision: number(state, "first_revision"),
         resources: 0,
         floor: Floor::new(number(state, "floor")),
+        highest_prefix_floor: Floor::new(number(state, "highest_prefix_floor")),
         resets: number(state, "resets"),
     })
 }
@@ -64,6 +65,8 @@ pub(super) async fn read_page(
 pub(super) struct LockedRows {
     pub(super) records: BTreeMap<String, Record>,
     stats: BTreeMap<String, BTreeMap<String, ValueStat>>,
+    /// The floors of prefixes that can refuse a request.
+    floors: Vec<(String, Floor)>,
 }
 
 impl LockedRows {
@@ -80,11 +83,17 @@ impl LockedRows {
             };
             rows.records.insert(resource, record);
         }
-        for row in stats {
+        // A value without a locked mark is being deleted, or has been.
+        for row in stats.iter().filter(|row| rows.records.contains_key::<str>(row.get(0))) {
             let stat = ValueStat { version: number(row, 2), bytes: number(row, 3) };
             rows.stats.entry(row.get(0)).or_default().insert(row.get(1), stat);
         }
         Ok(rows)
+    }
+
+    /// Takes the result of the statement `floors`.
+    pub(super) fn set_floors(&mut self, floors: &[Row]) {
+        self.floors = floors.iter().map(|row| (row.get(0), Floor::new(number(row, 1)))).collect();
     }
 }
 
@@ -97,6 +106,11 @@ impl Base for LockedRows {
 
     fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault> {
         Ok(self.stats.get(resource).and_then(|keys| keys.get(key)).copied())
+    }
+
+    fn prefix_floor(&self, resource: &str) -> Result<Floor, StorageFault> {
+        let matching = self.floors.iter().filter(|(prefix, _)| resource.starts_with(prefix));
+        Ok(matching.map(|(_, floor)| *floor).max().unwrap_or_default())
     }
 }
 

@@ -6,16 +6,17 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, future};
+use leasehold_api::Problem;
 use leasehold_types::{CheckedMutation, ClusterId, Fault, MutationKind, with_causes};
-use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::{Error, Row};
 
-use super::connection::{SETTINGS, Session, begin, signed};
-use super::error::{ConnectError, TransactionError, explain};
-use super::rows::{Columns, LockedRows, PageLimits, read_metadata, read_page};
+use super::connection::{DEFAULT_ACCESS, SETTINGS, Session, begin, number, signed};
+use super::error::{TransactionError, explain};
+use super::rows::{Columns, LockedRows, PageLimits, WHOLE_PAGE, read_metadata, read_page};
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
-use crate::rules::{Decision, Outcome, Page, Query, Request};
+use crate::rules::{Decision, Outcome, Page, Prune, Pruned, Query, Request, check_cluster, end_of};
 
 /// How often a request is tried while another transaction holds its resource. This takes one to
 /// three seconds.
@@ -70,7 +71,7 @@ pub(super) async fn wait_for_mark(
     let client = &session.client;
     let lost = |error: Error| TransactionError::not_applied(explain(&error));
     let limits = "set local lock_timeout = 0; set local statement_timeout = '2s'";
-    future::try_join(begin(client, "read write"), client.batch_execute(limits))
+    future::try_join(begin(client, DEFAULT_ACCESS), client.batch_execute(limits))
         .await
         .map_err(lost)?;
     let is_locked = match lock_mark(session, resource).await {
@@ -163,7 +164,7 @@ async fn lock(
 ) -> Result<(Group<LockedRows>, BTreeMap<String, Skip>), TransactionError> {
     let (client, sql) = (&session.client, &session.sql);
     let resources: BTreeSet<_> = requests.iter().map(|request| request.resource()).collect();
-    let mut resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
+    let resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
     let (mut of, mut keys) = (Vec::new(), Vec::new());
     for request in requests {
         let Request::Write(write) = request else { continue };
@@ -180,7 +181,7 @@ async fn lock(
         async {
             match session.holds_mark.swap(false, Ordering::SeqCst) {
                 true => Ok(()),
-                false => begin(client, "read write").await,
+                false => begin(client, DEFAULT_ACCESS).await,
             }
         },
         client.query(&sql.lock, &[&resources]),
@@ -193,25 +194,76 @@ async fn lock(
         },
     )
     .await;
-    let (marks, state) = (begun.and(marks).map_err(not_applied)?, state.map_err(not_applied)?);
-    if !session.waits_for_standby(state.get("standbys")) {
-        return Err(ConnectError::Single.into());
-    }
-    let rows = LockedRows::new(&marks, &stats.map_err(not_applied)?)?;
-    resources.retain(|name| !rows.records.contains_key(*name));
+    let (marks, mut state) = (begun.and(marks).map_err(not_applied)?, state.map_err(not_applied)?);
+    session.check_writable(&state)?;
+    let mut rows = LockedRows::new(&marks, &stats.map_err(not_applied)?)?;
+    let new = Vec::from_iter(resources.iter().filter(|name| !rows.records.contains_key(**name)));
     let mut skips = BTreeMap::new();
-    if !resources.is_empty() {
-        let (locked, known) = future::join(
-            client.query(&sql.locked_names, &[&resources]),
-            client.query(&sql.known, &[&resources]),
+    if !new.is_empty() {
+        // The state is read again, because a prune may have deleted one of these marks since.
+        let (locked, known, again) = future::join3(
+            client.query(&sql.locked_names, &[&new]),
+            client.query(&sql.known, &[&new]),
+            client.query_one(&sql.state, &[]),
         )
         .await;
         let busy = locked.map_err(not_applied)?.into_iter().chain(known.map_err(not_applied)?);
         skips.extend(busy.map(|row| (row.get(0), Skip::Busy)));
+        state = again.map_err(not_applied)?;
+    }
+    let metadata = read_metadata(&state)?;
+    if let Some(oldest) = requests.iter().map(|request| request.token()).min()
+        && metadata.highest_prefix_floor.admit(oldest).is_err()
+    {
+        let floors = client.query(&sql.floors, &[&resources, &signed(oldest.get())]).await;
+        rows.set_floors(&floors.map_err(not_applied)?);
     }
     // The number of resources is not limited: counting them would take too long, and the disk is
     // not the store's.
-    Ok((Group::new(rows, read_metadata(&state)?, usize::MAX), skips))
+    Ok((Group::new(rows, metadata, usize::MAX), skips))
+}
+
+/// Runs one step of a prune, in a transaction of its own. After an error, the connection must be
+/// closed.
+pub(super) async fn prune(
+    session: &Session,
+    Prune { prefix, floor, cluster_id, after }: &Prune,
+) -> Result<Result<Pruned, Problem>, TransactionError> {
+    let (client, sql) = (&session.client, &session.sql);
+    let failed = |error: Error| TransactionError::not_applied(explain(&error));
+    // Writes do not wait for this transaction, so it can wait longer for another prune.
+    let patience = client.batch_execute("set local lock_timeout = '2s'");
+    let store = future::try_join3(
+        begin(client, DEFAULT_ACCESS),
+        patience,
+        client.query_one(&sql.lock_store, &[]),
+    );
+    let ((), (), store) = store.await.map_err(failed)?;
+    let own = store.get::<_, Option<&str>>(0).and_then(|id| ClusterId::new(id).ok());
+    if let Err(refusal) = check_cluster(own.as_ref(), Some(cluster_id)) {
+        return client
+            .batch_execute("rollback")
+            .await
+            .map(|()| Err(refusal.into()))
+            .map_err(failed);
+    }
+    if !store.get::<_, bool>(1) {
+        let why = "leasehold.fence() is of an older version, which would accept old tokens after \
+                   a prune: run `leasehold data install-sql URL` as its owner";
+        return Err(TransactionError::not_applied(why.into()));
+    }
+    let (end, floor, limit) = (end_of(prefix), signed(floor.get()), Prune::MARKS_MAX as i64);
+    let names = |rows: Vec<Row>| Vec::from_iter(rows.iter().map(|row| row.get::<_, String>(0)));
+    let pruned = async {
+        client.execute(&sql.raise_prefix_floor, &[prefix, &end, &floor]).await?;
+        let examined = names(client.query(&sql.examine, &[prefix, after, &end, &limit]).await?);
+        // Two statements, because only the second one sees all values of the locked marks.
+        let old = names(client.query(&sql.lock_old, &[&examined, &floor]).await?);
+        let deleted = number(&client.query_one(&sql.delete_marks, &[&old]).await?, 0);
+        Ok(Pruned::new(&examined, deleted as usize))
+    };
+    let pruned = pruned.await.map_err(failed)?;
+    commit(session, &Columns::default(), &[], WHOLE_PAGE).await.map(|_| Ok(pruned))
 }
 
 /// Writes the changes that concern the whole store. Returns false if another store has changed the

@@ -18,6 +18,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use leasehold_disk::DiskFile;
@@ -25,8 +26,9 @@ use leasehold_disk::DiskFile;
 const MAGIC: [u8; 4] = *b"LHW2";
 const BYTES: usize = 24;
 
+/// The file for writing, and for reading if it is a real one.
 #[derive(Debug)]
-pub(crate) struct CommitMarker(pub(crate) Box<dyn DiskFile>);
+pub(crate) struct CommitMarker(pub(crate) Box<dyn DiskFile>, pub(crate) Option<File>);
 
 /// The content of a commit marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl CommitMarker {
         if file.metadata()?.len() > BYTES as u64 {
             file.set_len(BYTES as u64)?;
         }
-        Ok((Self(Box::new(file)), last))
+        Ok((Self(Box::new(file.try_clone()?), Some(file)), last))
     }
 
     /// Reads a marker without locking it.
@@ -61,6 +63,13 @@ impl CommitMarker {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LastCommit::None),
             file => read(&file?),
         }
+    }
+
+    /// Whether the file has another commit than this one, as after a copy over the directory.
+    pub(super) fn is_overwritten(&self, store: u64, commits: u64) -> bool {
+        let mut bytes = [0; BYTES];
+        let is_read = self.1.as_ref().is_some_and(|it| it.read_exact_at(&mut bytes, 0).is_ok());
+        is_read && bytes != encode(store, commits)
     }
 
     /// Records the last durable commit, without a sync.

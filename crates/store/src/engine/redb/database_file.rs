@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leasehold_disk::Location;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
@@ -38,6 +39,8 @@ pub(crate) struct DatabaseFile {
     /// Where this part begins.
     start: u64,
     pub(super) reserve: Arc<Reserve>,
+    /// `None` for a backend that is not a file.
+    pub(super) location: Option<Location>,
     /// Whether a sync has failed. A later one could report success although data was lost.
     has_failed: Arc<AtomicBool>,
 }
@@ -50,7 +53,8 @@ impl DatabaseFile {
         if file.metadata()?.len() <= WAL_BYTES as u64 {
             return Err(io::Error::new(ErrorKind::InvalidData, "the file is too short").into());
         }
-        Ok(Self::on(FileBackend::new(file)?, reserve)?)
+        let location = Some(Location::of(&file, path)?);
+        Ok(Self { location, ..Self::on(FileBackend::new(file)?, reserve)? })
     }
 
     /// Uses any backend. An empty one gets an empty log.
@@ -61,7 +65,7 @@ impl DatabaseFile {
             file.write(0, &vec![0; WAL_BYTES])?;
         }
         let (file, start) = (Arc::new(file), WAL_BYTES as u64);
-        Ok(Self { file, start, reserve, has_failed: Arc::default() })
+        Ok(Self { file, start, reserve, location: None, has_failed: Arc::default() })
     }
 
     /// The same file from its first byte on.

@@ -12,6 +12,7 @@ pub(crate) mod database_file;
 pub(crate) mod directory;
 pub(crate) mod open;
 pub(crate) mod open_error;
+mod prune;
 mod reserve;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
@@ -27,9 +28,11 @@ use std::sync::{Arc, Weak};
 
 use futures_util::stream::{StreamExt, try_unfold};
 use leasehold_api::Problem;
+use leasehold_disk::Location;
 use leasehold_limits::table::{STORE_READS_WAITING, STORE_RESOURCES};
 use leasehold_limits::{FairSemaphore, Limit};
-use leasehold_types::{Fault, Source};
+use leasehold_types::{ClusterId, Fault, Source};
+use parking_lot::RwLock;
 use redb::Database;
 
 use crate::engine::health::Health;
@@ -40,7 +43,7 @@ use crate::fault::StorageFault;
 use crate::rules::{Query, Request, WriteResult};
 use reserve::Reserve;
 use snapshot::Snapshot;
-use storage::Storage;
+use storage::{Storage, check_location};
 use writer::Writer;
 
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find
@@ -69,6 +72,7 @@ impl Redb {
         reserve.set_may_wait(matches!(execution, Execution::Threads));
         let reader = Arc::new(Reader {
             database: Arc::downgrade(&storage.database),
+            location: storage.location.clone(),
             permits: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
             health: health.clone(),
             execution: execution.clone(),
@@ -110,9 +114,12 @@ impl Engine for Redb {
         self.reader.run(source, |database| Snapshot::take(database)?.counters()).await
     }
 
-    async fn probe(&self, for_writes: bool) -> Result<(), Problem> {
-        self.counters(Source::NODE).await?;
-        Ok(if for_writes { self.reserve.check_room() } else { Ok(()) }?)
+    async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem> {
+        let cluster_id = self.counters(source).await?.cluster_id;
+        if for_writes {
+            self.reserve.check_room()?;
+        }
+        Ok(cluster_id)
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
@@ -147,7 +154,8 @@ impl Engine for Redb {
 
 #[derive(Debug)]
 struct Reader {
-    database: Weak<Database>,
+    database: Weak<RwLock<Database>>,
+    location: Option<Location>,
     permits: FairSemaphore,
     health: Health,
     execution: Execution,
@@ -163,12 +171,15 @@ impl Reader {
         self.health.check()?;
         let permit = self.permits.acquire(source).await?;
         let (database, health) = (self.database.clone(), self.health.clone());
+        let location = self.location.clone();
         let done = self.execution.run(move || {
             // Dropped last: a stop waits for all permits, because the database can be closed only
             // when no read uses it.
             let _permit = permit;
             let database = database.upgrade().ok_or_else(|| health.stopped())?;
-            database_file::reading(|| read(&database)).map_err(|fault| health.fail(&fault))
+            let found = check_location(location.as_ref())
+                .and_then(|()| database_file::reading(|| read(&database.read())));
+            found.map_err(|fault| health.fail(&fault))
         });
         done.await.unwrap_or_else(|_| Err(self.health.fail(&StorageFault::Panicked)))
     }

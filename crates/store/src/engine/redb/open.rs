@@ -1,5 +1,4 @@
-//! Opens a store: prepares the directory, checks the database, and stores the configured floor and
-//! cluster id.
+//! Opens a store: prepares the directory, checks the database, and stores the configured floor.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -9,6 +8,7 @@ use std::sync::Arc;
 use leasehold_disk::{make_directory, open_private};
 use leasehold_fence::Floor;
 use leasehold_types::ClusterId;
+use parking_lot::RwLock;
 use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase};
 use tracing::warn;
@@ -19,7 +19,7 @@ use super::directory;
 use super::open_error::OpenError;
 use super::reserve::Reserve;
 use super::storage::{Storage, checkpoint};
-use super::tables::{Tables, number, read_number, rows_of};
+use super::tables::{FLOORS, Tables, number, read_number};
 use super::usage::{Creators, Usage};
 use super::verify::{builder, check_last_commit, open_file, recover};
 use super::wal::Wal;
@@ -134,8 +134,18 @@ fn prepare(
     let numbers =
         [(number::STORE_ID, store_id), (number::COMMITS, commits), (number::WAL_SALT, salt.into())];
     let (creators, usage) = first_transaction(&database, options, &numbers).map_err(at_path)?;
-    let (database, wal, reserve) = (Arc::new(database), Wal::new(&file, salt), file.reserve);
-    Ok(Storage { database, store_id, commits, reserve, wal, creators, marker: None, usage })
+    Ok(Storage {
+        database: Arc::new(RwLock::new(database)),
+        wal: Wal::new(&file, salt),
+        location: file.location,
+        may_shrink: true,
+        store_id,
+        commits,
+        reserve: file.reserve,
+        creators,
+        marker: None,
+        usage,
+    })
 }
 
 fn is_empty(database: &Database) -> Result<bool, StorageFault> {
@@ -149,7 +159,8 @@ fn first_transaction(
 ) -> Result<(Creators, Option<Usage>), StorageFault> {
     let txn = database.begin_write()?;
     let mut tables = Tables::open(&txn)?;
-    tables.set(numbers, options.cluster_id.as_ref())?;
+    tables.set(numbers, None)?;
+    txn.open_table(FLOORS)?;
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;
     let creators = Creators::open(&txn, options.resources_max, options.resources_per_client_max)?;
@@ -157,12 +168,10 @@ fn first_transaction(
 }
 
 /// Raises the stored floor. A smaller setting does not lower it.
-///
-/// High-water marks below the floor are deleted, because the floor refuses every token that they
-/// would refuse. A resource with keys keeps its mark, because the store counts resources by their
-/// marks.
-fn raise_floor(tables: Tables<'_>, configured: Floor) -> Result<(), StorageFault> {
-    let Tables { mut numbers, mut marks, values, .. } = tables;
+fn raise_floor(
+    Tables { mut numbers, .. }: Tables<'_>,
+    configured: Floor,
+) -> Result<(), StorageFault> {
     let stored = Floor::new(read_number(&numbers, number::FLOOR)?);
     if configured < stored && configured != Floor::NONE {
         warn!(
@@ -170,24 +179,6 @@ fn raise_floor(tables: Tables<'_>, configured: Floor) -> Result<(), StorageFault
             "the setting `floor` is ignored, because the stored floor is higher"
         );
     }
-    let floor = stored.raised_to(configured).get();
-    if floor == read_number(&numbers, number::TIDIED_FLOOR)? {
-        return Ok(());
-    }
-    numbers.insert(number::FLOOR, floor)?;
-    numbers.insert(number::TIDIED_FLOOR, floor)?;
-    let has_keys = |resource: &str| Ok(rows_of(&values, resource)?.next().transpose()?.is_some());
-    let mut failed = None;
-    // So that no version comes back of a resource whose mark is deleted.
-    let mut first_revision = read_number(&numbers, number::FIRST_REVISION)?;
-    marks.retain(|resource, (token, _, revision, ..)| {
-        let stays =
-            token >= floor || has_keys(resource).map_err(|fault| failed = Some(fault)) != Ok(false);
-        if !stays {
-            first_revision = first_revision.max(revision);
-        }
-        stays
-    })?;
-    numbers.insert(number::FIRST_REVISION, first_revision)?;
-    failed.map_or(Ok(()), Err)
+    numbers.insert(number::FLOOR, stored.raised_to(configured).get())?;
+    Ok(())
 }

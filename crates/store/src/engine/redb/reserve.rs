@@ -5,6 +5,9 @@
 //! reserve is made as large as the commit may need. If that fails, the request is refused. A commit
 //! that still finds the disk full empties the reserve and uses its space.
 //!
+//! A full disk leaves most of the reserve, because few commits need all of it. This rest serves
+//! requests that delete. The writer then compacts the database, which returns their space.
+//!
 //! If another process takes that space first, the commit waits and retries. That is safe, because
 //! its data is still in memory. After a failed sync, by contrast, written data may be lost, so the
 //! store stops.
@@ -24,6 +27,9 @@ use crate::fault::is_disk_full;
 /// Allowance for what a checkpoint writes besides the values of its own transaction: tree pages,
 /// other values on the same pages, and the commits of the write-ahead log.
 const OVERHEAD_BYTES: u64 = 7 << 20;
+/// Allowance for a commit with one request that only deletes, and for each of its keys.
+const DELETE_BYTES: u64 = 1 << 20;
+const DELETED_KEY_BYTES: u64 = 4 << 10;
 /// The reserve grows in steps of this size, so that it seldom has to grow.
 const STEP_BYTES: u64 = 1 << 20;
 /// How often a commit that waits for space tries again.
@@ -71,7 +77,7 @@ impl Reserve {
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     warn!(
                         directory = %self.directory, needed,
-                        "the disk is full: refusing writes until space is freed"
+                        "the disk is full: refusing all writes but deletes until there is space"
                     );
                 }
                 return false;
@@ -84,6 +90,12 @@ impl Reserve {
             info!("the disk has room again: accepting writes");
         }
         true
+    }
+
+    /// After [`Self::hold`] has failed: whether the rest is enough to delete so many keys.
+    pub(super) fn has_room_to_delete(&self, keys: usize) -> bool {
+        let needed = DELETE_BYTES + keys as u64 * DELETED_KEY_BYTES;
+        self.file.iter().any(|file| file.metadata().is_ok_and(|it| it.len() >= needed))
     }
 
     /// Runs a write to a file of the store, and repeats it while the disk is full. The first

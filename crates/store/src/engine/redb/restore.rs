@@ -11,6 +11,7 @@ use super::open::{Options, begin_database, finish_database, lock_directory};
 use super::open_error::OpenError;
 use super::storage::{checkpoint, publish};
 use super::tables::{Tables, number};
+use super::verify::verify_directory;
 use crate::backup_file::{BackupReader, BadBackup};
 use crate::engine::AnyError;
 use crate::engine::group::Value;
@@ -26,8 +27,7 @@ const REVISIONS_SKIPPED: u64 = 1 << 40;
 /// same.
 const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
 
-/// Why a backup was not restored. The data directory holds no store then, unless it held one
-/// before.
+/// Why a backup was not restored. Unless the disk has failed, the data directory is as before.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum RestoreError {
@@ -60,14 +60,13 @@ pub(crate) fn restore_directory(
     let (path, unfinished) = (directory::database(dir), directory::unfinished(dir));
     let (at_directory, at_path) = (OpenError::directory(dir), OpenError::database(&unfinished));
     let (mut marker, _) = lock_directory(dir)?;
-    if path.try_exists().map_err(at_directory)? {
+    // A supervisor starts a store on an empty volume by itself. Such a store is unbound and empty.
+    let has_store = path.try_exists().map_err(at_directory)?;
+    if has_store && !verify_directory(dir).is_ok_and(|found| found.cluster_id.is_none()) {
         return Err(RestoreError::NotEmpty { path });
     }
     options.check_cluster(&path, cluster_id.cloned())?;
     let store_id = getrandom::u64().map_err(StorageFault::Random).map_err(at_path)?;
-    // Until the database is there, this keeps the store from starting with nothing, and without a
-    // floor.
-    marker.record_durably(store_id, 1).and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     let _cleanup = Cleanup(dir);
     let (database, mut keys) = (begin_database(dir)?, 0);
     let end = loop {
@@ -81,10 +80,12 @@ pub(crate) fn restore_directory(
     if keys != end.keys {
         return Err(bad(BadBackup::KeyCount { found: keys, expected: end.keys }));
     }
-    let highest = end.highest_token.max(end.floor.saturating_sub(1));
+    let highest = end.highest_token.max(end.floor.max(end.highest_prefix_floor).saturating_sub(1));
     if floor.get() <= highest {
         return Err(RestoreError::Floor { floor, highest });
     }
+    let of_backup = ClusterId::new(&end.cluster_id).map_err(|_| bad(BadBackup::Foreign));
+    let cluster_id = cluster_id.cloned().map_or(of_backup, Ok)?;
     let skipped = REVISIONS_SKIPPED + store_id % REVISIONS_SKIPPED_AT_RANDOM;
     let first_revision = end.revision.saturating_add(skipped);
     let numbers = [
@@ -96,10 +97,15 @@ pub(crate) fn restore_directory(
         (number::FLOOR, floor.get()),
     ];
     let committed = database.begin_write().map_err(StorageFault::from).and_then(|txn| {
-        Tables::open(&txn)?.set(&numbers, cluster_id)?;
+        Tables::open(&txn)?.set(&numbers, Some(&cluster_id))?;
         checkpoint(txn)
     });
     committed.map_err(at_path)?;
+    if has_store {
+        std::fs::remove_file(&path).map_err(at_directory)?;
+    }
+    // The marker may be that of the lost database.
+    marker.record_durably(store_id, 1).and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     finish_database(dir, database)?;
     Ok(keys)
 }

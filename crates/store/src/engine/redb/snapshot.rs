@@ -7,8 +7,8 @@ use leasehold_types::{PAGE_BYTES_MAX, StoreRefusal, VALUE_BYTES_MAX};
 use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata};
 
 use super::tables::{
-    MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number, read_metadata,
-    read_number, read_record,
+    FLOORS, MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number,
+    read_metadata, read_number, read_prefix_floor, read_record,
 };
 use crate::engine::{BackupPart, Counters, Lookup};
 use crate::fault::StorageFault;
@@ -55,7 +55,10 @@ impl Snapshot {
             return Ok(Err(other));
         }
         if let Some(raise) = query.raise() {
-            match decide(resources_max, &metadata, &record, &raise, |_| Ok(None))? {
+            let floor = metadata.floor_for(raise.token(), || {
+                read_prefix_floor(&self.txn.open_table(FLOORS)?, raise.resource())
+            })?;
+            match decide(resources_max, &metadata, (floor, &record), &raise, |_| Ok(None))? {
                 Decision::Answer(Err(refusal)) => return Ok(Err(refusal)),
                 Decision::Effect(Effect { record: Some(_), .. }) => {
                     return Ok(Ok(Lookup::RaiseFirst(raise)));
@@ -107,6 +110,7 @@ impl Snapshot {
         Ok(Counters {
             cluster_id: metadata.cluster_id,
             floor: metadata.floor,
+            highest_prefix_floor: metadata.highest_prefix_floor,
             revision: read_number(&self.numbers, number::REVISION)?,
             resources: metadata.resources,
             keys: self.values.len()?,

@@ -1,10 +1,13 @@
 //! The open database, with its write-ahead log, its commit marker and its reserve of disk space.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use leasehold_disk::Location;
 use leasehold_types::with_causes;
-use redb::{Database, Durability, WriteTransaction};
-use tracing::warn;
+use parking_lot::RwLock;
+use redb::{CompactionError, Database, Durability, WriteTransaction};
+use tracing::{info, warn};
 
 use super::commit_marker::CommitMarker;
 use super::database_file::reading;
@@ -16,8 +19,12 @@ use crate::fault::StorageFault;
 
 #[derive(Debug)]
 pub(crate) struct Storage {
-    /// Readers share it. Nothing else writes to it.
-    pub(crate) database: Arc<Database>,
+    /// Readers share it. Only a compaction locks it exclusively.
+    pub(crate) database: Arc<RwLock<Database>>,
+    /// `None` for a database that is not a file.
+    pub(super) location: Option<Location>,
+    /// Whether data may have been deleted since the last compaction.
+    pub(super) may_shrink: bool,
     pub(crate) store_id: u64,
     pub(crate) commits: u64,
     pub(crate) reserve: Arc<Reserve>,
@@ -40,10 +47,12 @@ impl Storage {
         fill: impl FnOnce(&mut Transaction<'_>) -> Result<T, StorageFault>,
     ) -> Result<T, StorageFault> {
         self.wal.check()?;
-        let txn = self.database.begin_write()?;
+        self.check_marker()?;
+        let txn = self.database.read().begin_write()?;
         let usage = self.usage.as_mut();
         let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve, usage)?;
         let filled = reading(|| fill(&mut open))?;
+        self.may_shrink |= open.has_deleted;
         let rows = open.encode(&mut self.wal)?;
         match open.finish()? {
             None => txn.abort()?,
@@ -59,16 +68,44 @@ impl Storage {
                 }
             }
         }
+        check_location(self.location.as_ref())?;
         Ok(filled)
+    }
+
+    /// Returns the space of deleted data to the file system. Reads wait meanwhile. Does nothing
+    /// while a backup runs.
+    pub(super) fn compact(&mut self) -> Result<(), StorageFault> {
+        let mut database = self.database.write();
+        checkpoint(database.begin_write()?)?;
+        self.wal.clear();
+        info!("the disk is full: compacting the database, while requests wait");
+        match database.compact() {
+            Err(CompactionError::TransactionInProgress) => return Ok(()),
+            compacted => compacted?,
+        };
+        self.may_shrink = false;
+        // No client pays for these writes.
+        self.reserve.written.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Closes the database, so that the next start need not repair it.
     pub(crate) fn close(mut self) -> Result<(), StorageFault> {
         let closed = self.sync_marker().map_err(StorageFault::from).and_then(|()| {
             // If a reader still uses the database, it is closed when that reader drops its handle.
-            Ok(Arc::into_inner(self.database).map_or(Ok(()), Database::close)?)
+            Ok(Arc::into_inner(self.database).map_or(Ok(()), |it| it.into_inner().close())?)
         });
         closed.or_else(tolerate_full_disk)
+    }
+
+    /// Fails if another process has overwritten the marker. Writes it again then, so that the next
+    /// start refuses an old copy of the database.
+    pub(super) fn check_marker(&mut self) -> Result<(), StorageFault> {
+        if self.marker.as_ref().is_some_and(|it| it.is_overwritten(self.store_id, self.commits)) {
+            self.sync_marker()?;
+            return Err(StorageFault::Overwritten);
+        }
+        Ok(())
     }
 
     pub(super) fn sync_marker(&mut self) -> std::io::Result<()> {
@@ -85,6 +122,11 @@ impl Storage {
         let caller = leasehold_types::Caller::NODE;
         self.transact(|txn| requests.into_iter().map(|it| txn.apply(caller, it)).collect())
     }
+}
+
+/// Fails if the next start would not find the open database.
+pub(super) fn check_location(location: Option<&Location>) -> Result<(), StorageFault> {
+    location.map_or(Ok(()), Location::check).map_err(StorageFault::Moved)
 }
 
 /// Handles a fault of closing the database. A full disk is no error, because the repair at the next

@@ -1,4 +1,4 @@
-//! The tables of the database, in format 4.
+//! The tables of the database, in format 5.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -7,6 +7,7 @@
 //! | `marks` | resource | high-water mark (token, sequence), revision, creator, stored answer |
 //! | `values` | resource, key | version, token, length in `pieces`, the bytes after these |
 //! | `pieces` | resource, key, offset | bytes of a long value |
+//! | `floors` | prefix | the smallest token for the resources with this prefix |
 //! | `owners` | resource | the client that owns its data, and its bytes (only with a limit) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
@@ -14,6 +15,8 @@
 //!
 //! redb reads and writes a row as a whole. So long values are in `pieces`, which never change. Then
 //! an append, a condition or a neighbouring key costs the same for values of any length.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::ClusterId;
@@ -25,7 +28,7 @@ use crate::rules::mutations::ValueStat;
 use crate::rules::{Metadata, Record};
 
 /// The version of this layout. The store refuses to open a database with a later version.
-pub(crate) const FORMAT: u64 = 4;
+pub(crate) const FORMAT: u64 = 5;
 
 /// A row of `values` has at most this many bytes of its value, so that it fits into one page.
 const TAIL_BYTES_MAX: usize = 3 << 10;
@@ -43,6 +46,7 @@ pub(crate) const NAMES: TableDefinition<&str, &str> = TableDefinition::new("name
 pub(crate) const MARKS: TableDefinition<&str, MarkRow> = TableDefinition::new("marks");
 pub(crate) const VALUES: TableDefinition<ValueKey, ValueRow> = TableDefinition::new("values");
 pub(crate) const PIECES: TableDefinition<PieceKey, &[u8]> = TableDefinition::new("pieces");
+pub(crate) const FLOORS: TableDefinition<&str, u64> = TableDefinition::new("floors");
 pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new("owners");
 
 /// Keys of the table `numbers`. A missing key counts as 0.
@@ -65,13 +69,13 @@ pub(crate) mod number {
     pub(crate) const FLOOR: &str = "floor";
     /// How many marks were set back.
     pub(crate) const MARK_RESETS: &str = "mark_resets";
-    /// The floor below which useless marks were deleted.
-    pub(crate) const TIDIED_FLOOR: &str = "tidied_floor";
+    /// The highest value in `floors`.
+    pub(crate) const HIGHEST_PREFIX_FLOOR: &str = "highest_prefix_floor";
 }
 
 /// Keys of the table `names`.
 pub(crate) mod name {
-    /// The lease cluster that the store belongs to. Absent until one is known.
+    /// The lease cluster that the store belongs to. Absent while the store is unbound.
     pub(crate) const CLUSTER_ID: &str = "cluster_id";
 }
 
@@ -81,7 +85,7 @@ pub(super) struct Tables<'txn> {
     pub(super) names: Table<'txn, &'static str, &'static str>,
     pub(super) marks: Table<'txn, &'static str, MarkRow>,
     pub(super) values: Table<'txn, ValueKey, ValueRow>,
-    txn: &'txn WriteTransaction,
+    pub(super) txn: &'txn WriteTransaction,
 }
 
 impl<'txn> Tables<'txn> {
@@ -157,6 +161,32 @@ impl Base for Tables<'_> {
             ValueStat { version, bytes: in_pieces + tail.len() as u64 }
         }))
     }
+
+    fn prefix_floor(&self, resource: &str) -> Result<Floor, StorageFault> {
+        read_prefix_floor(&self.txn.open_table(FLOORS)?, resource)
+    }
+}
+
+/// The highest floor among the prefixes of `name`.
+///
+/// A prefix sorts before its names. So the search looks at the last row up to the name, and goes on
+/// with the part that both have in common.
+pub(super) fn read_prefix_floor(
+    floors: &impl ReadableTable<&'static str, u64>,
+    name: &str,
+) -> Result<Floor, StorageFault> {
+    let (mut floor, mut end) = (0, Included(name));
+    while let Some((prefix, found)) =
+        floors.range::<&str>((Unbounded, end))?.next_back().transpose()?
+    {
+        let common = prefix.value().chars().zip(name.chars()).take_while(|(a, b)| a == b);
+        let common = &name[..common.map(|(it, _)| it.len_utf8()).sum()];
+        end = Included(common);
+        if common == prefix.value() {
+            (floor, end) = (found.value().max(floor), Excluded(common));
+        }
+    }
+    Ok(Floor::new(floor))
 }
 
 pub(super) fn read_metadata(
@@ -170,6 +200,7 @@ pub(super) fn read_metadata(
         first_revision: read_number(numbers, number::FIRST_REVISION)?,
         resources: marks.len()?,
         floor: Floor::new(read_number(numbers, number::FLOOR)?),
+        highest_prefix_floor: Floor::new(read_number(numbers, number::HIGHEST_PREFIX_FLOOR)?),
         resets: read_number(numbers, number::MARK_RESETS)?,
     })
 }

@@ -1,8 +1,9 @@
 //! One write transaction: applies requests to a [`Group`], and writes its changes to the tables.
 
-use leasehold_types::Caller;
+use leasehold_types::{Caller, MutationKind};
 use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
+use super::prune::prune;
 use super::reserve::Reserve;
 use super::tables::{
     MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
@@ -35,6 +36,12 @@ pub(crate) struct Transaction<'txn> {
     /// much or more are refused without another attempt.
     no_room_for: u64,
     needs_checkpoint: bool,
+    /// Whether a prune has changed a table. The group does not know these changes.
+    has_pruned: bool,
+    /// Whether a request has deleted values or marks.
+    pub(super) has_deleted: bool,
+    /// Whether a request was admitted although the disk is full. It must be the last one.
+    pub(super) is_full: bool,
     creators: &'txn mut Creators,
     usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
@@ -51,7 +58,17 @@ impl<'txn> Transaction<'txn> {
         let usage = usage.map(|usage| txn.open_table(OWNERS).map(|owners| (usage, owners)));
         let group = Group::new(tables, metadata, creators.resources_max);
         let usage = usage.transpose()?;
-        Ok(Self { group, reserve, no_room_for: u64::MAX, needs_checkpoint: false, creators, usage })
+        Ok(Self {
+            group,
+            reserve,
+            no_room_for: u64::MAX,
+            needs_checkpoint: false,
+            has_pruned: false,
+            has_deleted: false,
+            is_full: false,
+            creators,
+            usage,
+        })
     }
 
     /// Bytes of values that the commit will write.
@@ -78,7 +95,11 @@ impl<'txn> Transaction<'txn> {
         let bytes = self.group.bytes + self.group.growth(&effect);
         if bytes >= self.no_room_for || !self.reserve.hold(bytes) {
             self.no_room_for = self.no_room_for.min(bytes);
-            return Ok(Err(self.reserve.refusal(bytes)));
+            let keys = request.mutations().len();
+            if is_new || !request.adds_no_data() || !self.reserve.has_room_to_delete(keys) {
+                return Ok(Err(self.reserve.refusal(bytes)));
+            }
+            self.is_full = true;
         }
         if let (Some((usage, owners)), Some((_, stats))) = (&mut self.usage, &effect.values)
             && let Err(refusal) =
@@ -90,8 +111,17 @@ impl<'txn> Transaction<'txn> {
             record.creator = caller.number();
             self.creators.count(record.creator);
         }
-        self.needs_checkpoint |= request.mutations().len() > LOGGED_MUTATIONS_MAX;
-        Ok(self.group.apply(request, effect))
+        let outcome = self.group.apply(request, effect);
+        if let Request::Prune(step, result) = request {
+            let (pruned, has_changed) = prune(&mut self.group, self.creators, step)?;
+            self.has_pruned |= has_changed;
+            self.has_deleted |= pruned.deleted > 0;
+            result.get_or_init(|| pruned);
+        }
+        self.has_deleted |= request.mutations().iter().any(|it| it.kind == MutationKind::Delete);
+        self.needs_checkpoint |=
+            self.is_full || self.has_pruned || request.mutations().len() > LOGGED_MUTATIONS_MAX;
+        Ok(outcome)
     }
 
     /// Encodes the changes for the write-ahead log. `None` if they need a checkpoint, as all
@@ -125,7 +155,7 @@ impl<'txn> Transaction<'txn> {
     /// Writes all changes to the tables. Returns the number of the new commit, or `None` if nothing
     /// changed.
     pub(super) fn finish(self) -> Result<Option<u64>, StorageFault> {
-        write(self.group)
+        write(self.group, self.has_pruned)
     }
 }
 
@@ -148,10 +178,10 @@ pub(super) fn replay(txn: &WriteTransaction, rows: &[u8]) -> Result<(), StorageF
         let value = Value { stat, token, tail: tail.to_vec() };
         group.values.entry(resource.to_owned()).or_default().insert(key.to_owned(), value);
     }
-    write(group).map(drop)
+    write(group, false).map(drop)
 }
 
-fn write(group: Group<Tables<'_>>) -> Result<Option<u64>, StorageFault> {
+fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, StorageFault> {
     let Group { mut base, before, metadata, records, values: changes, resets, writes, .. } = group;
     for (resource, token) in &resets {
         lower_tokens(&mut base.values, resource, *token)?;
@@ -162,7 +192,9 @@ fn write(group: Group<Tables<'_>>) -> Result<Option<u64>, StorageFault> {
         }
     }
     let Tables { mut numbers, mut names, mut marks, .. } = base;
-    if metadata != before {
+    if metadata != before || has_pruned {
+        numbers.insert(number::FIRST_REVISION, metadata.first_revision)?;
+        numbers.insert(number::HIGHEST_PREFIX_FLOOR, metadata.highest_prefix_floor.get())?;
         numbers.insert(number::FLOOR, metadata.floor.get())?;
         numbers.insert(number::MARK_RESETS, metadata.resets)?;
         if let Some(id) = metadata.cluster_id {

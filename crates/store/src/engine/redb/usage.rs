@@ -56,6 +56,13 @@ impl Creators {
     pub(super) fn count(&mut self, creator: u64) {
         *self.marks.entry(creator).or_default() += 1;
     }
+
+    /// Gives a deleted mark back to the quota of its creator.
+    pub(super) fn forget(&mut self, creator: u64) {
+        if let Some(marks @ 2..) = self.marks.remove(&creator) {
+            self.marks.insert(creator, marks - 1);
+        }
+    }
 }
 
 /// The bytes of each client.

@@ -3,11 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use leasehold_types::{Fault, StoreRefusal};
+
 use super::storage::Storage;
 use crate::engine::debts::FREE_COMMIT_BYTES;
 use crate::engine::health::SlowLog;
 use crate::engine::queue::Receiver;
 use crate::execution::Execution;
+use crate::fault::StorageFault;
+use crate::rules::Outcome;
 
 /// What a key adds to the size of a transaction: half a page, because some keys share one.
 const KEY_BYTES: u64 = 2 << 10;
@@ -22,13 +26,18 @@ pub(super) struct Writer {
     pub(super) queue: Receiver,
 }
 
+/// Whether the disk had no room for a request.
+fn is_disk_full(outcome: &Result<Outcome, StorageFault>) -> bool {
+    matches!(outcome, Ok(Err(StoreRefusal::DiskFull { .. })))
+}
+
 impl Writer {
     pub(super) fn start(mut self, execution: &Execution) -> std::io::Result<()> {
         if let Execution::Tasks { commit, runtime } = execution.clone() {
             execution.spawn(async move {
                 while self.queue.wait().await {
                     runtime.sleep(commit).await;
-                    if !self.commit_group() {
+                    if !self.serve() {
                         return;
                     }
                 }
@@ -43,7 +52,7 @@ impl Writer {
         let (mut slow_log, mut synced, mut groups) = (SlowLog::default(), self.storage.commits, 0);
         while self.queue.blocking_wait() {
             let began = Instant::now();
-            if !self.commit_group() {
+            if !self.serve() {
                 return;
             }
             slow_log.record(&self.queue.health, "the disk", began);
@@ -52,8 +61,9 @@ impl Writer {
             }
             groups += 1;
             if groups == MARKER_SYNC_GROUPS || self.queue.stays_idle(MARKER_SYNC_DELAY) {
-                if let Err(error) = self.storage.sync_marker() {
-                    return drop(self.queue.health.fail(&error.into()));
+                let checked = self.storage.check_marker();
+                if let Err(fault) = checked.and_then(|()| Ok(self.storage.sync_marker()?)) {
+                    return drop(self.queue.health.fail(&fault));
                 }
                 (synced, groups) = (self.storage.commits, 0);
             }
@@ -67,17 +77,33 @@ impl Writer {
         }
     }
 
-    /// Applies queued requests in one transaction, and answers them. Returns false if the storage
-    /// has failed.
-    fn commit_group(&mut self) -> bool {
+    /// Serves one group. If the disk is too full for a request, a compaction comes before its
+    /// refusal. Returns false if the storage has failed.
+    fn serve(&mut self) -> bool {
+        let Ok(needs_room) = self.commit_group(self.storage.may_shrink) else { return false };
+        !needs_room
+            || self.storage.compact().map_err(|fault| self.queue.health.fail(&fault)).is_ok()
+                && self.commit_group(false).is_ok()
+    }
+
+    /// Applies queued requests in one transaction, and answers them. With `may_shrink`, a request
+    /// that finds the disk full stays in the queue, and the result is true.
+    fn commit_group(&mut self, may_shrink: bool) -> Result<bool, Fault> {
         let logged_rows = self.storage.wal.dirty_rows() as u64;
         let (mut jobs, mut sent, mut keys, began) = (Vec::new(), 0, 0, Instant::now());
+        let mut needs_room = false;
         let committed = self.storage.transact(|txn| {
             let mut outcomes = Vec::new();
-            while let Some(job) =
-                self.queue.next(jobs.len(), sent + txn.bytes().max(keys * KEY_BYTES))
+            while !txn.is_full
+                && let Some(job) =
+                    self.queue.next(jobs.len(), sent + txn.bytes().max(keys * KEY_BYTES))
             {
                 let outcome = txn.apply(job.source.caller, &job.request);
+                needs_room = may_shrink && is_disk_full(&outcome);
+                if needs_room {
+                    self.queue.give_back(job);
+                    break;
+                }
                 sent += job.request.bytes() as u64;
                 keys += job.request.mutations().len() as u64;
                 jobs.push(job);
@@ -95,12 +121,12 @@ impl Writer {
                 let extra = jobs.iter().map(|job| of_row * job.request.mutations().len() as u64);
                 self.queue.charge(&jobs, &extra.collect::<Vec<_>>(), began.elapsed());
                 jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.answer(outcome));
-                true
+                Ok(needs_room)
             }
             Err(fault) => {
                 let fault = self.queue.health.fail(&fault);
                 jobs.into_iter().for_each(|job| job.fail(fault.clone()));
-                false
+                Err(fault)
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_api::Failure;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::mutation::Operation;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_net::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use leasehold_store::{Config, ServeError, Server};
@@ -37,7 +38,21 @@ pub fn temporary() -> tempfile::TempDir {
     tempfile::tempdir().expect("a directory for the test")
 }
 
+/// Starts a store, and binds a new one to the cluster "home".
 pub async fn start(config: Config) -> Store {
+    let mut store = start_unbound(config).await;
+    let status = store.client.status(pb::StatusRequest::default()).await.expect("answers");
+    if status.into_inner().cluster_id.is_empty() {
+        store.admin().await.adopt(adopt("home")).await.expect("binds");
+    }
+    store
+}
+
+pub fn adopt(cluster_id: &str) -> pb::AdoptRequest {
+    pb::AdoptRequest { cluster_id: cluster_id.into(), first_token: 1, database_id: 0 }
+}
+
+pub async fn start_unbound(config: Config) -> Store {
     let server = Server::bind(config).await.expect("starts");
     let address = format!("http://{}", server.address());
     let (stop, stopped) = oneshot::channel::<()>();
@@ -53,6 +68,10 @@ pub async fn start(config: Config) -> Store {
 }
 
 impl Store {
+    pub async fn admin(&self) -> StoreAdminServiceClient<Channel> {
+        StoreAdminServiceClient::connect(self.address.clone()).await.expect("connects")
+    }
+
     pub async fn stop(self) -> Result<(), ServeError> {
         let Self { client, stop, served, .. } = self;
         drop(client);

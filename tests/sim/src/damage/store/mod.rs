@@ -83,7 +83,8 @@ impl Story {
         let mut rounds = write_rounds(seed);
         let later = rounds.split_off(rounds.len() / 2);
         for (nth, rounds) in [rounds, later].into_iter().enumerate() {
-            let store = open(dir.path())?;
+            let store =
+                if nth == 0 { script::create(&runtime, dir.path()) } else { open(dir.path()) }?;
             if nth == 1 {
                 yesterday = files(dir.path());
             }

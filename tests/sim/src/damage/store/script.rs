@@ -8,7 +8,8 @@ use leasehold_api::Problem;
 use leasehold_fence::Mark;
 use leasehold_store::{Config, Entry, Execution, Store};
 use leasehold_types::{
-    CheckedMutation, CheckedStoreList, CheckedWrite, FencingToken, MutationKind, ResourceName,
+    CheckedMutation, CheckedStoreList, CheckedWrite, ClusterId, FencingToken, MutationKind,
+    ResourceName,
 };
 use tokio::runtime::Runtime;
 
@@ -53,6 +54,13 @@ pub(super) fn open(dir: &Path) -> Result<Store, String> {
     Store::open(&config, Execution::Threads).map_err(|error| error.to_string())
 }
 
+/// Makes a new store, and binds it.
+pub(super) fn create(runtime: &Runtime, dir: &Path) -> Result<Store, String> {
+    let (store, cluster_id) = (open(dir)?, ClusterId::new("home").expect("a good id"));
+    let bound = runtime.block_on(store.adopt(cluster_id, FencingToken::new(1).expect("not 0")));
+    bound.map(|()| store).map_err(|why| format!("it is not bound: {why:?}"))
+}
+
 pub(super) fn stop(runtime: &Runtime, store: &Store) -> Result<(), String> {
     runtime.block_on(store.stop()).map_err(|fault| format!("it does not stop: {fault}"))
 }
@@ -66,7 +74,7 @@ pub(super) fn files(dir: &Path) -> Files {
 /// commits.
 pub(super) fn another(seed: u64) -> Result<Files, String> {
     let (runtime, dir) = (runtime(), tempfile::tempdir().map_err(|error| error.to_string())?);
-    let store = open(dir.path())?;
+    let store = create(&runtime, dir.path())?;
     for _ in 0..3 {
         for mut write in write_rounds(seed ^ 1) {
             write.sequence = 0;

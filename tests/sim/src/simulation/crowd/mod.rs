@@ -150,6 +150,7 @@ fn play(
                 queue_max: writes_max,
                 mutation: None,
                 memory: Arc::default(),
+                cluster_id: nodes.cluster_id(),
             }),
         );
         let (sender, outcome) = oneshot::channel();

@@ -1,11 +1,12 @@
 //! Checks of the nodes' states while they are large: the invariants, and that a snapshot has the
 //! whole state.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leasehold_client::LeaseGuard;
 use leasehold_core::{Command, LeaseState};
 use leasehold_raft::{AsyncRuntime, Change, Node, Role};
+use leasehold_types::ClusterId;
 use parking_lot::Mutex;
 
 use super::super::network::Place;
@@ -22,6 +23,7 @@ struct Known {
     /// Each node with the number of its machine.
     nodes: Vec<(u64, Node)>,
     snapshots_installed: u64,
+    cluster_id: Arc<OnceLock<ClusterId>>,
 }
 
 impl Nodes {
@@ -31,8 +33,19 @@ impl Nodes {
             Seen::Applied { change: Change::SnapshotInstalled { .. }, .. } => {
                 self.0.lock().snapshots_installed += 1;
             }
+            Seen::Stands { serves: true, .. } => {
+                let known = self.0.lock();
+                if let Some(id) = known.nodes.iter().find_map(|(_, node)| node.cluster_id()) {
+                    known.cluster_id.get_or_init(|| id);
+                }
+            }
             _ => {}
         }
+    }
+
+    /// Is set when the cluster serves.
+    pub(super) fn cluster_id(&self) -> Arc<OnceLock<ClusterId>> {
+        self.0.lock().cluster_id.clone()
     }
 
     /// Checks that all nodes have the same state, that it has at least `size` claims and remembered

@@ -98,8 +98,8 @@ impl World {
 
 fn is_of_a_race(record: &Record) -> bool {
     match record {
-        Record::Read(read) => read.resource == RACED,
-        Record::Write(write) => write.resource == RACED,
+        Record::Read(read) => read.resource.starts_with(RACED),
+        Record::Write(write) => write.resource.starts_with(RACED),
         _ => false,
     }
 }

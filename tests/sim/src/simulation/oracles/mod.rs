@@ -5,6 +5,7 @@
 //! determines its content, and all other nodes must apply the same (I5).
 
 mod c1_belief;
+mod f1_f3_fence;
 mod i1_i7_state;
 mod i2_tokens_grow;
 mod i4_granted_once;
@@ -68,6 +69,8 @@ impl Court {
             Box::new(i4_granted_once::GrantedOnce::new(memory_ms)),
             Box::new(i6_exclusion::Exclusion::default()),
             Box::new(i7_fifo::Fifo::default()),
+            Box::new(f1_f3_fence::RefusalsLast::default()),
+            Box::new(f1_f3_fence::HoldersPass::default()),
         ];
         // This property holds only if the clocks have an allowed error.
         if !plan.has(FaultClass::ClockRatesBeyond) {

@@ -84,6 +84,8 @@ impl Model {
             .filter(|it| !it.may.is_empty())
             .collect();
         rules.push(Rule { principal: "dns:app-*", resources: vec![""], may: RIGHTS[..4].to_vec() });
+        // This client prunes the store.
+        rules.push(Rule { principal: "dns:app-1", resources: vec![""], may: vec!["admin"] });
         let is_withdrawn = random::stream(seed, &format!("bearer {version}")).u8(..5) == 0;
         Self { rules, bearer: if is_withdrawn { "another" } else { "eve" } }
     }

@@ -1,0 +1,49 @@
+//! One step of a prune, inside the writer's transaction.
+
+use std::ops::Bound::{Excluded, Included};
+
+use redb::ReadableTable;
+
+use super::tables::{FLOORS, Tables, read_prefix_floor, rows_of};
+use super::usage::Creators;
+use crate::engine::group::Group;
+use crate::fault::StorageFault;
+use crate::rules::{Prune, Pruned, end_of};
+
+/// Raises the floor of the prefix, and deletes marks. Also returns whether a table has changed.
+pub(super) fn prune(
+    group: &mut Group<Tables<'_>>,
+    creators: &mut Creators,
+    Prune { prefix, floor, after, .. }: &Prune,
+) -> Result<(Pruned, bool), StorageFault> {
+    let (floor, prefix, end) = (floor.get(), prefix.as_str(), end_of(prefix));
+    let mut floors = group.base.txn.open_table(FLOORS)?;
+    let is_raised = read_prefix_floor(&floors, prefix)?.get() < floor;
+    if is_raised {
+        // The new floor replaces the lower floors of longer prefixes.
+        floors.retain_in(prefix..&*end, |_, other| other > floor)?;
+        floors.insert(prefix, floor)?;
+    }
+    let start = if after.as_str() < prefix { Included(prefix) } else { Excluded(after.as_str()) };
+    let (mut examined, mut deleted) = (Vec::new(), Vec::new());
+    for row in group.base.marks.range::<&str>((start, Excluded(&*end)))?.take(Prune::MARKS_MAX) {
+        let row = row?;
+        let (resource, (token, _, revision, creator, _)) = (row.0.value(), row.1.value());
+        // The tables do not show the changes of this transaction yet.
+        if token < floor
+            && !group.records.contains_key(resource)
+            && rows_of(&group.base.values, resource)?.next().transpose()?.is_none()
+        {
+            deleted.push(examined.len());
+            creators.forget(creator);
+            // So that a later write to this resource repeats no version.
+            group.metadata.first_revision = group.metadata.first_revision.max(revision);
+        }
+        examined.push(resource.to_owned());
+    }
+    for at in &deleted {
+        group.base.marks.remove(&*examined[*at])?;
+    }
+    group.metadata.resources -= deleted.len() as u64;
+    Ok((Pruned::new(&examined, deleted.len()), is_raised || !deleted.is_empty()))
+}

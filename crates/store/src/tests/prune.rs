@@ -1,0 +1,74 @@
+//! Tests of prunes. The model checks them in random runs, too.
+
+use super::*;
+use crate::rules::Pruned;
+
+/// Runs all steps of a prune. Returns the numbers of deleted and of kept marks.
+fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
+    let Request::Prune(mut step, _) = prune(prefix, floor) else { unreachable!("it is a prune") };
+    let mut sum = (0, 0);
+    loop {
+        let result = std::sync::Arc::default();
+        apply(store, Request::Prune(step.clone(), Clone::clone(&result))).expect("accepted");
+        let Pruned { deleted, kept, next } = result.get().cloned().expect("is filled in");
+        (sum, step.after) = ((sum.0 + deleted, sum.1 + kept), next);
+        if step.after.is_empty() {
+            return sum;
+        }
+    }
+}
+
+#[test]
+fn a_prune_deletes_only_old_marks_without_data_and_lets_no_token_or_version_come_back() {
+    let (backend, mut store) = new_store();
+    for request in [
+        write("order/done", 8, 1, [put("k", "v")]),
+        write("order/done", 8, 2, [delete("k")]),
+        write("order/with data", 7, 1, [put("k", "v")]),
+        write("order/held", 9, 1, []),
+        write("order0", 3, 1, []),
+    ] {
+        apply(&mut store, request).expect("accepted");
+    }
+    assert_eq!(prune_all(&mut store, "order/", 9), (1, 2));
+    assert_eq!(prune_all(&mut store, "order/d", 5), (0, 0));
+    let mut store = killed(&backend, &options());
+    let left = Vec::from_iter(contents(&store).marks.into_iter().map(|mark| mark.0));
+    assert_eq!(left, ["order/held", "order/with data", "order0"]);
+    for late in
+        [write("order/done", 8, 3, []), raise("order/new", 8), reset("order/held", (9, 1), 8, 0)]
+    {
+        assert_eq!(apply(&mut store, late), below_floor(8, 9));
+    }
+    apply(&mut store, write("order0", 3, 2, [])).expect("is outside the prefix");
+    assert_eq!(apply(&mut store, write("order/done", 9, 1, [put("k", "v")])), written(9, 1, 3));
+}
+
+#[test]
+fn a_prune_keeps_a_resource_whose_first_value_is_in_the_same_transaction() {
+    let (backend, mut store) = new_store();
+    apply(&mut store, raise("r", 7)).expect("accepted");
+    let group = [write("r", 7, 1, [put("k", "v")]), prune("", 8), write("s", 7, 1, [])];
+    let outcomes = store.apply(&group).expect("the disk is well");
+    assert_eq!(outcomes, [written(7, 1, 1), Ok(WriteResult::NONE), below_floor(7, 8)]);
+    assert_eq!(contents(&restarted(&backend, store)).marks.len(), 1);
+}
+
+#[test]
+fn a_prune_of_several_steps_returns_the_quota_of_the_creator() {
+    let options = Options { resources_max: 5_000, ..options() };
+    let mut store = open(&Backend::default(), &options).expect("opens");
+    let create = |store: &mut Storage, token| {
+        let requests = Vec::from_iter((0..3_000).map(|at| raise(&format!("{token}/{at}"), token)));
+        let accepted = store.transact(|txn| {
+            let outcomes = requests.iter().map(|it| txn.apply(Caller::from_number(1), it));
+            Ok(outcomes.filter(|outcome| matches!(outcome, Ok(Ok(_)))).count())
+        });
+        accepted.expect("the disk is well")
+    };
+    for token in 1..=2 {
+        assert_eq!(create(&mut store, token), 2_500, "one client gets half");
+        assert_eq!(prune_all(&mut store, "", token), (0, 2_500));
+        assert_eq!(prune_all(&mut store, "", token + 1), (2_500, 0));
+    }
+}

@@ -1,0 +1,128 @@
+//! Tests that the fence fails closed when disks are emptied or go back, and that a store can run
+//! for ever.
+
+use std::fs;
+
+use crate::harness::patient::{status, until};
+use crate::harness::{Cluster, Options, wait_for};
+
+/// Runs a command that must end with this code. Returns all that it has printed.
+async fn run(cluster: &Cluster, code: i32, line: &str) -> String {
+    let line = format!("--timeout 30s {line}");
+    let output = cluster.cli(&line.split(' ').collect::<Vec<_>>()).await;
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+async fn acquire(cluster: &Cluster, line: &str) -> u64 {
+    let printed = run(cluster, 0, &format!("acquire {line} --ttl 1h")).await;
+    printed.lines().next().unwrap().parse().unwrap()
+}
+
+async fn empty_the_store(cluster: &mut Cluster) {
+    cluster.kill_store();
+    cluster.store().wipe().unwrap();
+    cluster.start_store();
+    cluster.wait_for_store().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses_old_ones() {
+    let mut cluster = Cluster::start(1).await;
+    let init = format!("cluster init --single {}", cluster.address(0));
+    empty_the_store(&mut cluster).await;
+    assert!(run(&cluster, 0, &init).await.contains("is bound"));
+    let old = acquire(&cluster, "job").await;
+    let adopt = format!("data adopt {}", status(&cluster, 0).await.cluster_id);
+    assert!(
+        !run(&cluster, 0, &adopt).await.contains("acquire again"),
+        "the store has lost nothing"
+    );
+    run(&cluster, 73, &format!("data fence job --token {}", old - 1)).await;
+    run(&cluster, 0, &format!("data put job key value --token {old}")).await;
+
+    empty_the_store(&mut cluster).await;
+    assert!(run(&cluster, 0, &init).await.contains("unbound"));
+    run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
+    let late = format!("data put job key late --token {old}");
+    for line in [&late, "data get job key", "once other -- true", "data prune job", "status"] {
+        assert!(run(&cluster, 69, line).await.contains("Mount its volume"), "{line}");
+    }
+    assert!(run(&cluster, 0, &adopt).await.contains("holders must acquire again"));
+    run(&cluster, 73, &late).await;
+    run(&cluster, 0, "once other -- true").await;
+    run(&cluster, 0, "status").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_a_grace_period_binds_a_store_only_in_the_run_that_makes_it() {
+    let mut cluster = Cluster::start(1).await;
+    let node = cluster.start_new_node();
+    let node = cluster.address(node).to_owned();
+    let init = format!("--endpoints {node} cluster init --single {node} --grace-period 1h");
+    for expected in ["is bound", "unbound"] {
+        empty_the_store(&mut cluster).await;
+        assert!(run(&cluster, 0, &init).await.contains(expected));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_fails_for_a_cluster_that_went_back_to_a_snapshot() {
+    let mut cluster = Cluster::start(1).await;
+    // The history follows the first node, and would notice the second grant.
+    let node = cluster.start_new_node();
+    let at = format!("--endpoints {}", cluster.address(node));
+    empty_the_store(&mut cluster).await;
+    run(&cluster, 0, &format!("{at} cluster init --single {}", cluster.address(node))).await;
+    let (data, snapshot) = (cluster.nodes[node].data.clone(), cluster.directory().join("snapshot"));
+    cluster.kill(node);
+    fs::create_dir(&snapshot).unwrap();
+    for file in fs::read_dir(&data).unwrap().flatten() {
+        fs::copy(file.path(), snapshot.join(file.file_name())).unwrap();
+    }
+    cluster.start_node(node);
+    let token = acquire(&cluster, &format!("job {at}")).await;
+    let put = |value| format!("data put job key {value} --token {token} --sequence 1");
+    run(&cluster, 0, &put("first")).await;
+
+    // The node must not acknowledge what it writes to its deleted files.
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&snapshot, &data).unwrap();
+    let lost = cluster
+        .cli(&["acquire", "lost", "--timeout=2s", "--endpoints", cluster.address(node)])
+        .await;
+    assert_eq!(lost.status.code(), Some(69), "{lost:?}");
+    wait_for("the node to stop", || cluster.ended(node));
+    assert!(cluster.log(node).contains("no longer the file"), "{}", cluster.log(node));
+
+    cluster.start_node(node);
+    until(&cluster, node, |status| status.leader_id != 0).await;
+    assert!(run(&cluster, 1, &format!("{at} status")).await.contains("cluster restore"));
+    assert_eq!(acquire(&cluster, &format!("job {at}")).await, token);
+    assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn orders_go_on_for_ever_with_prunes_and_no_holder_is_refused() {
+    let options = Options { store_config: "resources_max = 10".into(), ..Options::default() };
+    let cluster = Cluster::start_with(1, options).await;
+    let fence = |resource: &str, token| format!("data fence {resource} --token {token}");
+    let order = |number| format!("lock order/{number} -- leasehold data fence order/{number}");
+    let leader = acquire(&cluster, "leader").await;
+    run(&cluster, 0, &fence("leader", leader)).await;
+    for number in 1..=4 {
+        run(&cluster, 0, &order(number)).await;
+    }
+    let slot = acquire(&cluster, "order/pool --slots 2 --holder ann").await;
+    assert!(run(&cluster, 1, &fence("order/pool#0", slot)).await.contains("data prune"));
+    acquire(&cluster, "order/pool --slots 2").await;
+
+    run(&cluster, 2, "data prune order/pool#").await;
+    let pruned = run(&cluster, 0, "data prune order/").await;
+    let floor = format!("is {slot}, held back by the lease of ann on order/pool");
+    assert!(pruned.starts_with("4 marks deleted") && pruned.contains(&floor), "{pruned}");
+    run(&cluster, 73, &fence("order/4", slot - 1)).await;
+    for line in [fence("order/pool#0", slot), fence("leader", leader), order(5), "status".into()] {
+        run(&cluster, 0, &line).await;
+    }
+}

@@ -1,0 +1,99 @@
+//! F1 and F3 across prunes: a token that the store has refused stays refused, and the store never
+//! refuses the token of a held lease. The history checks the accepted tokens, and F2.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_history::record::{Outcome, Record};
+use leasehold_raft::AppliedBatch;
+use leasehold_types::{EventKind, RequestId};
+
+use super::Oracle;
+use crate::simulation::seen::Seen;
+
+/// A call with a token, as its client has recorded it.
+struct Call<'a> {
+    resource: &'a str,
+    token: u64,
+    invoked: Duration,
+    is_accepted: bool,
+    is_too_old: bool,
+}
+
+impl<'a> Call<'a> {
+    fn of(seen: &'a Seen) -> Option<Self> {
+        let Seen::Recorded { record, .. } = seen else { return None };
+        match record {
+            Record::Read(it) => {
+                Some(Self::new(&it.resource, it.token?.get(), it.invoked_ns, &it.outcome))
+            }
+            Record::Write(it) => {
+                Some(Self::new(&it.resource, it.token.get(), it.invoked_ns, &it.outcome))
+            }
+            _ => None,
+        }
+    }
+
+    fn new<T>(resource: &'a str, token: u64, invoked_ns: u64, outcome: &Outcome<T>) -> Self {
+        let is_too_old = outcome.refuses("STALE_TOKEN") || outcome.refuses("BELOW_FLOOR");
+        let (invoked, is_accepted) = (Duration::from_nanos(invoked_ns), outcome.ok().is_some());
+        Self { resource, token, invoked, is_accepted, is_too_old }
+    }
+}
+
+/// For each resource, the refused tokens with the time of their first refusal.
+#[derive(Default)]
+pub(super) struct RefusalsLast(BTreeMap<String, BTreeMap<u64, Duration>>);
+
+impl Oracle for RefusalsLast {
+    fn name(&self) -> &'static str {
+        "F1 a refused token stays refused"
+    }
+
+    fn see(&mut self, at: Duration, seen: &Seen) -> Result<(), String> {
+        let Some(Call { resource, token, invoked, is_accepted, is_too_old }) = Call::of(seen)
+        else {
+            return Ok(());
+        };
+        let refused = self.0.entry(resource.to_owned()).or_default();
+        if is_too_old {
+            refused.entry(token).or_insert(at);
+        }
+        match refused.range(token..).find(|(_, at)| is_accepted && **at < invoked) {
+            Some((other, at)) => {
+                Err(format!("{resource} accepted {token}, but refused {other} at {at:?}"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// The tokens of the held leases.
+#[derive(Default)]
+pub(super) struct HoldersPass(BTreeMap<RequestId, u64>);
+
+impl Oracle for HoldersPass {
+    fn name(&self) -> &'static str {
+        "F3 the store accepts every held lease"
+    }
+
+    fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
+        match Call::of(seen)
+            .filter(|it| it.is_too_old && self.0.values().any(|held| *held == it.token))
+        {
+            Some(Call { resource, token, .. }) => Err(format!("{resource} refused {token}")),
+            None => Ok(()),
+        }
+    }
+
+    fn committed(&mut self, _: Duration, batch: &AppliedBatch) -> Result<(), String> {
+        for event in &batch.events {
+            match event.kind {
+                EventKind::Granted { token, .. } => _ = self.0.insert(event.request, token.get()),
+                EventKind::Ended { .. } => _ = self.0.remove(&event.request),
+                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+            }
+        }
+        Ok(())
+    }
+}
