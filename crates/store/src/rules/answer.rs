@@ -14,6 +14,7 @@
 use bytes::Buf;
 use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
 use leasehold_types::{CheckedMutation, MutationKind, StoreRefusal};
+use ring::digest::{Context, SHA256};
 
 /// The stored answer to the write that set the resource's high-water mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,14 +23,18 @@ pub(crate) enum StoredAnswer {
     #[default]
     Nothing,
     /// The write was applied, with this revision.
-    Written { checksum: u32, revision: u64 },
+    Written { checksum: u64, revision: u64 },
     /// The write was refused. It still raised the mark, because its token is valid.
-    Refused { checksum: u32, refusal: DataRefusal },
+    Refused { checksum: u64, refusal: DataRefusal },
 }
 
-/// The CRC-32C of the mutations of a write, with their expected versions.
-pub(crate) fn checksum(mutations: &[CheckedMutation]) -> u32 {
-    mutations.iter().fold(0, |sum, CheckedMutation { key, expected_version, kind }| {
+/// The first 64 bits of the SHA-256 of the mutations of a write, with their expected versions.
+///
+/// A CRC is not enough, because it is the same for all values of one length that end in their own
+/// CRC, as the records of many file formats do.
+pub(crate) fn checksum(mutations: &[CheckedMutation]) -> u64 {
+    let mut hash = Context::new(&SHA256);
+    for CheckedMutation { key, expected_version, kind } in mutations {
         let (kind, value) = match kind {
             MutationKind::Put(value) => (0, &value[..]),
             MutationKind::Append(value) => (1, &value[..]),
@@ -38,8 +43,9 @@ pub(crate) fn checksum(mutations: &[CheckedMutation]) -> u32 {
         let (is_expected, version) = expected_version.map_or((0, 0), |version| (1, version));
         let head = [kind, is_expected, version, key.len() as u64, value.len() as u64];
         let head = head.map(u64::to_le_bytes);
-        [head.as_flattened(), key.as_bytes(), value].into_iter().fold(sum, crc32c::crc32c_append)
-    })
+        [head.as_flattened(), key.as_bytes(), value].into_iter().for_each(|it| hash.update(it));
+    }
+    hash.finish().as_ref().get_u64_le()
 }
 
 /// A refusal that depends on the stored data.
@@ -94,7 +100,7 @@ impl StoredAnswer {
             return Some(Self::Nothing);
         }
         let (&kind, mut rest) = bytes.split_first()?;
-        let checksum = rest.try_get_u32_le().ok()?;
+        let checksum = rest.try_get_u64_le().ok()?;
         let number = |rest: &mut &[u8]| rest.try_get_u64_le().ok();
         let text = |rest: &mut &[u8]| String::from_utf8(std::mem::take(rest).to_vec()).ok();
         let refused = |refusal| Self::Refused { checksum, refusal };
@@ -117,7 +123,7 @@ impl StoredAnswer {
     }
 }
 
-fn encode(kind: u8, checksum: u32, numbers: &[u64], text: &str) -> Vec<u8> {
+fn encode(kind: u8, checksum: u64, numbers: &[u64], text: &str) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|number| number.to_le_bytes());
     [kind].into_iter().chain(checksum.to_le_bytes()).chain(numbers).chain(text.bytes()).collect()
 }
@@ -135,14 +141,15 @@ mod tests {
         vec![
             (StoredAnswer::Nothing, vec![0]),
             (StoredAnswer::Written { checksum: 5, revision: 258 }, vec![
-                1, 5, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0,
+                1, 5, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0,
             ]),
             (StoredAnswer::Refused { checksum: 5, refusal: mismatch }, vec![
-                2, 5, 0, 0, 0,
+                2, 5, 0, 0, 0, 0, 0, 0, 0,
                 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, b'k',
             ]),
             (StoredAnswer::Refused { checksum: 5, refusal: large }, vec![
-                3, 5, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, b'k', b'e', b'y',
+                3, 5, 0, 0, 0, 0, 0, 0, 0,
+                9, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, b'k', b'e', b'y',
             ]),
         ]
     }

@@ -227,7 +227,7 @@ fn step(
     Ok(())
 }
 
-fn remembered(outcome: Option<&Outcome>, checksum: u32) -> StoredAnswer {
+fn remembered(outcome: Option<&Outcome>, checksum: u64) -> StoredAnswer {
     match outcome {
         None => StoredAnswer::Nothing,
         Some(Ok(written)) => StoredAnswer::Written { checksum, revision: written.revision },

@@ -241,7 +241,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
                 .expect("writes");
         })
     };
-    let written = &[1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
+    let written = &[1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
     for (error, named) in [
         (mark((6, 1, 1, written)), "F2"),
         (mark((8, 1, 1, written)), "F1"),

@@ -117,6 +117,18 @@ fn another_write_with_the_same_token_and_sequence_is_refused_and_not_taken_for_a
 }
 
 #[test]
+fn two_values_that_end_in_their_own_crc_are_different_writes() {
+    let (_, mut store) = new_store();
+    let outcomes = [b"100", b"999"].map(|value| {
+        let value = [&value[..], &crc32c::crc32c(value).to_le_bytes()].concat();
+        let mutation = CheckedMutation { kind: MutationKind::Put(value.into()), ..put("k", "") };
+        apply(&mut store, write("r", 7, 1, [mutation]))
+    });
+    let reused = Err(StoreRefusal::SequenceReused { token: 7, sequence: 1 });
+    assert_eq!(outcomes, [written(7, 1, 1), reused]);
+}
+
+#[test]
 fn two_copies_of_a_write_in_one_group_are_applied_once() {
     let (_, mut store) = new_store();
     let request = write("r", 7, 1, [append("log", "x")]);
