@@ -188,7 +188,8 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
         let near_misses = "LEASEHOLD__DATADIR LEASEHOLD_DATADIR LEASEHOLD_DATA_DIR \
                            LEASEHOLD_ACCESS LEASEHOLD_ACCESS_FILE LEASEHOLD_TLS_CA \
                            LEASEHOLD_GRANT_KEY LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \
-                           leasehold__access";
+                           LEASEHOLD_CACERT LEASEHOLD_TLSCA LEASEHOLD_ACCESSFILE LEASEHOLD.TLS.CA \
+                           LEASEHOLD_STORE_DATA_DIR LEASEHOLD-ACCESS leasehold__access";
         let near_misses =
             near_misses.split(' ').map(|name| (format!("{both} {own} {name}=d"), name));
         let without_data = (format!("{own} LEASEHOLD__LOG__FORMAT=json"), "data_dir");

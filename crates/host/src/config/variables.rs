@@ -13,9 +13,11 @@ use toml::{Table, Value};
 const PREFIX: &str = "LEASEHOLD__";
 /// The variables of clients that look like settings. A container has them for its health check.
 const OF_CLIENTS: [&str; 5] = ["ca", "cert", "key", "bearer_file", "cluster_id"];
-/// A variable with one of these words is meant to protect, wherever the word stands.
-const PROTECTING: [&str; 9] =
-    ["access", "ca", "cert", "certificate", "config", "floor", "grant", "key", "tls"];
+/// A variable is meant to protect if one of its words begins like this, as in `LEASEHOLD_TLSCA`.
+const PROTECTING: [&str; 13] = [
+    "access", "acl", "ca_", "cacert", "cafile", "capath", "cert", "config", "floor", "grant",
+    "key", "ssl", "tls",
+];
 
 /// What is wrong with a variable. The error shows no value, because a value can be a secret.
 #[derive(Debug, thiserror::Error)]
@@ -48,15 +50,18 @@ pub fn is_leasehold_variable(name: &OsStr) -> bool {
 /// Whether a variable is meant as a setting of `Raw`: it has two underscores, begins with a key or
 /// a section, or has a word of [`PROTECTING`].
 pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
-    let name = name.to_lowercase();
+    let name = name.to_lowercase().replace(['-', '.'], "_");
     let rest = name.trim_start_matches("leasehold").trim_start_matches('_');
     // Kubernetes sets variables with these words for each Service. No key has them.
     let is_of_service = rest.split('_').any(|word| matches!(word, "port" | "service"));
+    // `LEASEHOLD_STORE_ENGINE` names its daemon before the key.
+    let bare = ["store_", "server_", "node_"].iter().find_map(|it| rest.strip_prefix(it));
+    let bare = bare.unwrap_or(rest);
     let resembles = |key: &&str| {
-        rest.starts_with(&format!("{key}_")) || rest.replace('_', "") == key.replace('_', "")
+        bare.starts_with(&format!("{key}_")) || bare.replace('_', "") == key.replace('_', "")
     };
-    let is_near_miss =
-        keys::<Raw>().iter().any(resembles) || rest.split('_').any(|it| PROTECTING.contains(&it));
+    let protects = |start: &&str| format!("_{rest}_").contains(&format!("_{start}"));
+    let is_near_miss = keys::<Raw>().iter().any(resembles) || PROTECTING.iter().any(protects);
     name.contains("__") || is_near_miss && !is_of_service && !OF_CLIENTS.contains(&rest)
 }
 
