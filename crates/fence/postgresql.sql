@@ -89,9 +89,11 @@ begin
 end $$;
 
 select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::text, true);
+select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || name) is not null)::text, true)
+  from unnest('{mark, value, floor, prefix_floor}'::text[]) as name;
 
--- The highest (token, sequence) that was seen for each resource. Never delete a row, because old tokens would be accepted again.
--- `leasehold data prune` deletes rows safely, through a store on this database.
+-- The highest (token, sequence) that was seen for each resource. Only `leasehold data prune` may delete rows, through a store on
+-- this database.
 --
 -- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
 --
@@ -140,6 +142,8 @@ create table if not exists leasehold.store (
   first_revision bigint not null default 0
 );
 insert into leasehold.store default values on conflict do nothing;
+-- A store that has lost a table must not serve from a new, empty one.
+update leasehold.store set cluster_id = null where not current_setting('leasehold.is_complete')::boolean;
 
 -- The smallest token that is accepted. A sequence, because all transactions see its newest value, whatever their isolation.
 create sequence if not exists leasehold.floor minvalue 0 start 0;
@@ -158,19 +162,37 @@ end $$;
 -- The id of the last transaction that has raised such a floor. A sequence, so that an older snapshot can notice it.
 create sequence if not exists leasehold.last_prune minvalue 0 start 0;
 
--- A store whose tables were emptied must not serve, because it would accept old tokens.
-create or replace function leasehold.unbind() returns trigger
+-- After a `truncate`, the floor refuses all tokens that the lost rows had, and the store is unbound.
+create or replace function leasehold.before_truncate() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
+  perform setval('leasehold.floor', greatest(last_value, (select max(token) + 1 from leasehold.mark),
+                                             (select max(p.floor) from leasehold.prefix_floor as p))) from leasehold.floor;
   update leasehold.store set cluster_id = null;
   return null;
 end $$;
-do $$ declare
-  target regclass;
+
+create or replace function leasehold.before_delete() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
-  foreach target in array '{leasehold.mark, leasehold.value, leasehold.prefix_floor}'::regclass[] loop
-    if not exists (select from pg_trigger where tgrelid = target and tgname = 'unbind') then
-      execute format('create trigger unbind after truncate on %s execute function leasehold.unbind()', target);
+  if current_setting('leasehold.is_pruning', true) is distinct from 'on' then
+    raise exception 'rows of % cannot be deleted, because old tokens would be accepted again', tg_relid::regclass
+      using errcode = 'restrict_violation', hint = 'Run `leasehold data prune PREFIX`.';
+  end if;
+  return null;
+end $$;
+
+-- With `enable always`, the triggers also fire under `session_replication_role = replica`, which tools for bulk loads set.
+do $$ declare
+  event text;
+  target text;
+begin
+  for event, target in
+    values ('truncate', 'mark'), ('truncate', 'prefix_floor'), ('truncate', 'value'), ('delete', 'mark'), ('delete', 'prefix_floor')
+  loop
+    if not exists (select from pg_trigger where tgrelid = ('leasehold.' || target)::regclass and tgname = 'before_' || event) then
+      execute format('create trigger before_%1$s before %1$s on leasehold.%2$s execute function leasehold.before_%1$s(); '
+                     'alter table leasehold.%2$s enable always trigger before_%1$s', event, target);
     end if;
   end loop;
 end $$;
@@ -238,7 +260,7 @@ begin
     end;
   end if;
   if token < floor then
-    raise exception 'token % of % is below the floor %, which a restore or a prune has set', token, resource, floor
+    raise exception 'token % of % is below the floor %, which a restore, a prune or a truncate has set', token, resource, floor
       using errcode = 'LH003', hint = 'Acquire a new lease.';
   elsif seen.token is null then
     -- One expression, because `perform` would run a whole query.

@@ -90,6 +90,8 @@ def prunes(folder):
     (primary, _), cluster = start_pair(folder), Cluster(folder)
     cluster_id = cluster.rows("status")[-1]["cluster_id"]
     yield replicas.an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned, folder, primary, cluster, cluster_id
+    yield replicas.no_loss_of_marks_lets_an_old_token_in, folder, primary, cluster, cluster_id
+    yield replicas.a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy, folder, primary, cluster
 
 
 def locks(folder):

@@ -77,7 +77,7 @@ def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, va
     """One holder stops at one of its pauses until the other one has finished, or waits for it."""
     with server.connect(autocommit=True) as admin, server.connect(autocommit=True) as first, server.connect(autocommit=True) as second:
         admin.execute("truncate tried.data, tried.mark; insert into tried.data values (1, 32, 'before'); insert into tried.mark values (32);"
-                      "delete from leasehold.mark where resource = 'tried'")
+                      "set leasehold.is_pruning = on; delete from leasehold.mark where resource = 'tried'")
         holders = [(33, "late"), (34, value)] if old_comes_first else [(34, value), (33, "late")]
         errors, pauses = [], itertools.count()
 

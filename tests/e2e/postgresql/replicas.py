@@ -93,6 +93,16 @@ def keeps_writing_beside(calls, write):
     return [call.result() for call in calls]
 
 
+def until_refused(words, client, *arguments):
+    """Repeats a command that must fail until its error has these words, because a busy machine can miss the short timeout."""
+    def has_words():
+        done = client.attempt("--timeout=1s", *arguments)
+        assert done.returncode, done
+        return words in done.stderr
+
+    wait_for(has_words, f"an error with {words!r}")
+
+
 def a_store_says_why_it_cannot_use_a_database(folder, primary):
     primary.sql("create database other", "create role owner login", "create database owned owner owner")
     owned = lambda user: primary.url(user, database="owned")
@@ -274,14 +284,46 @@ def an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(
         assert reason(lambda: log_of(store, "order/2", token=old)) == "BELOW_FLOOR"
         assert append(store, "order/held", held, 1, "x") and append(store, "leader", leader, 1, "x")
         primary.sql("create or replace function leasehold.fence(resource text, token bigint, sequence bigint default 0) returns boolean return true")
-        assert "install-sql" in client.attempt("--timeout=1s", "data", "prune", "order/").stderr
-        primary.sql("truncate leasehold.mark, leasehold.value")
-        assert reason(lambda: append(store, "leader", leader, 2, "x")) == "UNBOUND"
-        client.run("data", "adopt", cluster_id)
-        # As `pg_restore --clean` does.
-        primary.sql("alter table leasehold.store rename to old; create table leasehold.store as table leasehold.old; "
-                    "grant all on leasehold.store to store")
-        assert "after a restore" in client.attempt("--timeout=2s", "data", "fence", "r", "--token", acquire("r")).stderr
+        until_refused("install-sql", client, "data", "prune", "order/")
+        install(primary.url())
+
+
+def no_loss_of_marks_lets_an_old_token_in(folder, primary, cluster, cluster_id):
+    with replicas(folder, primary.url("store")) as [replica], primary.connect(autocommit=True) as app:
+        client = Client(cluster.endpoints, replica.address())
+        for table in "mark", "prefix_floor":
+            assert "data prune" in refused("23001", lambda: app.execute(f"delete from leasehold.{table}"))
+        for number, (loss, is_pruned) in enumerate([
+            ("truncate leasehold.mark", False), ("truncate leasehold.value", False), ("truncate leasehold.prefix_floor", True),
+            ("set session_replication_role = replica; truncate leasehold.mark", False),
+            ("drop table leasehold.mark", False), ("drop table leasehold.prefix_floor", True),
+        ]):
+            old, new = [int(client.run("acquire", f"{name}/{number}")) for name in ("old", "new")]
+            assert fence(app, "lost", new)
+            if is_pruned:
+                assert client.rows("data", "prune", "lost")[0]["deleted"] == 1
+            primary.sql(loss)
+            if "truncate" in loss:
+                refused("LH003", lambda: fence(app, "lost", old))
+            else:
+                install(primary.url())
+                primary.sql("grant all on all tables in schema leasehold to store")
+            until_refused("unbound", client, "data", "put", "lost", "k", "late", "--token", old)
+            client.run("data", "adopt", cluster_id)
+
+
+def a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(folder, primary, cluster):
+    dump = run(programs() / "pg_dump", "--clean", primary.url())
+    status = lambda store: store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
+    calls = [lambda store: append(store, "restored", 1 << 62, 0, "x"), lambda store: log_of(store, "restored"), status]
+    # Each call has its own store, because the first failure closes a connection from before the restore.
+    with replicas(folder, *len(calls) * [primary.url("store")]) as stores:
+        [call(store.stub()) for call, store in zip(calls, stores)]
+        run(programs() / "psql", "-q", primary.url(), input=dump)
+        assert [reason(lambda: call(store.stub())) for call, store in zip(calls, stores)] == len(calls) * ["DATABASE"]
+        until_refused("raise_floor", Client(cluster.endpoints, stores[0].address()), "data", "get", "restored", "log")
+    primary.sql("truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store")
+    assert "install-sql" in Replica(folder, primary.url("store")).refusal()
 
 
 def two_stores_on_one_database_are_one_store(first, second):

@@ -72,12 +72,17 @@ impl Session {
         found.map_err(|error| TransactionError::not_applied(explain(&error)))
     }
 
+    /// Checks that no restore has replaced the tables. `state` is the result of that statement.
+    pub(super) fn check_same_tables(&self, state: &Row) -> Result<(), ConnectError> {
+        let is_same = number(state, "database_id") == self.database_id;
+        if is_same { Ok(()) } else { Err(ConnectError::OtherDatabase) }
+    }
+
     /// Checks that a write is allowed and will last. `state` is the result of that statement.
     pub(super) fn check_writable(&self, state: &Row) -> Result<(), ConnectError> {
+        self.check_same_tables(state)?;
         if state.get("is_read_only") {
             Err(ConnectError::ReadOnly)
-        } else if number(state, "database_id") != self.database_id {
-            Err(ConnectError::OtherDatabase)
         } else if !self.waits_for_standby(state.get("standbys")) {
             Err(ConnectError::Single)
         } else {
@@ -186,9 +191,9 @@ statements! {
              where v.ctid = found.ctid";
     /// The keys of a resource from $2 on and after $3, up to $4, and its mark. At most $5 of them.
     /// The values after the first $6 bytes are null.
-    read: "select s.cluster_id, m.token, m.store_sequence, v.key, v.version, v.token,
+    read: "select m.token, m.store_sequence, v.key, v.version, v.token,
                   case when v.total <= $6 then v.bytes end
-           from leasehold.store s left join leasehold.mark m on m.resource = $1
+           from (select) as one left join leasehold.mark m on m.resource = $1
            left join lateral (
              select *, sum(octet_length(key) + octet_length(bytes)) over (order by key) as total
              from (select key, version, token, bytes from leasehold.value

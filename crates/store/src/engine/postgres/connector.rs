@@ -185,7 +185,8 @@ impl Connector {
         }
         let sql = Statements::prepare(&client).await?;
         let (state, ()) =
-            try_join(client.query_one(&sql.state, &[]), client.batch_execute("commit")).await?;
+            try_join(client.query_opt(&sql.state, &[]), client.batch_execute("commit")).await?;
+        let state = state.ok_or(ConnectError::Tables(None))?;
         // A dump copies the stored id. The numbers of the server and of the database tell the copy
         // from its original.
         let database_id = number(&state, "database_id");

@@ -13,6 +13,9 @@ const POOLER: &str = "postgres.url names a connection pooler that does not keep 
                       set `max_prepared_statements` in PgBouncer 1.21 or later";
 const READ_ONLY: &str = "the database is read-only, so the store accepts no writes; to allow them, \
                          switch `default_transaction_read_only` off there";
+const RESTORED: &str = "after a restore, the newest marks are lost: first run `select \
+                        leasehold.raise_floor(TOKEN)` with the token of a new lease, and then \
+                        restart the store";
 const GRANTS: &str = "`leasehold data install-sql` prints the grants that";
 
 /// Why the store has no usable connection.
@@ -25,7 +28,7 @@ pub(super) enum ConnectError {
     /// The primary has an older timeline than one that the store has used.
     #[error(
         "a server of postgres.url was replaced in a failover, and its successor does not answer; \
-         after a restore, restart the store"
+         {RESTORED}"
     )]
     Replaced,
     #[error("the user in postgres.url lacks rights: {GRANTS} it needs")]
@@ -35,10 +38,10 @@ pub(super) enum ConnectError {
     #[error("no server of postgres.url answers within {0:.1?}")]
     Silence(Duration),
     #[error(
-        "the database has no tables for the store, or those of another version: run \
-         `leasehold data install-sql URL` as their owner"
+        "the database lacks the tables of the store, or they are emptied or of another version: \
+         run `leasehold data install-sql URL` as their owner"
     )]
-    Tables(#[source] Error),
+    Tables(#[source] Option<Error>),
     #[error(
         "the database does not wait for a standby, so writes would be lost with the primary: set \
          `synchronous_standby_names` there, or `postgres.single = true` here if it has no standby"
@@ -48,7 +51,7 @@ pub(super) enum ConnectError {
     ReadOnly,
     #[error(
         "the servers of postgres.url do not have the same database: name only a primary and its \
-         standbys, and restart the store after a restore"
+         standbys; {RESTORED}"
     )]
     OtherDatabase,
     /// Transactions of one connection run in different sessions, which lack its statements.
@@ -74,7 +77,7 @@ impl From<Error> for ConnectError {
                 &SqlState::UNDEFINED_TABLE
                 | &SqlState::UNDEFINED_COLUMN
                 | &SqlState::INVALID_SCHEMA_NAME,
-            ) => Self::Tables(error),
+            ) => Self::Tables(Some(error)),
             _ => Self::Connect(error),
         }
     }

@@ -24,6 +24,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join;
 use leasehold_api::Problem;
 use leasehold_limits::table::STORE_READS_WAITING;
 use leasehold_limits::{FairSemaphore, Limit};
@@ -135,8 +136,12 @@ impl Engine for Postgres {
             return self.raise_and_read(source, raise, query).await.map(Lookup::Page);
         }
         let presented = query.cluster_id.clone();
-        let read = self.run(source, false, |connection| async move {
-            connection.read(read_page(&connection, &query, WHOLE_PAGE)).await
+        let read = self.run(source, false, |session| async move {
+            let page = read_page(&session, &query, WHOLE_PAGE);
+            let state = session.client.query_one(&session.sql.state, &[]);
+            let (page, state) = session.read(try_join(page, state)).await?;
+            session.check_same_tables(&state)?;
+            Ok((page, read_metadata(&state)?.cluster_id))
         });
         let (page, pinned) = read.await.map_err(Fault::from)?;
         check_cluster(pinned.as_ref(), presented.as_ref())?;
@@ -160,7 +165,9 @@ impl Engine for Postgres {
         let (sizes, store_id) = (self.sizes.clone(), self.database_id());
         let counters = self.run(source, false, move |connection| async move {
             let (client, sql) = (&connection.client, &connection.sql);
-            let state = read_metadata(&connection.read(client.query_one(&sql.state, &[])).await?)?;
+            let state = connection.read(client.query_one(&sql.state, &[])).await?;
+            connection.check_same_tables(&state)?;
+            let state = read_metadata(&state)?;
             let mut sizes = sizes.lock().await;
             let [revision, resources, highest_token, keys] = match *sizes {
                 // A reset can lower the highest token.
@@ -190,8 +197,9 @@ impl Engine for Postgres {
     async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem> {
         let probe = self.run(source, for_writes, move |session| async move {
             let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
-            if for_writes {
-                session.check_writable(&state)?;
+            match for_writes {
+                true => session.check_writable(&state)?,
+                false => session.check_same_tables(&state)?,
             }
             Ok(read_metadata(&state)?.cluster_id)
         });

@@ -32,12 +32,12 @@ pub(super) type PageLimits = (usize, usize);
 /// The limits of the API.
 pub(super) const WHOLE_PAGE: PageLimits = (usize::MAX, PAGE_BYTES_MAX);
 
-/// Reads a page, and the cluster that the store belongs to at that time.
+/// Reads a page, and the mark of its resource.
 pub(super) async fn read_page(
     session: &Session,
     query: &Query,
     (entries_max, bytes_max): PageLimits,
-) -> Result<(Page, Option<ClusterId>), Error> {
+) -> Result<Page, Error> {
     let Query { resource, from, after, end, page_size, .. } = query;
     let page_size = entries_max.min(*page_size);
     // One more shows whether the page is the last one.
@@ -45,18 +45,18 @@ pub(super) async fn read_page(
     let wanted: [&(dyn ToSql + Sync); 6] = [&resource.as_str(), from, after, end, &limit, &bytes];
     let rows = session.client.query(&session.sql.read, &wanted).await?;
     let Some(first) = rows.first() else { return Ok(Default::default()) };
-    let mark = Mark::from_parts(number(first, 1), number(first, 2)).unwrap_or(Mark::NONE);
+    let mark = Mark::from_parts(number(first, 0), number(first, 1)).unwrap_or(Mark::NONE);
     let mut page = Page { mark, ..Page::default() };
     for row in &rows {
-        let Some(key) = row.get(3) else { break };
-        let (Some(value), true) = (row.get(6), page.entries.len() < page_size) else {
+        let Some(key) = row.get(2) else { break };
+        let (Some(value), true) = (row.get(5), page.entries.len() < page_size) else {
             page.more = true;
             break;
         };
         let value = Bytes::copy_from_slice(value);
-        page.entries.push(Entry { key, value, version: number(row, 4), token: number(row, 5) });
+        page.entries.push(Entry { key, value, version: number(row, 3), token: number(row, 4) });
     }
-    Ok((page, first.get::<_, Option<&str>>(0).and_then(|id| ClusterId::new(id).ok())))
+    Ok(page)
 }
 
 /// The rows that a transaction has read: the records that it has locked, and those values that the

@@ -232,10 +232,10 @@ pub(super) async fn prune(
     let (client, sql) = (&session.client, &session.sql);
     let failed = |error: Error| TransactionError::not_applied(explain(&error));
     // Writes do not wait for this transaction, so it can wait longer for another prune.
-    let patience = client.batch_execute("set local lock_timeout = '2s'");
+    let settings = "set local lock_timeout = '2s'; set local leasehold.is_pruning = on";
     let store = future::try_join3(
         begin(client, DEFAULT_ACCESS),
-        patience,
+        client.batch_execute(settings),
         client.query_one(&sql.lock_store, &[]),
     );
     let ((), (), store) = store.await.map_err(failed)?;
@@ -321,7 +321,7 @@ async fn commit(
     )
     .await;
     let pages = reads.iter_mut().filter_map(|read| read.as_mut().take_output());
-    let pages = written.and(pages.map(|read| read.map(|(page, _)| page)).collect());
+    let pages = written.and(pages.collect());
     let pages =
         pages.map_err(|it| TransactionError::of_statement(&it, TransactionError::unknown))?;
     let standbys = committed.and(standbys);
