@@ -119,10 +119,18 @@ async fn orders_go_on_for_ever_with_prunes_and_no_holder_is_refused() {
 
     run(&cluster, 2, "data prune order/pool#").await;
     let pruned = run(&cluster, 0, "data prune order/").await;
-    let floor = format!("is {slot}, held back by the lease of ann on order/pool");
+    let floor = format!("is {slot}, held back by the lease of \"ann\" on order/pool");
     assert!(pruned.starts_with("4 marks deleted") && pruned.contains(&floor), "{pruned}");
     run(&cluster, 73, &fence("order/4", slot - 1)).await;
     for line in [fence("order/pool#0", slot), fence("leader", leader), order(5), "status".into()] {
         run(&cluster, 0, &line).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reset_mark_fails_if_the_floor_still_refuses_the_newest_token() {
+    let options =
+        Options { store_config: format!("floor = {}", 1_u64 << 62), ..Options::default() };
+    let cluster = Cluster::start_with(1, options).await;
+    assert!(run(&cluster, 73, "data reset-mark job").await.contains("too small"));
 }

@@ -438,7 +438,7 @@ impl Show for PruneResult {
     fn text(&self) -> String {
         let Self { prefix, floor, deleted, kept, oldest_lease } = self;
         let held_back = oldest_lease.as_ref().map(|OldestLease { resource, holder }| {
-            format!(", held back by the lease of {holder} on {resource}")
+            format!(", held back by the lease of {holder:?} on {resource}")
         });
         let held_back = held_back.unwrap_or_default();
         format!(

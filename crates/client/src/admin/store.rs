@@ -226,7 +226,7 @@ impl Admin {
         // Both are read before the lease is acquired. If they are still the same when the store
         // gets the call, it has accepted no token of a later lease. Otherwise it refuses the call.
         // Every key gives the mark.
-        let mark_resets = store.status().await?.mark_resets;
+        let StoreStatus { mark_resets, floor, .. } = store.status().await?;
         let mark = store.get(resource, "mark", None).await?.mark;
         // No client can choose its slot, but an exclusive lease keeps all slots empty.
         let whole = resource_of_slot(resource).unwrap_or(resource);
@@ -235,7 +235,8 @@ impl Admin {
         let from = Some(pb::Mark { token: mark.token, sequence: mark.sequence });
         let request = pb::ResetMarkRequest { resource: resource.clone(), from, token, mark_resets };
         let reset = ask_store(&store, request, |mut to, it| async move { to.reset_mark(it).await });
-        let was_needed = mark.token > token;
+        // No reset lowers a floor, so the store then answers with the reason.
+        let was_needed = mark.token.max(floor) > token;
         let done = if was_needed { reset.await.map(drop) } else { Ok(()) };
         // If the release fails, the lease expires.
         let _ = self.in_time(lease.release()).await;
