@@ -55,8 +55,9 @@ table! {
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The store belongs to no cluster. It may have lost its marks, so it serves nothing.
         #[error("this store is unbound: it is new, or has lost its data. Mount its volume, or \
-                 restore a backup (`leasehold data restore`, or the tools of PostgreSQL). If it \
-                 has no data to recover, run `leasehold data adopt` with the id of the cluster")]
+                 restore a backup (`leasehold data restore`; in PostgreSQL, its own tools and \
+                 then `leasehold.raise_floor`). If it has no data to recover, run \
+                 `leasehold data adopt` with the id of the cluster")]
         Unbound
             => "UNBOUND", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, NEVER;
         /// The token is from another lease cluster than the one that the store is bound to.
