@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use leasehold_client::ClientConfig;
-use leasehold_net::{TlsConnector, TlsServer};
+use leasehold_host::TlsServer;
+use leasehold_net::TlsConnector;
 use leasehold_ui::{Guard, Page};
 use serde::Serialize;
 use tokio::task::JoinSet;

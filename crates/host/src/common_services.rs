@@ -1,10 +1,11 @@
 //! The gRPC services that every daemon has: health checks and reflection.
 
 use leasehold_api::DESCRIPTORS;
-use leasehold_net::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 use tonic_reflection::server::Builder;
+
+use crate::accept::routes::Routes;
 
 /// Returns the reporter that sets the health of each service, and the routes of health checks and
 /// reflection.

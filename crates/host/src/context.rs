@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use leasehold_access::rpcs::{Needs, Rpc};
 use leasehold_access::{Principal, Right, Rules, Scope};
 use leasehold_limits::{Quota, QuotaPermit};
-use leasehold_net::{CallInfo, Reloaded};
+use leasehold_net::Reloaded;
 use leasehold_types::{AccessRefusal, Caller, Fault, RESOURCE_NAME_BYTES_MAX, Source};
 
+use crate::accept::call::CallInfo;
 use crate::repeats::ACT;
 
 /// Who calls, from where, and what the client may do. All requests of a stream share one context.

@@ -9,6 +9,7 @@
 //!   lines are lost.
 //! * **Clients cannot fill a disk with log lines.**
 
+mod accept;
 mod common_services;
 mod config;
 mod connect;
@@ -24,8 +25,16 @@ mod security;
 mod stderr;
 mod stopping;
 mod task;
+mod tls;
 pub mod unary;
 
+pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
+pub use accept::http::{HttpHandler, serve_http};
+pub use accept::routes::{Answer, Routes};
+pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
+pub use accept::source::Remote;
+pub use accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+pub use accept::work::requeue;
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
@@ -44,3 +53,5 @@ pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};
 pub use stopping::{Stopper, Stopping, stopping};
 pub use task::{TaskFailure, supervise};
+pub use tls::ending::EndingCertificates;
+pub use tls::server::TlsServer;

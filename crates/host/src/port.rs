@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_net::{Incoming, PortOptions, Routes, TlsServer, serve};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tonic::transport::server::TcpIncoming;
 
+use crate::accept::routes::Routes;
+use crate::accept::serve::{Incoming, PortOptions, serve};
 use crate::connect;
 use crate::stopping::{Stopper, stopping};
+use crate::tls::server::TlsServer;
 
 /// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The
 /// default of 128 is too small, because all clients of a failed node connect at once, and a dropped

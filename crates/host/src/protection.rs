@@ -5,13 +5,14 @@ use std::path::Path;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
-use leasehold_net::{CallInfo, LoadError, Reloaded};
+use leasehold_net::{LoadError, Reloaded};
 use leasehold_types::{
     AccessRefusal, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseKind,
     RequestId, ResourceName, Standing,
 };
 use tonic::Request;
 
+use crate::accept::call::CallInfo;
 use crate::context::Context;
 
 /// Who may use a lease node or a store, and the keys that prove grants. Cheap to clone. The default

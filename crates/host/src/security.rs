@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use leasehold_access::Pattern;
-use leasehold_net::{LoadError, TlsConnector, TlsFiles, TlsServer};
+use leasehold_net::{LoadError, TlsConnector, TlsFiles};
 use leasehold_types::BadField;
 use serde::{Deserialize, Serialize};
+
+use crate::tls::server::TlsServer;
 
 /// The section `[tls]` or `[peer_tls]` of a daemon's config file.
 #[derive(Debug, Default, Deserialize, Serialize)]

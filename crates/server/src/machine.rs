@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_disk::{BootId, Disk, DiskId, MachineDisk};
-use leasehold_host::{incoming, listen};
-use leasehold_net::{Connector, Incoming, TcpConnector};
+use leasehold_host::{Incoming, incoming, listen};
+use leasehold_net::{Connector, TcpConnector};
 use leasehold_raft::{Execution, Runtime};
 use tokio::net::TcpListener;
 

@@ -6,12 +6,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_disk::{Disk, Identity};
 use leasehold_host::{
-    DaemonKind, Monitor, Port, Protection, Stopper, Stopping, TaskFailure, common_services,
-    connections_within_files, supervise,
+    DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, Stopper, Stopping,
+    TaskFailure, common_services, connections_within_files, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
 use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
-use leasehold_net::{Incoming, PortOptions, Routes};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;

@@ -8,13 +8,14 @@ use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_api::pb::store::v1::store_service_server::SERVICE_NAME;
 use leasehold_clock::MachineClock;
 use leasehold_host::{
-    CannotListen, DaemonKind, Monitor, MonitorError, Port, PortEnded, Protection, TooFewFiles,
-    common_services, connections_within_files, end_health_checks, listen, stopping,
+    CannotListen, DaemonKind, Incoming, Monitor, MonitorError, Port, PortEnded, PortOptions,
+    Protection, TooFewFiles, common_services, connections_within_files, end_health_checks, listen,
+    stopping,
 };
 use leasehold_limits::table::{
     STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
 };
-use leasehold_net::{Incoming, LoadError, PortOptions};
+use leasehold_net::LoadError;
 use leasehold_types::{Fault, Source, StoreRefusal};
 use tracing::{info, warn};
 

@@ -22,7 +22,7 @@ use futures_util::FutureExt;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use leasehold_client::{Admin, ClientConfig, Error, HistoryQuery, Inspector, TlsConnector};
-use leasehold_net::{Incoming, serve_http};
+use leasehold_host::{Incoming, serve_http};
 use leasehold_types::{AccessRefusal, BadField, FencingToken, Refusal};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -8,8 +8,10 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_client::{Connector, TlsConnector, TlsFiles};
-use leasehold_host::{Port, PortSecurity, Protection, TlsSection, listen};
-use leasehold_net::{CallInfo, PortOptions, Routes, TcpConnector};
+use leasehold_host::{
+    CallInfo, Port, PortOptions, PortSecurity, Protection, Routes, TlsSection, listen,
+};
+use leasehold_net::TcpConnector;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::Request;
 use tonic::transport::Endpoint;

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use leasehold_net::{TlsConnector, TlsFiles, TlsServer};
+use leasehold_host::TlsServer;
+use leasehold_net::{TlsConnector, TlsFiles};
 use leasehold_types::with_causes;
 use leasehold_ui::Guard;
 

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use leasehold_api::Problem;
 use leasehold_limits::FairSemaphore;
 use leasehold_limits::table::{JSON_VALUES, JSON_WAITING};
-use leasehold_net::CallInfo;
 use leasehold_types::{BadField, Fault};
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use tonic::Status;
+
+use crate::accept::call::CallInfo;
 
 /// The largest message that is converted on the thread that serves clients.
 const SMALL_BYTES_MAX: usize = 4 << 10;

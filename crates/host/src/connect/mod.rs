@@ -19,12 +19,14 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
 use leasehold_api::Problem;
-use leasehold_net::{CallInfo, Gateway, PortStatus, Routes};
 use leasehold_types::BadField;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::accept::call::CallInfo;
+use crate::accept::routes::Routes;
+use crate::accept::serve::{Gateway, PortStatus};
 use crate::unary::{ENVELOPE_BYTES, announced_bytes, envelope_header, is_one_message};
 use error::Error;
 use json::Converter;

@@ -9,14 +9,16 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use leasehold_net::{HttpHandler, TlsFiles, TlsServer, serve_http};
+use leasehold_net::TlsFiles;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::scrape::Scrape;
 use super::{Monitor, MonitorError};
+use crate::accept::http::{HttpHandler, serve_http};
 use crate::os::{self, Usage};
 use crate::port::listen_now;
 use crate::stderr::lines_lost;
+use crate::tls::server::TlsServer;
 
 /// `/livez` fails if a thread is stuck for this long.
 const STUCK_MAX: Duration = Duration::from_secs(30);

@@ -18,11 +18,12 @@ use leasehold_access::{Principal, Right, rpcs};
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_clock::Clock;
 use leasehold_limits::Limit;
-use leasehold_net::{Incoming, LoadError, PortStatus, Reloaded};
+use leasehold_net::{LoadError, Reloaded};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::accept::serve::{Incoming, PortStatus};
 use crate::context::Context;
 use crate::port::CannotListen;
 use crate::protection::Protection;

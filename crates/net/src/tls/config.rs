@@ -8,19 +8,18 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leasehold_access::Pattern;
 use leasehold_api::pb::admin::v1::Certificate;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::{Resumption, verify_server_name};
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::server::VerifierBuilderError;
+use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 use crate::reloaded::{LoadError, Reloaded};
-use crate::tls::dates::{EndingCertificates, dates_in, keep_valid_ca, keep_valid_chain};
+use crate::tls::dates::{dates_in, keep_valid_ca, keep_valid_chain};
 
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,107 +56,26 @@ pub enum BadTls {
 }
 
 /// The config of one side, and what operators should know about its certificates.
-pub(crate) struct Loaded<T> {
-    pub(crate) config: Arc<T>,
-    own: Option<CertificateDer<'static>>,
+pub struct LoadedTls<T> {
+    /// The settings for rustls.
+    pub config: Arc<T>,
+    /// The certificate that this side presents.
+    pub own: Option<CertificateDer<'static>>,
     /// The dates of the side's own chain, if it has one, and then those of its CA.
-    pub(crate) dates: Vec<Certificate>,
-}
-
-/// How a port for TLS accepts connections.
-#[derive(Clone, Debug)]
-pub struct TlsServer {
-    pub(crate) config: Reloaded<Loaded<ServerConfig>>,
-    pub(crate) allowed: Option<Arc<[Pattern]>>,
-    /// The certificates of clients that end soon.
-    pub ending: EndingCertificates,
-    pub(crate) plain_text: bool,
-}
-
-impl TlsServer {
-    /// Reads the files.
-    ///
-    /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
-    /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
-    /// * `plain_text`: whether connections without TLS are accepted as well. They pass without
-    ///   a certificate, so `allowed` does not apply to them.
-    pub fn load(
-        files: &TlsFiles,
-        certificate_needed: bool,
-        allowed: Option<Vec<Pattern>>,
-        plain_text: bool,
-    ) -> Result<Self, LoadError> {
-        let server = Self::for_protocols(files, certificate_needed, &[HTTP2, HTTP1])?;
-        Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
-    }
-
-    /// Reads the certificate and the key for a port with HTTP/1.1, which asks for no certificate.
-    pub fn for_http(files: &TlsFiles) -> Result<Self, LoadError> {
-        Self::for_protocols(&TlsFiles { ca: None, ..files.clone() }, false, &[HTTP1])
-    }
-
-    /// The certificates in use. `announced` is the host that the server's own one must name.
-    pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
-        let loaded = self.config.get();
-        let own = loaded.own.as_ref().and_then(|own| ParsedCertificate::try_from(own).ok());
-        let is_named = |host: &&str| {
-            let name = ServerName::try_from(*host).ok();
-            own.as_ref().zip(name).is_some_and(|(own, name)| verify_server_name(own, &name).is_ok())
-        };
-        let mut dates = loaded.dates.clone();
-        if let Some((first, host)) = dates.first_mut().zip(announced.filter(|it| !is_named(it))) {
-            first.missing_name = host.to_owned();
-        }
-        dates
-    }
-
-    /// As [`Reloaded::status`].
-    pub fn file_status(&self) -> (String, Option<String>) {
-        self.config.status()
-    }
-
-    fn for_protocols(
-        files: &TlsFiles,
-        certificate_needed: bool,
-        protocols: &'static [&[u8]],
-    ) -> Result<Self, LoadError> {
-        let config = load(files, move |pair, ca| {
-            let (certificates, key) =
-                pair.ok_or(BadTls::Missing("the certificate of the server"))?;
-            let builder = ServerConfig::builder_with_provider(provider());
-            let builder = builder.with_safe_default_protocol_versions()?;
-            let builder = match ca {
-                None => builder.with_no_client_auth(),
-                Some(roots) => {
-                    let check =
-                        WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
-                    let check = match certificate_needed {
-                        true => check,
-                        false => check.allow_unauthenticated(),
-                    };
-                    builder.with_client_cert_verifier(check.build()?)
-                }
-            };
-            let mut config = builder.with_single_cert(certificates, key)?;
-            config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-            config.send_tls13_tickets = 0;
-            Ok(config)
-        })?;
-        Ok(Self { config, allowed: None, ending: Default::default(), plain_text: false })
-    }
+    pub dates: Vec<Certificate>,
 }
 
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsClient {
-    pub(crate) config: Reloaded<Loaded<ClientConfig>>,
+    pub(crate) config: Reloaded<LoadedTls<ClientConfig>>,
     /// Whether to connect without TLS if the server does not speak it.
     pub(crate) plain_text: bool,
 }
 
 impl TlsClient {
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
-        let config = load(files, move |pair, ca| {
+        let config = load_tls(files, move |pair, ca| {
             let roots = ca.ok_or(BadTls::Missing("the CA of the server's certificate"))?;
             let builder = ClientConfig::builder_with_provider(provider());
             let builder =
@@ -166,7 +84,7 @@ impl TlsClient {
                 Some((certificates, key)) => builder.with_client_auth_cert(certificates, key)?,
                 None => builder.with_no_client_auth(),
             };
-            config.alpn_protocols = vec![HTTP2.to_vec()];
+            config.alpn_protocols = vec![b"h2".to_vec()];
             config.resumption = Resumption::disabled();
             Ok(config)
         })?;
@@ -185,9 +103,6 @@ impl TlsClient {
     }
 }
 
-const HTTP1: &[u8] = b"http/1.1";
-const HTTP2: &[u8] = b"h2";
-
 /// The cryptography of TLS. It is named everywhere, because a program with two providers must
 /// choose one for the whole process otherwise.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -200,10 +115,11 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn load<T: Send + Sync + 'static>(
+/// Reads the files, now and after each change. `make` gets the chain with its key, and the CAs.
+pub fn load_tls<T: Send + Sync + 'static>(
     files: &TlsFiles,
     make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
-) -> Result<Reloaded<Loaded<T>>, LoadError> {
+) -> Result<Reloaded<LoadedTls<T>>, LoadError> {
     let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
         let source = BadTls::Missing("the certificate of this key, or the key of this certificate");
@@ -221,7 +137,7 @@ fn load<T: Send + Sync + 'static>(
         let of_ca = paths.last().zip(ca).and_then(|(path, pem)| dates_in(path, pem).pop());
         let dates = of_chain.flatten().into_iter().chain(of_ca).collect();
         let config = make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)?;
-        Ok::<_, BadTls>(Loaded { config: Arc::new(config), own, dates })
+        Ok::<_, BadTls>(LoadedTls { config: Arc::new(config), own, dates })
     };
     Reloaded::load_guarded(files, read, move |old, new| {
         if has_pair {

@@ -3,14 +3,11 @@
 //!
 //! Files that are invalid themselves are always replaced, because the clock may be wrong.
 
-use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold_access::{CertificateFields, Principal};
+use leasehold_access::CertificateFields;
 use leasehold_api::pb::admin::v1::Certificate;
-use parking_lot::Mutex;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::CertificateError;
 
@@ -54,7 +51,8 @@ pub fn keep_valid_ca(old: &[u8], new: &[u8]) -> Result<(), String> {
     error(new).filter(|_| error(old).is_none()).map_or(Ok(()), Err)
 }
 
-fn dates_of(file: String, der: &CertificateDer<'_>) -> Option<Certificate> {
+/// The dates of a certificate, under the name `file`. `None` if it is damaged.
+pub fn dates_of(file: String, der: &CertificateDer<'_>) -> Option<Certificate> {
     let unix_ms = |date: &str| {
         let [year, month, day, hour, minute, second] =
             [0..4, 4..6, 6..8, 8..10, 10..12, 12..14].map(|range| date.get(range).unwrap_or(""));
@@ -75,32 +73,6 @@ pub(crate) fn dates_in(file: &Path, pem: &[u8]) -> Vec<Certificate> {
         all.filter_map(|der| dates_of(file.display().to_string(), &der)).collect();
     dates.sort_by_key(|it| it.end_ms);
     dates
-}
-
-/// The clients whose last connection had a certificate in the last fifth of its life. Clones share
-/// the list.
-#[derive(Clone, Debug, Default)]
-pub struct EndingCertificates(Arc<Mutex<VecDeque<Certificate>>>);
-
-impl EndingCertificates {
-    const CLIENTS_MAX: usize = 64;
-    /// A certificate stays in the list after its end, because its client cannot connect any more.
-    const KEPT_MS: u64 = 3_600_000;
-
-    pub(crate) fn note(&self, client: &Principal, der: &CertificateDer<'_>) {
-        let Some(new) = dates_of(client.to_string(), der) else { return };
-        let mut all = self.0.lock();
-        all.retain(|old| old.file != new.file);
-        if new.left_ratio(UnixTime::now().as_secs() * 1_000) < 0.2 {
-            all.push_front(new);
-            all.truncate(Self::CLIENTS_MAX);
-        }
-    }
-
-    /// The field `file` of each certificate is its principal.
-    pub fn list(&self, now_ms: u64) -> Vec<Certificate> {
-        self.0.lock().iter().filter(|it| it.end_ms + Self::KEPT_MS > now_ms).cloned().collect()
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! TLS: the settings of clients and servers, and the handshake of an accepted connection.
+//! TLS: the files of both sides, and the client's settings.
 
 pub(crate) mod config;
 pub(crate) mod dates;
-pub(crate) mod handshake;

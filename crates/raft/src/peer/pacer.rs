@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::append_reply::Outcome;
-use leasehold_net::requeue;
+use leasehold_host::requeue;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -12,9 +12,8 @@ use leasehold_api::pb::admin::v1::diagnostics_service_server::{
 };
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_clock::Clock;
-use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Stopping};
+use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Routes, Stopping};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
-use leasehold_net::Routes;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
 use pb::store_service_server::{StoreService, StoreServiceServer};
 use tokio::sync::mpsc;

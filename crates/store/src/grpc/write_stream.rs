@@ -2,7 +2,7 @@
 //!
 //! A stream has no task and no channel, so an idle one is small, and all its memory goes with its
 //! call. It reads writes only while HTTP/2 asks for answers. So if the client does not read its
-//! answers, flow control stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
+//! answers, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
 
 use std::sync::Arc;
 
@@ -12,8 +12,7 @@ use leasehold_access::rpcs::STORE_WRITE_STREAM;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
-use leasehold_host::{Context, Stopping};
-use leasehold_net::{HeldBytes, STREAM_BYTES};
+use leasehold_host::{Context, HeldBytes, STREAM_BYTES, Stopping};
 use leasehold_types::{BadField, Fault};
 use tonic::{Request, Status, Streaming};
 

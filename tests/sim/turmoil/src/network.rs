@@ -9,7 +9,8 @@ use std::task::{Context, Poll};
 
 use futures_util::{FutureExt, stream};
 use hyper_util::rt::TokioIo;
-use leasehold_net::{Channel, ChannelError, Connecting, Connector, Incoming, Opening, channel};
+use leasehold_host::Incoming;
+use leasehold_net::{Channel, ChannelError, Connecting, Connector, Opening, channel};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;

@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, future};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_server::{PeerService, PeerServiceServer};
-use leasehold_net::CallInfo;
+use leasehold_host::CallInfo;
 use leasehold_types::{Caller, Source};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -22,7 +22,7 @@ use crate::config::Limits;
 use crate::node::Node;
 use crate::peer::transport::{PeerFault, PeerHandler, Replies, Rpc, rpc};
 
-/// Creates the gRPC service for the peer port. Serve it with [`leasehold_net::serve()`], because
+/// Creates the gRPC service for the peer port. Serve it with [`leasehold_host::serve()`], because
 /// proofs are bound to the numbers of its connections.
 pub fn peer_service(
     node: &Node,

@@ -31,10 +31,10 @@ use leasehold_api::pb::lease::v1::session_request::Command as Request;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire, proof_to_wire};
 use leasehold_core::{Answer, Outcome};
-use leasehold_host::Context;
+use leasehold_host::{Context, STREAM_BYTES};
 use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, QuotaPermit};
-use leasehold_net::{Runtime, STREAM_BYTES};
+use leasehold_net::Runtime;
 use leasehold_types::{
     BadField, Event, EventKind, Fault, FencingToken, HIDDEN_NAME, RequestId, ResourceName,
     Revision, Standing,

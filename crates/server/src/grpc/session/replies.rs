@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_response::Message;
-use leasehold_net::{CallInfo, HeldBytes};
+use leasehold_host::{CallInfo, HeldBytes};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -15,7 +15,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_disk::MachineDisk;
-use leasehold_net::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use leasehold_host::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use leasehold_server::{Config, Listeners, ServeError, serve_on};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;

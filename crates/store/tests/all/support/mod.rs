@@ -8,7 +8,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
-use leasehold_net::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use leasehold_host::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use leasehold_store::{Config, ServeError, Server};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;

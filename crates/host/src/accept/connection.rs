@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
+use leasehold_net::ByteStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::accept::frames::{FrameCounts, Http2Frames};
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
 use crate::accept::work::{FREE_WORK, ROUND_WORK, work_of_frames};
-use crate::stream::ByteStream;
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
 /// the client is alive. A client that begins with other bytes speaks HTTP/1.1.

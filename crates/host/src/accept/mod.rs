@@ -1,4 +1,8 @@
 //! Serves a port: accepts connections, and limits their number, their memory and their work.
+//!
+//! [`serve::serve`] runs every port of both daemons. It keeps room for new connections, closes
+//! those that make no progress, and limits the bytes held for each. So one client cannot use up a
+//! port's connections or its memory.
 
 mod answer;
 pub(crate) mod call;
@@ -10,4 +14,5 @@ pub(crate) mod routes;
 pub(crate) mod serve;
 mod slot;
 pub(crate) mod source;
+pub(crate) mod window;
 pub(crate) mod work;

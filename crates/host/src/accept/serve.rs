@@ -19,6 +19,7 @@ use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use leasehold_limits::table::COMMON_MESSAGE_BYTES;
+use leasehold_net::Reloaded;
 use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -34,10 +35,9 @@ use crate::accept::request::RequestBody;
 use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
-use crate::reloaded::Reloaded;
-use crate::tls::config::TlsServer;
+use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::tls::handshake::handshake;
-use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::tls::server::TlsServer;
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 << 10;

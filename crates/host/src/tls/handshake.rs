@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use leasehold_access::Principal;
+use leasehold_net::ByteStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, join, sink};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConnection;
 
-use crate::stream::ByteStream;
-use crate::tls::config::TlsServer;
+use crate::tls::server::TlsServer;
 
 /// The first byte of a TLS connection. One without TLS begins with a letter.
 const HANDSHAKE: u8 = 0x16;

@@ -1,0 +1,99 @@
+//! The TLS settings of a port.
+
+use std::sync::Arc;
+
+use leasehold_access::Pattern;
+use leasehold_api::pb::admin::v1::Certificate;
+use leasehold_net::{BadTls, LoadError, LoadedTls, Reloaded, TlsFiles, load_tls, tls_provider};
+use rustls_pki_types::ServerName;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+
+use crate::tls::ending::EndingCertificates;
+
+const HTTP1: &[u8] = b"http/1.1";
+const HTTP2: &[u8] = b"h2";
+
+/// How a port for TLS accepts connections.
+#[derive(Clone, Debug)]
+pub struct TlsServer {
+    pub(crate) config: Reloaded<LoadedTls<ServerConfig>>,
+    pub(crate) allowed: Option<Arc<[Pattern]>>,
+    /// The certificates of clients that end soon.
+    pub ending: EndingCertificates,
+    pub(crate) plain_text: bool,
+}
+
+impl TlsServer {
+    /// Reads the files.
+    ///
+    /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
+    /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
+    /// * `plain_text`: whether connections without TLS are accepted as well. They pass without
+    ///   a certificate, so `allowed` does not apply to them.
+    pub fn load(
+        files: &TlsFiles,
+        certificate_needed: bool,
+        allowed: Option<Vec<Pattern>>,
+        plain_text: bool,
+    ) -> Result<Self, LoadError> {
+        let server = Self::for_protocols(files, certificate_needed, &[HTTP2, HTTP1])?;
+        Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
+    }
+
+    /// Reads the certificate and the key for a port with HTTP/1.1, which asks for no certificate.
+    pub fn for_http(files: &TlsFiles) -> Result<Self, LoadError> {
+        Self::for_protocols(&TlsFiles { ca: None, ..files.clone() }, false, &[HTTP1])
+    }
+
+    /// The certificates in use. `announced` is the host that the server's own one must name.
+    pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
+        let loaded = self.config.get();
+        let own = loaded.own.as_ref().and_then(|own| ParsedCertificate::try_from(own).ok());
+        let is_named = |host: &&str| {
+            let name = ServerName::try_from(*host).ok();
+            own.as_ref().zip(name).is_some_and(|(own, name)| verify_server_name(own, &name).is_ok())
+        };
+        let mut dates = loaded.dates.clone();
+        if let Some((first, host)) = dates.first_mut().zip(announced.filter(|it| !is_named(it))) {
+            first.missing_name = host.to_owned();
+        }
+        dates
+    }
+
+    /// As [`Reloaded::status`].
+    pub fn file_status(&self) -> (String, Option<String>) {
+        self.config.status()
+    }
+
+    fn for_protocols(
+        files: &TlsFiles,
+        certificate_needed: bool,
+        protocols: &'static [&[u8]],
+    ) -> Result<Self, LoadError> {
+        let config = load_tls(files, move |pair, ca| {
+            let (certificates, key) =
+                pair.ok_or(BadTls::Missing("the certificate of the server"))?;
+            let builder = ServerConfig::builder_with_provider(tls_provider());
+            let builder = builder.with_safe_default_protocol_versions()?;
+            let builder = match ca {
+                None => builder.with_no_client_auth(),
+                Some(roots) => {
+                    let check =
+                        WebPkiClientVerifier::builder_with_provider(roots.into(), tls_provider());
+                    let check = match certificate_needed {
+                        true => check,
+                        false => check.allow_unauthenticated(),
+                    };
+                    builder.with_client_cert_verifier(check.build()?)
+                }
+            };
+            let mut config = builder.with_single_cert(certificates, key)?;
+            config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+            config.send_tls13_tickets = 0;
+            Ok(config)
+        })?;
+        Ok(Self { config, allowed: None, ending: Default::default(), plain_text: false })
+    }
+}
