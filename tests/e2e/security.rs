@@ -17,7 +17,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use leasehold_client::{Channel, Client, ClientConfig, Connector, TlsConnector, TlsFiles};
+use leasehold_client::internal::Channel;
+use leasehold_client::{Client, ClientConfig, Connector, TlsConnector, TlsFiles};
 use tonic::transport::Endpoint;
 
 use crate::harness::{Cluster, Options, binary};

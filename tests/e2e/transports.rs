@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use leasehold_client::{Client, ClientConfig, Connector, StoreClient, TcpConnector, Tokio};
+use leasehold_client::internal::Tokio;
+use leasehold_client::{Client, ClientConfig, Connector, StoreClient, TcpConnector};
 use leasehold_history::record::{EventKind, Record};
 use leasehold_history::{History, Recorder, check};
 use leasehold_testkit::Outcome;

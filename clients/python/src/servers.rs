@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_admin::Error::WrongService;
 use leasehold_client::types::Fault;
-use leasehold_client::{Admin, ClientConfig, Error, ServerKind};
+use leasehold_client::{ClientConfig, Error};
+use leasehold_admin::{Admin, ServerKind};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -149,10 +151,10 @@ impl Servers {
                 "it belongs to no cluster yet, see `leasehold cluster init`".into()
             }
             (ServerKind::Node, Ok(_)) => "it knows no leader, see `leasehold status`".into(),
-            (ServerKind::Node, Err(Error::WrongService)) => {
+            (ServerKind::Node, Err(WrongService)) => {
                 "it is not a lease node, but perhaps a store".into()
             }
-            (ServerKind::Store, Err(Error::WrongService)) => return None,
+            (ServerKind::Store, Err(WrongService)) => return None,
             (ServerKind::Store, Ok(_)) => "it is a lease node, not a store".into(),
             // The library names the options of the command.
             (_, Err(cause)) => (cause.to_string().replace("--ca", "`ca`"))

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use leasehold_client::{self as library, ServerKind, StoreClient};
+use leasehold_client::{self as library, StoreClient};
+use leasehold_admin::{ServerKind};
 use pyo3::prelude::*;
 
 use crate::call::Call;

@@ -5,7 +5,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_client::{Admin, Client, ClientConfig, Inspector, StoreClient, StoreConfig};
+use leasehold_admin::{Admin, Inspector};
+use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
 use leasehold_types::{FencingToken, with_causes};
 

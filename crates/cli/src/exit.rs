@@ -124,6 +124,16 @@ impl From<Error> for Failure {
     }
 }
 
+impl From<leasehold_admin::Error> for Failure {
+    fn from(error: leasehold_admin::Error) -> Self {
+        let (reason, code) = error.reason_and_exit_code();
+        match error {
+            leasehold_admin::Error::Request(error) => error.into(),
+            _ => Self::new(code, reason, error),
+        }
+    }
+}
+
 macro_rules! from_problems {
     ($($kind:ty),*) => {
         $(impl From<$kind> for Failure {

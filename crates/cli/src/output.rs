@@ -102,7 +102,7 @@ pub(crate) fn human(duration: Duration) -> String {
 
 /// Formats a unix time in milliseconds as in RFC 3339, such as `2026-12-28T03:12:45.120Z`.
 pub(crate) fn rfc3339(time_ms: u64) -> String {
-    format!("{}.{:03}Z", leasehold_client::utc(time_ms)[..19].replace(' ', "T"), time_ms % 1_000)
+    format!("{}.{:03}Z", leasehold_admin::utc(time_ms)[..19].replace(' ', "T"), time_ms % 1_000)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
-use leasehold_client::Error;
+use leasehold_admin::Error;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;

@@ -9,7 +9,8 @@ use leasehold_types::{Address, BadField, ClusterId, Holder};
 
 use crate::random::{Random, SystemRandom};
 
-/// Configuration of a [`Client`](crate::Client) or an [`Admin`](crate::Admin).
+/// Configuration of a [`Client`](crate::Client). Set the fields that you need, and end with
+/// `..ClientConfig::default()`, because later versions can add fields.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,

@@ -9,8 +9,6 @@ use leasehold_types::{
 };
 
 /// Why a call failed. A refusal is a definite no, and a fault is no definite answer.
-///
-/// Only the calls of [`Admin`](crate::Admin) return the variants after [`Self::Lost`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A field has a value that is not allowed. Nothing was changed.
@@ -25,7 +23,9 @@ pub enum Error {
     /// The cluster no longer keeps the events after a revision, or has not reached it yet.
     #[error(transparent)]
     Watch(#[from] WatchRefusal),
-    /// The cluster refused its initialisation, or a change of its members.
+    /// The cluster refused its initialisation, or a change of its members. Only calls for operators
+    /// get this answer.
+    #[doc(hidden)]
     #[error(transparent)]
     Members(#[from] MembersRefusal),
     /// The server does not let this client make the request.
@@ -42,21 +42,6 @@ pub enum Error {
     /// The client itself considers the lease lost.
     #[error("the lease is lost ({0}), so the request was not applied; acquire a new lease")]
     Lost(LostReason),
-    /// One server gave no useful answer. The text says why.
-    #[error("{0}")]
-    NoAnswer(String),
-    /// The server is not a lease node, but for example a store.
-    #[error("not a lease node")]
-    WrongService,
-    /// An operation stood still for the request timeout. Repeating it completes what is left.
-    #[error("{0}")]
-    NoProgress(String),
-    /// The arguments do not fit the state of the servers. The text says what to do.
-    #[error("{0}")]
-    Usage(String),
-    /// An operation failed for another reason. The text says what to do.
-    #[error("{0}")]
-    Failed(String),
 }
 
 impl Error {
@@ -80,7 +65,7 @@ impl Error {
             Self::Members(refusal) => refusal.into(),
             Self::Denied(refusal) => refusal.into(),
             Self::Fault(fault) => fault.into(),
-            _ => return HashMap::new(),
+            Self::Closed | Self::Lost(_) => return HashMap::new(),
         };
         problem.metadata()
     }
@@ -96,11 +81,6 @@ impl Error {
             Self::Fault(fault) => fault.codes(),
             Self::Closed => return ("CLOSED", exit_code::OTHER),
             Self::Lost(_) => return ("LEASE_LOST", exit_code::LEASE_LOST),
-            Self::NoAnswer(_) => return ("NO_ANSWER", exit_code::UNAVAILABLE),
-            Self::WrongService => return ("WRONG_SERVER", exit_code::OTHER),
-            Self::NoProgress(_) => return ("NO_PROGRESS", exit_code::UNAVAILABLE),
-            Self::Usage(_) => return ("USAGE", exit_code::USAGE),
-            Self::Failed(_) => return ("FAILED", exit_code::OTHER),
         };
         (reason, exit_code)
     }
@@ -149,12 +129,13 @@ pub enum LostReason {
     Released,
 }
 
-pub(crate) fn outcome_unknown(why: impl Into<String>) -> Fault {
+/// The fault for a request that may have been applied.
+pub fn outcome_unknown(why: impl Into<String>) -> Fault {
     Fault::OutcomeUnknown { why: why.into() }
 }
 
 /// The fault for an invalid answer, which no Leasehold server sends.
-pub(crate) fn unreadable(bad: BadField) -> Fault {
+pub fn unreadable(bad: BadField) -> Fault {
     outcome_unknown(format!("the answer is not valid: {bad}"))
 }
 

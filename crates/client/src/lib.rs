@@ -106,11 +106,9 @@
 //! The client counts the time in which the machine was suspended, on Linux, macOS and Windows. So
 //! `check` refuses a lease that has expired while a laptop slept.
 //!
-//! # How it is built
+//! # Scope
 //!
-//! `transport` carries requests and retries them. `lease` and `store` are the clients of the two
-//! services, and `recipes` are built on leases. `admin` has the calls for operators: [`Admin`],
-//! and [`Inspector`] for the health and the history of a cluster.
+//! The `leasehold` command has the operations for operators, such as changes of members.
 //!
 //! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the
 //! runtime's threads, and any way to make a guard from a token.
@@ -120,12 +118,13 @@
     allow(unreachable_pub, reason = "what the fuzz targets need is reachable with their feature")
 )]
 
-mod admin;
 mod config;
 mod error;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+#[doc(hidden)]
+pub mod internal;
 mod lease;
 mod random;
 mod recipes;
@@ -134,39 +133,22 @@ mod store;
 mod tests;
 mod transport;
 
-pub use admin::change::Transfer;
-pub use admin::diagnosis::{Diagnosis, Verdict};
-pub use admin::handle::Admin;
-pub use admin::health::ServerKind;
-pub use admin::init::InitOptions;
-pub use admin::inspector::Inspector;
-pub use admin::inspector::findings::{Finding, Severity};
-pub use admin::inspector::health::{Estimate, Health, ServerHealth};
-pub use admin::inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
-pub use admin::membership::ClusterMembers;
-pub use admin::node::{Member, NodeReport, Role};
-pub use admin::store::{Adoption, MarkReset, OldestLease, PruneResult};
 pub use config::{ClientConfig, StoreConfig};
 pub use error::{Error, LostReason};
-pub use lease::acquire::{AcquireBuilder, TTL_DEFAULT};
+pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
 pub use lease::unary::{
     CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus, WaitingStatus,
 };
-pub use lease::validity::{LeaseState, Moment, Validity, proven_until};
+pub use lease::validity::{LeaseState, Moment};
 pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
-pub use leasehold_net::{
-    Channel, Connector, LoadError, Runtime, TcpConnector, TlsConnector, TlsFiles, Tokio,
-};
-pub use random::{Random, SystemRandom};
+pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFiles};
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
 pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
-pub use store::types::{
-    Entry, Mark, Mutation, ReadResult, StoreMismatch, StoreStatus, WriteResult,
-};
+pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
 
 /// Types shared by client, cluster and store: names, tokens, refusals and faults.
 pub use leasehold_types as types;

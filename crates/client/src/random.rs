@@ -11,7 +11,7 @@ pub trait Random: Send + Sync + Debug + 'static {
 
 /// The random generator of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SystemRandom;
+pub(crate) struct SystemRandom;
 
 impl Random for SystemRandom {
     /// # Panics

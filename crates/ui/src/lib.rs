@@ -21,7 +21,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use leasehold_client::{Admin, ClientConfig, Error, HistoryQuery, Inspector, TlsConnector};
+use leasehold_admin::{Admin, Error, HistoryQuery, Inspector};
+use leasehold_client::{ClientConfig, TlsConnector};
 use leasehold_host::{Incoming, serve_http};
 use leasehold_types::{AccessRefusal, BadField, FencingToken, Refusal};
 use parking_lot::Mutex;
@@ -85,14 +86,17 @@ struct Rejection {
 
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
+        use leasehold_client::Error::{BadField, Denied, Refused};
         let status = match &error {
-            Error::Denied(AccessRefusal::NotAuthenticated { .. }) => StatusCode::UNAUTHORIZED,
-            Error::Denied(_) => StatusCode::FORBIDDEN,
-            Error::BadField(_) => StatusCode::BAD_REQUEST,
-            Error::Refused(Refusal::NotHolder { .. }) => StatusCode::CONFLICT,
+            Error::Request(Denied(AccessRefusal::NotAuthenticated { .. })) => {
+                StatusCode::UNAUTHORIZED
+            }
+            Error::Request(Denied(_)) => StatusCode::FORBIDDEN,
+            Error::Request(BadField(_)) => StatusCode::BAD_REQUEST,
+            Error::Request(Refused(Refusal::NotHolder { .. })) => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status, reason: error.reason(), message: error.to_string() }
+        Self { status, reason: error.reason_and_exit_code().0, message: error.to_string() }
     }
 }
 

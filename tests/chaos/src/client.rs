@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_client::{
-    Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector, Tokio,
-};
+use leasehold_client::internal::Tokio;
+use leasehold_client::{Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector};
 use leasehold_history::Recorder;
 use leasehold_testkit::clients::{self, Habits, Journal, JournalFile, Prober, Worker};
 use tokio::signal::unix::{SignalKind, signal};

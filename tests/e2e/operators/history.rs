@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use leasehold_client::utc;
+use leasehold_admin::utc;
 use serde_json::Value;
 
 use super::{done, json, run, until_missed};

@@ -11,7 +11,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::store::v1 as store;
-use leasehold_client::Channel;
+use leasehold_client::internal::Channel;
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use tokio::sync::mpsc;

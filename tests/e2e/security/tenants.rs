@@ -8,7 +8,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
-use leasehold_client::Channel;
+use leasehold_client::internal::Channel;
 
 use super::{EVERYTHING, Files, channel};
 use crate::harness::wire::{self, acquire, definite, reason};

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use arbitrary::Arbitrary;
 use leasehold_api::Problem;
-use leasehold_client::Random;
 use leasehold_client::fuzz::{ClaimEvent, ClaimKey, Claims, Command, PushedGrant, Reply, Settings};
+use leasehold_client::internal::Random;
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, BadField, Caller, ClaimAnswer, EndReason, Fault, FencingToken, HeldBy, Holder,

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use arbitrary::Arbitrary;
 use leasehold_api::{duration_from_ms, duration_from_std, std_from_duration};
+use leasehold_client::LeaseState;
 use leasehold_client::fuzz::Timeouts;
-use leasehold_client::{LeaseState, Validity, proven_until};
+use leasehold_client::internal::{Validity, proven_until};
 use leasehold_clock::Reading;
 use leasehold_fence::{Admission, Floor, Mark};
 use leasehold_types::{FencingToken, LeaseTime, LeaseTtl, WaitLimit};

@@ -5,7 +5,7 @@
 //! protocol. Its world has one resource, two or three clients, a leader, a replaced leader, a
 //! replicated log, a network, clocks with different rates, and a fenced store. The code that ships
 //! makes all decisions: [`leasehold_core::LeaseState::apply`], [`leasehold_fence::Mark`] and
-//! [`leasehold_client::proven_until`]. Only what connects these three is modelled. Time moves in
+//! [`leasehold_client::internal::proven_until`]. Only what connects these three is modelled. Time moves in
 //! ticks of one second. Between two ticks, events happen in any order.
 //!
 //! Reading order: `config` (the limits of a world), `world` (a state), `action` and `step` (the

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use leasehold_client::{Moment, proven_until};
+use leasehold_client::Moment;
+use leasehold_client::internal::proven_until;
 use leasehold_clock::Reading;
 
 use crate::config::Config;

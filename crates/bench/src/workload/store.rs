@@ -13,8 +13,9 @@ use bytes::Bytes;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::pb::store::v1::{self as pb, Put, WriteRequest};
+use leasehold_client::internal::Channel;
 use leasehold_client::types::FencingToken;
-use leasehold_client::{Channel, Mutation, StoreClient, StoreConfig};
+use leasehold_client::{Mutation, StoreClient, StoreConfig};
 
 use super::renew::{Holder, hold_shares, release_all};
 use crate::error::Error;

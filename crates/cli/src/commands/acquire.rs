@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_client::{Client, Error, LeaseGuard, Moment, proven_until};
+use leasehold_client::internal::proven_until;
+use leasehold_client::{Client, Error, LeaseGuard, Moment};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
-use leasehold_client::{
-    ClusterMembers, Error, InitOptions, Member, StoreClient, StoreStatus, Transfer,
-};
+use leasehold_admin::{ClusterMembers, Error, InitOptions, Member, StoreMismatch, Transfer};
+use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_types::{Address, BadField, StoreRefusal};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -311,7 +310,7 @@ impl<'a> NewStore<'a> {
                 asked.await
             }
         };
-        Ok(Self { address, client: client.clone(), status })
+        Ok(Self { address, client: client.clone(), status: status.map_err(Error::from) })
     }
 
     /// A sentence that says so if the store has seen a token.
@@ -348,7 +347,7 @@ impl<'a> NewStore<'a> {
                 true => say(&format!("leasehold: the store {address} is bound to the cluster")),
                 false => say(&format!("leasehold: {address}: {}", StoreRefusal::Unbound)),
             }
-        } else if let Some(found) = status.mismatch(id, None) {
+        } else if let Some(found) = StoreMismatch::find(&status, id, None) {
             say(&format!("leasehold: the store {address} {}; {}", found.problem, found.remedy));
         }
         Ok(())

@@ -4,10 +4,8 @@ use std::io::{BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use leasehold_client::{
-    Adoption, Entry, MarkReset, Mutation, OldestLease, PruneResult, StoreClient, StoreStatus,
-    WriteResult,
-};
+use leasehold_admin::{Adoption, MarkReset, OldestLease, PruneResult};
+use leasehold_client::{Entry, Mutation, StoreClient, StoreStatus, WriteResult};
 use leasehold_store::{BACKUP_HEAD, BackupWriter, Config};
 use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;

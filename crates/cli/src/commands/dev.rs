@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
-use leasehold_client::InitOptions;
+use leasehold_admin::InitOptions;
 use rustix::process::{Signal, kill_process};
 use serde::Serialize;
 use tokio::process::Command;

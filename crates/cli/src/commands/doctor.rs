@@ -1,6 +1,6 @@
 //! `leasehold doctor`: checks a cluster and its stores, and says what to do.
 
-use leasehold_client::{Finding, Health, ServerHealth, Severity};
+use leasehold_admin::{Finding, Health, ServerHealth, Severity};
 use serde::Serialize;
 
 use crate::common::Common;

@@ -52,7 +52,7 @@ impl Show for Released<'_> {
 pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit, Failure> {
     let (token, admin) = (token(args.token)?, common.cluster_admin()?);
     let answer = admin.force_release(&args.name, token, &args.reason, args.work_stopped).await;
-    let revision = answer.map_err(|error| match error.exit_code() {
+    let revision = answer.map_err(|error| match error.reason_and_exit_code().1 {
         LEASE_LOST if !args.work_stopped => Failure {
             message: format!(
                 "no live lease has token {token}; if it has left a lock-delay, --work-stopped ends \

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_client::{Client, Error, ResourceStatus, WaitingStatus};
+use leasehold_admin::Error;
+use leasehold_client::{Client, ResourceStatus, WaitingStatus};
 use leasehold_types::{
     ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, PrincipalName, Standing, resource_of_slot,
 };

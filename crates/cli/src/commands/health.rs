@@ -1,6 +1,6 @@
 //! `leasehold health`: checks one server, for container engines and load balancers.
 
-use leasehold_client::{Error, ServerKind};
+use leasehold_admin::{Error, ServerKind};
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
@@ -26,7 +26,7 @@ pub(crate) struct HealthArgs {
 pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Failure> {
     let HealthArgs { address } = args;
     let kind = common.admin().health(address).await.map_err(|error| match error {
-        Error::BadField(bad) => Failure::usage(bad),
+        Error::Request(leasehold_client::Error::BadField(bad)) => Failure::usage(bad),
         why => Failure::new(UNAVAILABLE, "NOT_SERVING", format!("{address}: {why}")),
     })?;
     let only = vec![address.clone()];

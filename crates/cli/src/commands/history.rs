@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold_client::{ClaimRecord, History, HistoryQuery, rounded, utc};
+use leasehold_admin::{ClaimRecord, History, HistoryQuery, rounded, utc};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::resource_of_slot;
 use serde::Serialize;

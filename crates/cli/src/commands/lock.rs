@@ -5,7 +5,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::{Client, LeaseGuard, LeaseState, TTL_DEFAULT};
+use leasehold_client::internal::TTL_DEFAULT;
+use leasehold_client::{Client, LeaseGuard, LeaseState};
 
 use super::claim::{ClaimArgs, ClaimResult, ClaimTerms, KindArgs, NESTED, confirm};
 use crate::common::{Common, duration};

@@ -1,6 +1,7 @@
 //! `leasehold renew`: extends a lease.
 
-use leasehold_client::Error;
+use leasehold_admin::Error;
+use leasehold_client::Error as RequestError;
 use leasehold_types::{Fault, Standing};
 use serde::Serialize;
 
@@ -78,7 +79,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
 /// resource, too.
 fn unless_two_clusters<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Fault(Fault::OtherCluster { .. })) => Ok(None),
+        Err(Error::Request(RequestError::Fault(Fault::OtherCluster { .. }))) => Ok(None),
         read => read.map(Some),
     }
 }

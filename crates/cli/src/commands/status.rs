@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Diagnosis, Error, Member, NodeReport, StoreMismatch, StoreStatus, Verdict};
+use leasehold_admin::{Diagnosis, Error, Member, NodeReport, StoreMismatch, Verdict};
+use leasehold_client::StoreStatus;
 use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
@@ -228,12 +229,13 @@ fn show_store(
     cluster: Option<&str>,
     last_token: Option<u64>,
 ) -> Result<(), Failure> {
-    let failure = match cluster.and_then(|cluster| status.mismatch(cluster, last_token)) {
-        _ if status.cluster_id.is_empty() => Some(StoreRefusal::Unbound.into()),
-        found => found.map(|StoreMismatch { reason, problem, remedy }| {
-            Failure::new(OTHER, reason, format!("the store {problem}; {remedy}"))
-        }),
-    };
+    let failure =
+        match cluster.and_then(|cluster| StoreMismatch::find(&status, cluster, last_token)) {
+            _ if status.cluster_id.is_empty() => Some(StoreRefusal::Unbound.into()),
+            found => found.map(|StoreMismatch { reason, problem, remedy }| {
+                Failure::new(OTHER, reason, format!("the store {problem}; {remedy}"))
+            }),
+        };
     let (address, report) = (common.first_store(), Some(status));
     let error = failure.as_ref().map(|failure| failure.message.clone());
     common.output.show(&Store { kind: "store", address, reachable: true, report, error })?;

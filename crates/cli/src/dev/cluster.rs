@@ -9,9 +9,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use leasehold_client::{
-    Admin, Client, ClientConfig, InitOptions, NodeReport, StoreClient, StoreConfig,
-};
+use leasehold_admin::{Admin, InitOptions, NodeReport};
+use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
 use leasehold_types::StoreRefusal;
 use rustix::process::Pid;
 use tempfile::TempDir;

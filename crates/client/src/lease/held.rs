@@ -85,7 +85,7 @@ mod tests {
     use leasehold_net::Tokio;
 
     use super::*;
-    use crate::Validity;
+    use crate::internal::Validity;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 

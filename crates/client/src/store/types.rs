@@ -111,50 +111,11 @@ pub struct StoreStatus {
     pub database_id: u64,
 }
 
-/// Why a store does not fit its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreMismatch {
-    /// A stable word for programs: `WRONG_CLUSTER` or `STORE_AHEAD`.
-    pub reason: &'static str,
-    /// What is wrong, as the rest of a sentence that begins with the store.
-    pub problem: String,
-    /// What to do.
-    pub remedy: String,
-}
-
 impl StoreStatus {
     /// The highest token that the store has seen or refuses. Its cluster has issued this token,
     /// unless it was forged.
     pub fn last_known_token(&self) -> u64 {
         self.highest_token.max(self.floor.max(self.highest_prefix_floor).saturating_sub(1))
-    }
-
-    /// Compares a bound store with a cluster. `last_token` must be read after this status, because
-    /// the cluster can issue more tokens at any time.
-    pub fn mismatch(&self, cluster_id: &str, last_token: Option<u64>) -> Option<StoreMismatch> {
-        let (own, known) = (&self.cluster_id, self.last_known_token());
-        if !own.is_empty() && own != cluster_id {
-            return Some(StoreMismatch {
-                reason: "WRONG_CLUSTER",
-                problem: format!("belongs to cluster {own}, not to {cluster_id}"),
-                remedy: format!(
-                    "correct --store; if {own} is lost for ever, run `leasehold data adopt \
-                     {cluster_id}`"
-                ),
-            });
-        }
-        let last_token = last_token.filter(|last| known > *last)?;
-        Some(StoreMismatch {
-            reason: "STORE_AHEAD",
-            problem: format!(
-                "knows token {known}, but the cluster has issued only those up to {last_token}"
-            ),
-            remedy:
-                "the nodes may have gone back to snapshots, and would grant tokens twice: stop \
-                     them, and make a new cluster with `leasehold cluster restore`. Only if you \
-                     know that the token was forged or mistyped, run `leasehold data reset-mark`"
-                    .to_owned(),
-        })
     }
 }
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::internal::Validity;
 use crate::lease::claim::{ClaimEvent, GAP_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, PushedGrant, Reply};
-use crate::{Error, LostReason, Validity};
+use crate::{Error, LostReason};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{

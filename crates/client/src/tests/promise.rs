@@ -15,10 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Error;
+use crate::internal::{Random, Validity};
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, Reply};
-use crate::{Error, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,

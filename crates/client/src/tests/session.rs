@@ -471,7 +471,7 @@ async fn a_late_answer_on_a_stream_that_was_left_counts_from_its_own_attempt() {
     // The slow node answers nothing but the first renewal.
     cluster.harm(slow, |faults| (faults.slow, faults.mute) = (false, true));
     until("the bound moves on", || yes(guard.bound() != bound)).await;
-    assert_eq!(guard.bound(), crate::proven_until(sent, TTL));
+    assert_eq!(guard.bound(), crate::internal::proven_until(sent, TTL));
 }
 
 #[tokio::test]

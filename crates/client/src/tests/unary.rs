@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::fake_store::FakeStore;
+use super::support::fake_lease::FakeCluster;
 use super::support::{client, ms, until, within};
 use crate::lease::message::Command;
-use crate::{Admin, Client, ClientConfig, Error};
+use crate::{Client, ClientConfig, Error};
 use leasehold_types::{
     Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
     Revision, WaitLimit,
@@ -150,19 +149,6 @@ async fn a_free_resource_is_an_answer() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let state = client(cluster.endpoints(), &clock).get("r").await.unwrap();
     assert_eq!((state.resource.as_str(), state.lease), ("r", None));
-}
-
-#[tokio::test]
-async fn a_status_is_what_the_node_itself_says() {
-    let (cluster, _) = FakeCluster::start(2).await;
-    // Windows reports a refused connection only after 2 s.
-    let connect_timeout = Duration::from_secs(5);
-    let admin = Admin::new(ClientConfig { connect_timeout, ..ClientConfig::default() });
-    assert_eq!(admin.node_status(&cluster.endpoint(2)).await.unwrap().cluster_id, CLUSTER_ID);
-    let refused = Error::NoAnswer("connection refused".into());
-    assert_eq!(admin.node_status("127.0.0.1:1").await, Err(refused));
-    let (_store, address) = FakeStore::start().await;
-    assert_eq!(admin.node_status(&address).await, Err(Error::WrongService));
 }
 
 #[test]

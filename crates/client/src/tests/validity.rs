@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::{LeaseState, LostReason, Moment, Validity, proven_until};
+use crate::internal::{Validity, proven_until};
+use crate::{LeaseState, LostReason, Moment};
 use leasehold_clock::Reading;
 use leasehold_types::GrantProof;
 use proptest::prelude::*;

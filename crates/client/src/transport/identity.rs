@@ -376,7 +376,7 @@ fn commonest(seen: &Seen) -> Option<(&ClusterId, usize)> {
 
 /// The fault for the first address at which another cluster than `expected` has answered. Without
 /// `expected`, all must have answered for the same cluster. `seen` has addresses and cluster ids.
-pub(crate) fn find_conflict<'a>(
+pub fn find_conflict<'a>(
     mut expected: Option<&'a str>,
     mut seen: impl Iterator<Item = (impl Display, &'a str)>,
 ) -> Option<Fault> {

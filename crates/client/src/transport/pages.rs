@@ -7,7 +7,7 @@ use crate::error::outcome_unknown;
 pub(crate) const PAGE_SIZE: u32 = 1_000;
 
 /// Moves `page_token` to the next page. Returns false after the last one.
-pub(crate) fn next_page(page_token: &mut String, next: String) -> Result<bool, Fault> {
+pub fn next_page(page_token: &mut String, next: String) -> Result<bool, Fault> {
     // Without this check, a server that repeats a page would make the list endless.
     if !next.is_empty() && next <= *page_token {
         return Err(outcome_unknown("the server repeated a page of the list"));

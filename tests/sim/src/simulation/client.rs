@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use leasehold_client::{
-    Admin, Client, ClientConfig, Connector, LeaseGuard, Random, StoreClient, StoreConfig,
-};
+use leasehold_admin::Admin;
+use leasehold_client::internal::Random;
+use leasehold_client::{Client, ClientConfig, Connector, LeaseGuard, StoreClient, StoreConfig};
 use leasehold_raft::AsyncRuntime;
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;

@@ -1,6 +1,6 @@
 //! Random numbers from the seed.
 
-use leasehold_client::Random;
+use leasehold_client::internal::Random;
 use parking_lot::Mutex;
 
 use super::fingerprint::digest;

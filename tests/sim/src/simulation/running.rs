@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_client::Random;
+use leasehold_client::internal::Random;
 use leasehold_core::Settings;
 use leasehold_disk::{BootId, Disk, DiskId, RecordStream, StreamOptions};
 use leasehold_raft::{Execution, Limits, NodeConfig};

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_client::{Client, Random};
+use leasehold_client::Client;
+use leasehold_client::internal::Random;
 use leasehold_core::Settings;
 use leasehold_raft::{AsyncRuntime, Change, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;

@@ -13,7 +13,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_client::{Client, ClientConfig, LeaseGuard, Random, StoreClient, StoreConfig};
+use leasehold_client::internal::Random;
+use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient, StoreConfig};
 
 use super::calls::Dialler;
 use super::calm::clocks;

@@ -6,12 +6,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_admin::Admin;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1::AdoptRequest;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
-use leasehold_client::{Admin, Client, ClientConfig, Random, StoreClient, StoreConfig};
+use leasehold_client::internal::Random;
+use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
 use parking_lot::Mutex;

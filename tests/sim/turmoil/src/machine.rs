@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::Random;
+use leasehold_client::internal::Random;
 use leasehold_clock::{Clock, Reading};
 use parking_lot::Mutex;
 

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
-use leasehold_client::{LeaseGuard, Runtime};
+use leasehold_client::LeaseGuard;
+use leasehold_client::internal::Runtime;
 
 use leasehold_history::record::Record;
 

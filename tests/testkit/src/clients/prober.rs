@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::{Failure, Problem, duration_from_std, std_from_duration};
-use leasehold_client::Channel;
+use leasehold_client::internal::Channel;
 use leasehold_history::surely_valid_ns;
 use leasehold_types::{LeaseTtl, RequestId};
 use tonic::{Response, Status};

@@ -4,7 +4,8 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use leasehold_client::{Client, InitOptions, StoreClient};
+use leasehold_admin::InitOptions;
+use leasehold_client::{Client, StoreClient};
 use leasehold_clock::time_of_day;
 use rustix::process::Signal;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::Random;
+use crate::internal::Random;
 use leasehold_clock::{Clock, Reading};
 
 pub const fn ms(ms: u64) -> Duration {

@@ -18,9 +18,8 @@ use leasehold_api::duration_from_std;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
-use leasehold_client::{
-    Channel, Client, Error, LeaseGuard, Random, StoreClient, Watch, WatchEvent,
-};
+use leasehold_client::internal::{Channel, Random};
+use leasehold_client::{Client, Error, LeaseGuard, StoreClient, Watch, WatchEvent};
 use leasehold_core::Settings;
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Connector;

@@ -4,21 +4,16 @@
 use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use leasehold_client::internal::{call_store, next_page, store_of_cluster};
+use leasehold_client::{Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
-use leasehold_types::{
-    ClaimAnswer, Fault, Standing, StoreRefusal, check_prune_prefix, resource_of_slot,
-};
+use leasehold_types::{ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot};
 use serde::Serialize;
 use tonic::{Code, Response, Status};
 
-use crate::admin::handle::Admin;
-use crate::admin::membership::ClusterMembers;
 use crate::error::Error;
-use crate::lease::unary::Listing;
-use crate::store::client::StoreClient;
-use crate::store::types::StoreStatus;
-use crate::transport::channels::Link;
-use crate::transport::pages::next_page;
+use crate::handle::Admin;
+use crate::membership::ClusterMembers;
 
 /// A part of a backup may have several values of a megabyte.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
@@ -68,6 +63,47 @@ pub struct OldestLease {
     pub resource: String,
     /// Its holder.
     pub holder: String,
+}
+
+/// Why a store does not fit its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreMismatch {
+    /// A stable word for programs: `WRONG_CLUSTER` or `STORE_AHEAD`.
+    pub reason: &'static str,
+    /// What is wrong, as the rest of a sentence that begins with the store.
+    pub problem: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+impl StoreMismatch {
+    /// Compares a bound store with a cluster. `last_token` must be read after `store`, because
+    /// the cluster can issue more tokens at any time.
+    pub fn find(store: &StoreStatus, cluster_id: &str, last_token: Option<u64>) -> Option<Self> {
+        let (own, known) = (&store.cluster_id, store.last_known_token());
+        if !own.is_empty() && own != cluster_id {
+            return Some(Self {
+                reason: "WRONG_CLUSTER",
+                problem: format!("belongs to cluster {own}, not to {cluster_id}"),
+                remedy: format!(
+                    "correct --store; if {own} is lost for ever, run `leasehold data adopt \
+                     {cluster_id}`"
+                ),
+            });
+        }
+        let last_token = last_token.filter(|last| known > *last)?;
+        Some(Self {
+            reason: "STORE_AHEAD",
+            problem: format!(
+                "knows token {known}, but the cluster has issued only those up to {last_token}"
+            ),
+            remedy:
+                "the nodes may have gone back to snapshots, and would grant tokens twice: stop \
+                     them, and make a new cluster with `leasehold cluster restore`. Only if you \
+                     know that the token was forged or mistyped, run `leasehold data reset-mark`"
+                    .to_owned(),
+        })
+    }
 }
 
 impl Admin {
@@ -222,7 +258,7 @@ impl Admin {
         // The store refuses to show the mark if it belongs to another cluster, whose tokens say
         // nothing about it.
         let client = self.client()?;
-        let store = store.clone().with_cluster(Some(client.cluster_id().await?));
+        let store = store_of_cluster(store, client.cluster_id().await?);
         // Both are read before the lease is acquired. If they are still the same when the store
         // gets the call, it has accepted no token of a later lease. Otherwise it refuses the call.
         // Every key gives the mark.
@@ -256,24 +292,22 @@ async fn send_adopt(
     ask_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
 }
 
-/// Repeats the request only if it surely had no effect, because a second reset would be refused.
+/// Sends a request to any one of the stores.
 async fn ask_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
     store: &StoreClient,
     request: R,
     send: impl Fn(StoreAdminServiceClient<Channel>, R) -> Fut,
 ) -> Result<T, Error> {
-    // Stores with different databases are an error, because any of them can get the request.
-    store.database_id().await?;
-    let attempt = |link: Link| async {
-        let service = StoreAdminServiceClient::new(link.channel);
+    let attempt = |channel: Channel| async {
+        let service = StoreAdminServiceClient::new(channel);
         match send(service.max_decoding_message_size(MESSAGE_BYTES_MAX), request.clone()).await {
-            Ok(answer) => Ok(answer.into_inner()),
+            Ok(answer) => Ok(Ok(answer.into_inner())),
             // The store says why its engine does not have this call.
             Err(status) if status.code() == Code::Unimplemented && !status.message().is_empty() => {
-                Err(Error::Failed(status.message().to_owned()))
+                Ok(Err(Error::Failed(status.message().to_owned())))
             }
             Err(status) => Err(status.into()),
         }
     };
-    store.retrier().call(None, attempt, Fault::surely_not_applied).await
+    call_store(store, attempt).await?
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_api::pb::admin::v1::{DiagnoseRequest, DiagnoseResponse};
 use leasehold_api::pb::lease::v1::StatusResponse;
+use leasehold_client::{StoreClient, StoreConfig};
 use serde::Serialize;
 
 use super::findings::{Checks, Finding};
 use super::{Asked, Inspector, Target, newest_status, status_of};
-use crate::admin::node::Role;
-use crate::config::StoreConfig;
 use crate::error::Error;
-use crate::store::client::StoreClient;
+use crate::node::Role;
 
 /// The time between the two measurements of the clocks in [`Inspector::doctor`].
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -117,7 +116,10 @@ impl Inspector {
         let stores = join_all(stores.map(async |(Target { address, .. }, _)| {
             let (endpoints, cluster_id) = (vec![address.clone()], String::new());
             let config = StoreConfig { endpoints, cluster_id, ..self.admin.config.clone() };
-            (address, async { StoreClient::with(config)?.status().await }.await)
+            (
+                address,
+                async { StoreClient::with(config)?.status().await }.await.map_err(Error::from),
+            )
         }));
         // The stores come first, so that the cluster then knows every token that they have seen.
         let interval = self.admin.config.runtime.sleep(INTERVAL);
@@ -139,7 +141,7 @@ impl Inspector {
     ) -> Health {
         let answers = || all.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let errors = all.iter().filter_map(|(_, answer)| answer.as_ref().err());
-        let mut denials = errors.filter(|error| matches!(error, Error::Denied(_)));
+        let mut denials = errors.filter(|error| error.is_denial());
         let denial = denials.next().filter(|_| answers().next().is_none()).cloned();
         let mut checks = Checks::run(&self.admin.config, all, &servers);
         more(&mut checks);

@@ -8,22 +8,22 @@ use leasehold_types::Address;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 use tonic::Status;
 
-use crate::admin::handle::{Admin, bare};
 use crate::error::Error;
+use crate::handle::{Admin, bare};
 
 type Cause<'a> = &'a (dyn std::error::Error + 'static);
 
-pub(super) const NO_ANSWER: &str = "no answer";
+pub(crate) const NO_ANSWER: &str = "no answer";
 
 /// The error for an address that has not answered in time. Names a slow look-up.
-pub(super) fn silence(address: &str) -> Error {
+pub(crate) fn silence(address: &str) -> Error {
     let slowness = Address::new("address", bare(address)).ok().and_then(|it| slow_look_up(&it));
     Error::NoAnswer(slowness.map_or_else(|| NO_ANSWER.into(), |it| format!("{NO_ANSWER}: {it}")))
 }
 
 impl Admin {
     /// The error for a call that has failed: its innermost cause, and what to do about it.
-    pub(super) fn explain(&self, status: &Status) -> Error {
+    pub(crate) fn explain(&self, status: &Status) -> Error {
         let causes = || std::iter::successors(Some(status as Cause<'_>), |cause| cause.source());
         let innermost = causes().last().filter(|_| could_not_connect(status));
         let io_kind = innermost.and_then(|it| it.downcast_ref()).map(io::Error::kind);

@@ -7,14 +7,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState, HistoryRequest, HistoryResponse};
+use leasehold_client::internal::{find_conflict, unreadable};
 use leasehold_types::BadField;
 use serde::Serialize;
 
 use super::{Inspector, Service, Target};
-use crate::admin::handle::human;
-use crate::admin::unreachable::silence;
-use crate::error::{Error, unreadable};
-use crate::transport::identity::find_conflict;
+use crate::error::Error;
+use crate::handle::human;
+use crate::unreachable::silence;
 
 /// Answers whose times differ by more than this have different clocks.
 const CLOCKS_APART_MS: u64 = 5_000;
@@ -121,7 +121,7 @@ impl Inspector {
         let errors = || all.iter().filter_map(|(target, it)| Some((target, it.as_ref().err()?)));
         let Some(source) = best_node(&nodes, &query) else {
             let of_nodes = || errors().filter(|(target, _)| !target.is_store);
-            let refusal = of_nodes().find(|(_, error)| matches!(error, Error::Denied(_)));
+            let refusal = of_nodes().find(|(_, error)| error.is_denial());
             let each: Vec<_> =
                 of_nodes().map(|(it, why)| format!("{} ({why})", it.address)).collect();
             let silent = Error::NoAnswer(format!("no lease node answers: {}", each.join(", ")));

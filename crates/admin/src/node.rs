@@ -14,9 +14,9 @@ use leasehold_net::Channel;
 use serde::Serialize;
 use tonic::Code;
 
-use crate::admin::handle::Admin;
-use crate::admin::unreachable::silence;
 use crate::error::Error;
+use crate::handle::Admin;
+use crate::unreachable::silence;
 
 /// A disk or a link between nodes is named as slow from this time on, as in the logs of the nodes.
 const SLOW_US: u64 = 50_000;
@@ -25,7 +25,7 @@ const HANGS_US: u64 = 5_000_000;
 
 /// What a node does in its cluster. Shown in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Role(pub(super) NodeRole);
+pub struct Role(pub(crate) NodeRole);
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -144,16 +144,16 @@ impl NodeReport {
         self.leader_id == Some(self.node_id)
     }
 
-    pub(super) fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.role.0 == NodeRole::Removed
     }
 
-    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_voter)
     }
 
     /// Names this node's disk and links if they are slow, with the measured times.
-    pub(super) fn slowness(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn slowness(&self) -> impl Iterator<Item = String> {
         let links = self.members.iter().filter_map(|Member { node_id, name, .. }| {
             let took = self.round_trips_us.get(node_id)?;
             Some((format!("the round trip from {} to {name}", self.name), *took))
@@ -165,13 +165,13 @@ impl NodeReport {
     }
 
     /// The members that do not answer this node's calls.
-    pub(super) fn cannot_call(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn cannot_call(&self) -> impl Iterator<Item = &Member> {
         let others = self.members.iter().filter(|member| member.node_id != self.node_id);
         others.filter(|member| !self.round_trips_us.contains_key(&member.node_id))
     }
 
     /// Whether this node calls a member at another address than the member has now.
-    pub(super) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
+    pub(crate) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
         self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)
     }
 }
@@ -179,9 +179,9 @@ impl NodeReport {
 /// A node's status, and the connection on which it came. Further calls use this connection, because
 /// a new one needs another look-up, and a balancer may lead it to another node.
 #[derive(Clone, Debug)]
-pub(super) struct Contact {
-    pub(super) report: NodeReport,
-    pub(super) channel: Channel,
+pub(crate) struct Contact {
+    pub(crate) report: NodeReport,
+    pub(crate) channel: Channel,
 }
 
 impl Admin {
@@ -202,11 +202,11 @@ impl Admin {
     }
 
     /// Asks the node at `address`, without a time limit.
-    pub(super) async fn contact(&self, address: &str) -> Result<Contact, Error> {
+    pub(crate) async fn contact(&self, address: &str) -> Result<Contact, Error> {
         self.contact_on(self.channel(address)?).await
     }
 
-    pub(super) async fn contact_on(&self, channel: Channel) -> Result<Contact, Error> {
+    pub(crate) async fn contact_on(&self, channel: Channel) -> Result<Contact, Error> {
         match ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await {
             Ok(answer) => Ok(Contact { report: answer.into_inner().into(), channel }),
             Err(status) if status.code() == Code::Unimplemented => Err(Error::WrongService),
@@ -216,7 +216,7 @@ impl Admin {
 
     /// Commits an entry through a node, and checks that the node stores and applies entries itself.
     /// Returns how long the commit took, and updates the report.
-    pub(super) async fn test_node(&self, node: &mut Contact) -> Result<Duration, Error> {
+    pub(crate) async fn test_node(&self, node: &mut Contact) -> Result<Duration, Error> {
         let before = node.report.applied_index;
         let committed = self.test_commit(node.channel.clone()).await;
         let until = self.now() + straggler_wait(committed.clone().unwrap_or_default());
@@ -238,7 +238,7 @@ impl Admin {
 
     /// Commits a log entry through the node on `channel`, and returns how long that took. The entry
     /// renews a request id that no claim has, because that changes nothing and needs no right.
-    pub(super) async fn test_commit(&self, channel: Channel) -> Result<Duration, Error> {
+    pub(crate) async fn test_commit(&self, channel: Channel) -> Result<Duration, Error> {
         let id = self.config.random.draw().to_vec();
         let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
         let began = self.now();
@@ -249,6 +249,6 @@ impl Admin {
 
 /// How much longer to wait for stragglers, when the answers that decide a question have taken
 /// `measured`.
-pub(super) fn straggler_wait(measured: Duration) -> Duration {
+pub(crate) fn straggler_wait(measured: Duration) -> Duration {
     Duration::from_secs(1) + measured * 2
 }

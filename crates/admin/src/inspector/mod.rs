@@ -19,10 +19,10 @@ use leasehold_net::Channel;
 use parking_lot::Mutex;
 use tonic::{Code, Response, Status};
 
-use crate::admin::handle::{Admin, bare};
-use crate::admin::node::straggler_wait;
-use crate::admin::unreachable::silence;
 use crate::error::Error;
+use crate::handle::{Admin, bare};
+use crate::node::straggler_wait;
+use crate::unreachable::silence;
 use health::ClockSample;
 
 /// A connection is replaced after this many rounds without an answer. A slow one needs a few rounds

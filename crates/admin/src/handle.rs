@@ -5,21 +5,21 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_client::internal::outcome_unknown;
+use leasehold_client::{Client, ClientConfig};
 use leasehold_net::Channel;
 use leasehold_types::{Address, BadField, ClusterId};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
-use crate::admin::progress::Progress;
-use crate::config::ClientConfig;
-use crate::error::{Error, outcome_unknown};
-use crate::lease::client::Client;
+use crate::error::Error;
+use crate::progress::Progress;
 
 /// After this time without an answer, a second attempt starts beside the first.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
-pub(super) type AdminService = AdminServiceClient<Channel>;
+pub(crate) type AdminService = AdminServiceClient<Channel>;
 
 /// The calls for the operators of a cluster and its stores. Use it inside a tokio runtime.
 ///
@@ -27,7 +27,7 @@ pub(super) type AdminService = AdminServiceClient<Channel>;
 /// for clients, as `host:port` with or without a scheme.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    pub(super) config: ClientConfig,
+    pub(crate) config: ClientConfig,
     report: fn(&str),
 }
 
@@ -44,50 +44,50 @@ impl Admin {
         Self { report, ..self }
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> Progress {
         Progress::new(self.report, self.config.runtime.clone(), self.timeout())
     }
 
-    pub(super) fn client(&self) -> Result<Client, BadField> {
+    pub(crate) fn client(&self) -> Result<Client, BadField> {
         Client::new(self.config.clone())
     }
 
     /// The same handle, for the nodes of this cluster at these addresses.
-    pub(super) fn at(&self, endpoints: &[String], cluster_id: &str) -> Self {
+    pub(crate) fn at(&self, endpoints: &[String], cluster_id: &str) -> Self {
         let (endpoints, cluster_id) = (endpoints.to_vec(), cluster_id.to_owned());
         Self { config: ClientConfig { endpoints, cluster_id, ..self.config.clone() }, ..*self }
     }
 
     /// The same handle, bound to the cluster that answers at the endpoints.
-    pub(super) async fn identified(&self) -> Result<Self, Error> {
+    pub(crate) async fn identified(&self) -> Result<Self, Error> {
         Ok(self.at(&self.config.endpoints, self.client()?.cluster_id().await?.as_str()))
     }
 
-    pub(super) fn cluster_id(&self) -> Result<Option<ClusterId>, BadField> {
+    pub(crate) fn cluster_id(&self) -> Result<Option<ClusterId>, BadField> {
         ClusterId::if_told(&self.config.cluster_id)
     }
 
-    pub(super) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.config.request_timeout
     }
 
-    pub(super) fn now(&self) -> Instant {
+    pub(crate) fn now(&self) -> Instant {
         self.config.runtime.now()
     }
 
-    pub(super) async fn in_time<F: Future>(&self, future: F) -> Option<F::Output> {
+    pub(crate) async fn in_time<F: Future>(&self, future: F) -> Option<F::Output> {
         self.config.runtime.timeout(self.timeout(), future).await
     }
 
     /// A new connection, which is made at its first call.
-    pub(super) fn channel(&self, address: &str) -> Result<Channel, BadField> {
+    pub(crate) fn channel(&self, address: &str) -> Result<Channel, BadField> {
         let bad = |_| BadField::new("address", format!("{address:?}"), "host:port");
         let endpoint = Endpoint::from_shared(format!("http://{}", bare(address))).map_err(bad)?;
         Ok(self.config.connector.connect_lazily(endpoint))
     }
 
     /// The addresses that an endpoint stands for: one for each node behind a name.
-    pub(super) async fn addresses_of(&self, endpoint: &str) -> Vec<String> {
+    pub(crate) async fn addresses_of(&self, endpoint: &str) -> Vec<String> {
         let Ok(name) = Address::new("endpoint", bare(endpoint)) else {
             return vec![endpoint.to_owned()];
         };
@@ -95,7 +95,7 @@ impl Admin {
     }
 
     /// Waits for the answer to one call.
-    pub(super) async fn answer<T>(
+    pub(crate) async fn answer<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Error> {
@@ -106,7 +106,7 @@ impl Admin {
     /// A hedged request: starts further attempts at growing intervals, and returns the first
     /// result. Unlike a retry, it also returns a failure, because that is what an operator asks
     /// for.
-    pub(super) async fn hedged<F: Future>(&self, attempt: impl Fn() -> F) -> F::Output {
+    pub(crate) async fn hedged<F: Future>(&self, attempt: impl Fn() -> F) -> F::Output {
         let (mut attempts, mut interval) = (FuturesUnordered::new(), HEDGE_AFTER);
         loop {
             attempts.push(attempt());
@@ -120,12 +120,12 @@ impl Admin {
 }
 
 /// Removes the scheme from an address.
-pub(super) fn bare(address: &str) -> &str {
+pub(crate) fn bare(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, bare)| bare)
 }
 
 /// Formats a duration for people, rounded down to milliseconds.
-pub(super) fn human(duration: Duration) -> String {
+pub(crate) fn human(duration: Duration) -> String {
     let below_ms = Duration::from_nanos((duration.subsec_nanos() % 1_000_000).into());
     humantime::format_duration(duration - below_ms).to_string()
 }

@@ -4,15 +4,16 @@ use futures_util::StreamExt;
 use futures_util::future::ready;
 use futures_util::stream::FuturesUnordered;
 use leasehold_api::pb::admin::v1::{ChangeMembersRequest, ChangeMembersResponse, ListedNode};
+use leasehold_client::Error::Members;
 use leasehold_net::for_cluster;
 use leasehold_types::{ClusterId, MembersRefusal};
 use serde::Serialize;
 
-use crate::admin::handle::{Admin, AdminService};
-use crate::admin::node::{Contact, Member, NodeReport};
-use crate::admin::node_infos::NodeInfo;
-use crate::admin::progress::{Progress, passing};
 use crate::error::Error;
+use crate::handle::{Admin, AdminService};
+use crate::node::{Contact, Member, NodeReport};
+use crate::node_infos::NodeInfo;
+use crate::progress::{Progress, passing};
 
 /// A cluster and its members after an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -26,23 +27,23 @@ pub struct ClusterMembers {
 }
 
 /// The committed members of a cluster, as its leader has confirmed them.
-pub(super) struct Membership {
-    pub(super) leader: Contact,
-    pub(super) members: Vec<Member>,
+pub(crate) struct Membership {
+    pub(crate) leader: Contact,
+    pub(crate) members: Vec<Member>,
     /// The last nodes whose removal was begun, the oldest first.
-    pub(super) leavers: Vec<Member>,
+    pub(crate) leavers: Vec<Member>,
 }
 
 impl Membership {
-    pub(super) fn member(&self, node_id: u64) -> Option<&Member> {
+    pub(crate) fn member(&self, node_id: u64) -> Option<&Member> {
         self.members.iter().find(|member| member.node_id == node_id)
     }
 
-    pub(super) fn votes(&self, node_id: u64) -> bool {
+    pub(crate) fn votes(&self, node_id: u64) -> bool {
         self.member(node_id).is_some_and(|member| member.is_voter)
     }
 
-    pub(super) fn no_member(&self, text: &str) -> Error {
+    pub(crate) fn no_member(&self, text: &str) -> Error {
         Error::Usage(format!(
             "{text:?} is not a member of cluster {}; give the name, address or id of one of these: \
              {}",
@@ -51,19 +52,19 @@ impl Membership {
         ))
     }
 
-    pub(super) fn into_members(self, changed: bool) -> ClusterMembers {
+    pub(crate) fn into_members(self, changed: bool) -> ClusterMembers {
         ClusterMembers { cluster_id: self.leader.report.cluster_id, members: self.members, changed }
     }
 }
 
 impl Admin {
-    pub(super) async fn membership(&self, progress: &mut Progress) -> Result<Membership, Error> {
+    pub(crate) async fn membership(&self, progress: &mut Progress) -> Result<Membership, Error> {
         self.commit(&[], &[], progress).await
     }
 
     /// Repeats a change until the leader confirms that it is committed. The change names nodes by
     /// their ids, so that a retry cannot hit another node with the same name.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &self,
         add: &[NodeInfo],
         remove: &[u64],
@@ -101,9 +102,10 @@ impl Admin {
                 },
                 // A new leader has not heard from all members yet. An addition is half done by
                 // now, so it is not refused.
-                Err(error @ Error::Members(MembersRefusal::MajorityWouldBeLost { .. }))
-                    if refused_before.is_none_or(|at| since < at + self.timeout() / 2)
-                        || !add.is_empty() =>
+                Err(
+                    error @ Error::Request(Members(MembersRefusal::MajorityWouldBeLost { .. })),
+                ) if refused_before.is_none_or(|at| since < at + self.timeout() / 2)
+                    || !add.is_empty() =>
                 {
                     refused_since = refused_before.or(Some(since));
                     error.to_string()
@@ -127,7 +129,7 @@ impl Admin {
     }
 
     /// The first node that says that it leads. With a `cluster_id`, ignores other clusters.
-    pub(super) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<Contact> {
+    pub(crate) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<Contact> {
         let through = |endpoint| self.leader_through(endpoint, cluster_id);
         // Hedged, because the nodes may still name a leader that hangs.
         let endpoints = || self.config.endpoints.iter().map(String::as_str);
@@ -167,7 +169,7 @@ async fn first_found<T>(searches: FuturesUnordered<impl Future<Output = Option<T
     searches.filter_map(ready).next().await
 }
 
-pub(super) fn listing<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+pub(crate) fn listing<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     let each = members.into_iter().map(|Member { name, client_address, node_id, .. }| {
         format!("{name} ({client_address}, id {node_id})")
     });

@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::admin::v1::PingRequest;
+use leasehold_client::internal::find_conflict;
 use leasehold_net::Channel;
 use leasehold_types::{Fault, Refusal};
 
-use crate::admin::handle::{Admin, AdminService, bare, human};
-use crate::admin::node::{Contact, Member, NodeReport, straggler_wait};
-use crate::admin::unreachable::NO_ANSWER;
 use crate::error::Error;
-use crate::transport::identity::find_conflict;
+use crate::handle::{Admin, AdminService, bare, human};
+use crate::node::{Contact, Member, NodeReport, straggler_wait};
+use crate::unreachable::NO_ANSWER;
 
 /// A look-up, an answer or a commit that takes this long is named as slow.
 const SLOW: Duration = Duration::from_millis(200);
@@ -22,7 +22,7 @@ const SLOW: Duration = Duration::from_millis(200);
 /// choose one that is down or cut off.
 const ATTEMPTS: usize = 3;
 /// What to do about nodes that call each other at old addresses.
-pub(super) const MOVED: &str = "nodes have new addresses that the others do not know: run \
+pub(crate) const MOVED: &str = "nodes have new addresses that the others do not know: run \
     `leasehold cluster readdress` with the addresses of all nodes";
 /// What to do when the members that still have their disks are no majority.
 const MAJORITY_LOST: &str = "no member can be replaced without one; if the disks are lost for \
@@ -478,7 +478,7 @@ mod tests {
     use leasehold_api::pb::lease::v1::NodeRole;
 
     use super::*;
-    use crate::admin::node::Role;
+    use crate::node::Role;
 
     fn member(node_id: u64) -> Member {
         let (name, client_address) = (format!("node-{node_id}"), format!("lease-{node_id}:7100"));

@@ -7,9 +7,9 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::admin::handle::{Admin, human};
-use crate::admin::unreachable::silence;
 use crate::error::Error;
+use crate::handle::{Admin, human};
+use crate::unreachable::silence;
 
 /// The kind of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,15 +2,15 @@
 
 use futures_util::future::join_all;
 use leasehold_api::pb::admin::v1::ReaddressRequest;
+use leasehold_client::internal::{find_conflict, outcome_unknown};
 use leasehold_net::for_cluster;
 
-use crate::admin::handle::{Admin, AdminService};
-use crate::admin::membership::ClusterMembers;
-use crate::admin::node_infos::NodeInfos;
-use crate::admin::progress::{Progress, passing};
-use crate::admin::unreachable::NO_ANSWER;
-use crate::error::{Error, outcome_unknown};
-use crate::transport::identity::find_conflict;
+use crate::error::Error;
+use crate::handle::{Admin, AdminService};
+use crate::membership::ClusterMembers;
+use crate::node_infos::NodeInfos;
+use crate::progress::{Progress, passing};
+use crate::unreachable::NO_ANSWER;
 
 impl Admin {
     /// Tells the nodes at these addresses where the others listen now, and waits until the cluster

@@ -6,25 +6,25 @@ use futures_util::future::try_join_all;
 use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use tonic::Code;
 
-use crate::admin::handle::{Admin, AdminService, bare};
-use crate::admin::node::Member;
-use crate::admin::unreachable::silence;
 use crate::error::Error;
+use crate::handle::{Admin, AdminService, bare};
+use crate::node::Member;
+use crate::unreachable::silence;
 
 /// A node's answer, and the address at which it gave it.
-pub(super) type NodeInfo = (String, NodeInfoResponse);
+pub(crate) type NodeInfo = (String, NodeInfoResponse);
 
 /// The answers of several nodes.
 #[derive(Default)]
-pub(super) struct NodeInfos {
-    pub(super) answering: Vec<NodeInfo>,
+pub(crate) struct NodeInfos {
+    pub(crate) answering: Vec<NodeInfo>,
     /// The other addresses, each with the reason.
     silent: Vec<(String, Error)>,
 }
 
 impl NodeInfos {
     /// Lists the addresses that do not answer, apart from those of `members`.
-    pub(super) fn missing(&self, members: &[Member]) -> Option<String> {
+    pub(crate) fn missing(&self, members: &[Member]) -> Option<String> {
         let is_member = |at| members.iter().any(|member| member.client_address == bare(at));
         let missing = self.silent.iter().filter(|(address, _)| !is_member(address));
         let each: Vec<_> = missing.map(|(address, why)| format!("{address} ({why})")).collect();
@@ -32,7 +32,7 @@ impl NodeInfos {
     }
 
     /// The nodes that answer and are not among `members`.
-    pub(super) fn strangers(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
+    pub(crate) fn strangers(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
         let is_member = |id| members.iter().any(|member| member.node_id == id);
         self.answering.iter().filter(move |(_, node)| !is_member(node.node_id))
     }
@@ -41,10 +41,10 @@ impl NodeInfos {
 impl Admin {
     /// Fails if two addresses lead to the same node. Also fails if a node denies the call, because
     /// a retry cannot help.
-    pub(super) async fn node_infos(&self, addresses: &[String]) -> Result<NodeInfos, Error> {
+    pub(crate) async fn node_infos(&self, addresses: &[String]) -> Result<NodeInfos, Error> {
         let answers = try_join_all(addresses.iter().map(|address| async {
             match self.node_info(address).await {
-                Err(denied @ Error::Denied(_)) => Err(denied),
+                Err(error) if error.is_denial() => Err(error),
                 answer => Ok(answer),
             }
         }));
@@ -64,7 +64,7 @@ impl Admin {
         Ok(nodes)
     }
 
-    pub(super) async fn node_info(&self, address: &str) -> Result<NodeInfoResponse, Error> {
+    pub(crate) async fn node_info(&self, address: &str) -> Result<NodeInfoResponse, Error> {
         let ask = || async {
             let answer =
                 AdminService::new(self.channel(address)?).node_info(NodeInfoRequest {}).await;

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_client::Error as RequestError;
+use leasehold_client::internal::call_cluster;
 use leasehold_net::Channel;
 use leasehold_types::{Fault, FencingToken, Refusal, Revision, Standing};
 use tonic::{Response, Status};
 
-use crate::admin::handle::{Admin, AdminService};
-use crate::admin::node::NodeReport;
 use crate::error::Error;
-use crate::transport::identity::Purpose;
+use crate::handle::{Admin, AdminService};
+use crate::node::NodeReport;
 
 impl Admin {
     /// The settings of the cluster, written as in a config file.
@@ -71,7 +72,7 @@ impl Admin {
     /// Only one attempt at a time carries the request, because the second of two forced releases
     /// would be refused. An attempt first asks for the status, so a node that hangs holds up no
     /// other.
-    pub(super) async fn ask<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+    pub(crate) async fn ask<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
         &self,
         request: R,
         send: impl Fn(AdminService, R) -> Fut,
@@ -89,19 +90,19 @@ impl Admin {
             }
             let mut may_be_applied = may_be_applied.lock().await;
             let was_in_doubt = std::mem::replace(&mut *may_be_applied, true);
-            match send(AdminService::new(channel), request.clone()).await.map_err(Error::from) {
-                Err(Error::Refused(refusal @ Refusal::NotHolder { .. })) if was_in_doubt => {
-                    Err(Error::Failed(format!(
+            match send(AdminService::new(channel), request.clone()).await.map_err(Into::into) {
+                Err(RequestError::Refused(refusal @ Refusal::NotHolder { .. })) if was_in_doubt => {
+                    Ok(Err(Error::Failed(format!(
                         "an earlier attempt got no answer, and may have ended the lease: {refusal}"
-                    )))
+                    ))))
                 }
-                Err(Error::Fault(fault)) if fault.surely_not_applied() => {
+                Err(RequestError::Fault(fault)) if fault.surely_not_applied() => {
                     *may_be_applied = was_in_doubt;
                     Err(fault.into())
                 }
-                answer => answer.map(Response::into_inner),
+                answer => Ok(Ok(answer?.into_inner())),
             }
         };
-        self.client()?.call(Purpose::Read, attempt).await
+        call_cluster(&self.client()?, attempt).await?
     }
 }

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{Certificate, DiagnoseResponse};
 use leasehold_api::pb::lease::v1::{NodeRole, StatusResponse};
+use leasehold_client::internal::find_conflict;
+use leasehold_client::{ClientConfig, StoreStatus};
 use leasehold_types::exit_code;
 use serde::Serialize;
 
 use super::health::{Estimate, ServerHealth};
 use super::history::utc;
 use super::{Asked, Target, newest_status, status_of};
-use crate::admin::diagnosis::Verdict;
-use crate::admin::handle::human;
-use crate::config::ClientConfig;
+use crate::diagnosis::Verdict;
 use crate::error::Error;
-use crate::store::types::StoreStatus;
-use crate::transport::identity::find_conflict;
+use crate::handle::human;
+use crate::store::StoreMismatch;
 use Severity::{Failure, Warning};
 
 const MIB: u64 = 1 << 20;
@@ -438,7 +438,7 @@ impl<'a> Checks<'a> {
                 self.add(Warning, "store", name, texts);
             }
             Ok(store) => {
-                if let Some(found) = store.mismatch(cluster_id, Some(*last_token)) {
+                if let Some(found) = StoreMismatch::find(store, cluster_id, Some(*last_token)) {
                     let value = format!("{name} {}", found.problem);
                     let limit = format!("only the tokens of cluster {cluster_id}");
                     self.add(Failure, "store", name, [&value, &limit, &found.remedy]);

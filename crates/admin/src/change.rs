@@ -4,12 +4,12 @@
 use leasehold_api::pb::admin::v1::TransferLeaderRequest;
 use serde::Serialize;
 
-use crate::admin::handle::{Admin, AdminService, bare};
-use crate::admin::membership::{ClusterMembers, Membership, listing};
-use crate::admin::node::{Contact, Member, NodeReport};
-use crate::admin::node_infos::NodeInfo;
-use crate::admin::progress::{Progress, passing};
 use crate::error::Error;
+use crate::handle::{Admin, AdminService, bare};
+use crate::membership::{ClusterMembers, Membership, listing};
+use crate::node::{Contact, Member, NodeReport};
+use crate::node_infos::NodeInfo;
+use crate::progress::{Progress, passing};
 
 /// The result of [`Admin::transfer_leader`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoResponse};
+use leasehold_client::Error::Members;
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_types::MembersRefusal;
 
-use crate::admin::diagnosis::MOVED;
-use crate::admin::handle::{Admin, AdminService, human};
-use crate::admin::membership::{ClusterMembers, listing};
-use crate::admin::node::{Contact, Member, NodeReport, straggler_wait};
-use crate::admin::node_infos::{NodeInfo, NodeInfos};
-use crate::admin::progress::passing;
+use crate::diagnosis::MOVED;
 use crate::error::Error;
+use crate::handle::{Admin, AdminService, human};
+use crate::membership::{ClusterMembers, listing};
+use crate::node::{Contact, Member, NodeReport, straggler_wait};
+use crate::node_infos::{NodeInfo, NodeInfos};
+use crate::progress::passing;
 
 /// How many tokens an earlier cluster may have issued after the operator wrote down its last one.
 /// At 100,000 leases a second, this is enough for four months.
@@ -214,7 +215,7 @@ impl Admin {
         for (address, _) in &nodes {
             let mut node = AdminService::new(self.channel(address)?);
             match self.answer(node.init(request.clone())).await {
-                Err(Error::Members(MembersRefusal::HasVoted)) => {}
+                Err(Error::Request(Members(MembersRefusal::HasVoted))) => {}
                 answer => return answer.map(drop),
             }
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_client::Error::{Fault, Members};
 use leasehold_net::Runtime;
 use leasehold_types::MembersRefusal::{AlreadyInitialised, CannotJoin};
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The state of one operation, as a text for people.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     listener: fn(&str),
     runtime: Arc<dyn Runtime>,
     timeout: Duration,
@@ -25,12 +26,12 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(listener: fn(&str), runtime: Arc<dyn Runtime>, timeout: Duration) -> Self {
+    pub(crate) fn new(listener: fn(&str), runtime: Arc<dyn Runtime>, timeout: Duration) -> Self {
         let none = (String::new(), runtime.now());
         Self { listener, runtime, timeout, last: none.clone(), reported: none }
     }
 
-    pub(super) fn report(&mut self, state: String) {
+    pub(crate) fn report(&mut self, state: String) {
         let (now, (reported, at)) = (self.runtime.now(), &self.reported);
         let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         if words(reported) != words(&state) || *reported != state && now >= *at + REPORT_EVERY {
@@ -43,14 +44,14 @@ impl Progress {
     }
 
     /// Reports a state that may last for any time, and waits a moment.
-    pub(super) async fn pause(&mut self, state: String) {
+    pub(crate) async fn pause(&mut self, state: String) {
         self.report(state);
         self.runtime.sleep(LOOK_EVERY).await;
     }
 
     /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has
     /// lasted for the timeout.
-    pub(super) async fn wait(&mut self, state: String, since: Instant) -> Result<(), Error> {
+    pub(crate) async fn wait(&mut self, state: String, since: Instant) -> Result<(), Error> {
         self.report(state);
         let Self { last: (state, began), timeout, runtime, .. } = self;
         *began = since.min(*began);
@@ -66,9 +67,9 @@ impl Progress {
 }
 
 /// The text of an error that may pass without a change by the operator. Other errors are returned.
-pub(super) fn passing(error: Error) -> Result<String, Error> {
+pub(crate) fn passing(error: Error) -> Result<String, Error> {
     match error {
-        Error::Fault(_) | Error::Members(AlreadyInitialised { .. } | CannotJoin { .. }) => {
+        Error::Request(Fault(_) | Members(AlreadyInitialised { .. } | CannotJoin { .. })) => {
             Ok(error.to_string())
         }
         _ => Err(error),

@@ -1,0 +1,51 @@
+//! [`Error`], the error of every operation of this crate.
+
+use leasehold_types::exit_code;
+
+/// Why an operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A request was refused, or got no definite answer.
+    #[error(transparent)]
+    Request(leasehold_client::Error),
+    /// One server gave no useful answer. The text says why.
+    #[error("{0}")]
+    NoAnswer(String),
+    /// The server is not a lease node, but for example a store.
+    #[error("not a lease node")]
+    WrongService,
+    /// An operation stood still for the request timeout. Repeating it completes what is left.
+    #[error("{0}")]
+    NoProgress(String),
+    /// The arguments do not fit the state of the servers. The text says what to do.
+    #[error("{0}")]
+    Usage(String),
+    /// An operation failed for another reason. The text says what to do.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Error {
+    /// The stable name of the error, and the status with which a command exits after it.
+    pub fn reason_and_exit_code(&self) -> (&'static str, u8) {
+        match self {
+            Self::Request(error) => (error.reason(), error.exit_code()),
+            Self::NoAnswer(_) => ("NO_ANSWER", exit_code::UNAVAILABLE),
+            Self::WrongService => ("WRONG_SERVER", exit_code::OTHER),
+            Self::NoProgress(_) => ("NO_PROGRESS", exit_code::UNAVAILABLE),
+            Self::Usage(_) => ("USAGE", exit_code::USAGE),
+            Self::Failed(_) => ("FAILED", exit_code::OTHER),
+        }
+    }
+
+    pub(crate) const fn is_denial(&self) -> bool {
+        matches!(self, Self::Request(leasehold_client::Error::Denied(_)))
+    }
+}
+
+impl<E: Into<leasehold_client::Error>> From<E> for Error {
+    fn from(error: E) -> Self {
+        Self::Request(error.into())
+    }
+}

@@ -1,0 +1,35 @@
+//! The calls for operators, as methods of [`Admin`]. The [`Inspector`] shows the health and the
+//! history of a cluster.
+//!
+//! Each operation can be interrupted and repeated: it completes what is left. A change of members
+//! succeeds only when a leader has confirmed it as committed.
+
+mod change;
+mod cluster;
+mod diagnosis;
+mod error;
+mod handle;
+mod health;
+mod init;
+mod inspector;
+mod membership;
+mod node;
+mod node_infos;
+mod progress;
+mod readdress;
+mod store;
+mod unreachable;
+
+pub use change::Transfer;
+pub use diagnosis::{Diagnosis, Verdict};
+pub use error::Error;
+pub use handle::Admin;
+pub use health::ServerKind;
+pub use init::InitOptions;
+pub use inspector::Inspector;
+pub use inspector::findings::{Finding, Severity};
+pub use inspector::health::{Estimate, Health, ServerHealth};
+pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
+pub use membership::ClusterMembers;
+pub use node::{Member, NodeReport, Role};
+pub use store::{Adoption, MarkReset, OldestLease, PruneResult, StoreMismatch};

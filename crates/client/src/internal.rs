@@ -1,0 +1,40 @@
+//! For the other crates of Leasehold: the CLI, the calls for operators, and the simulator. This
+//! module can change with any version.
+
+pub use leasehold_net::{Channel, Runtime, Tokio};
+use leasehold_types::{ClusterId, Fault};
+
+use crate::error::Error;
+pub use crate::error::{outcome_unknown, unreadable};
+pub use crate::lease::acquire::TTL_DEFAULT;
+use crate::lease::client::Client;
+pub use crate::lease::validity::{Validity, proven_until};
+pub use crate::random::Random;
+use crate::store::client::StoreClient;
+use crate::transport::identity::Purpose;
+pub use crate::transport::identity::find_conflict;
+pub use crate::transport::pages::next_page;
+
+/// Calls any member of the client's cluster, and retries after each fault.
+pub async fn call_cluster<T, Fut: Future<Output = Result<T, Error>>>(
+    client: &Client,
+    attempt: impl Fn(Channel) -> Fut,
+) -> Result<T, Error> {
+    client.call(Purpose::Read, attempt).await
+}
+
+/// Calls any of the stores. Retries only if the call surely had no effect, because a second reset
+/// of a mark would be refused.
+pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
+    store: &StoreClient,
+    attempt: impl Fn(Channel) -> Fut,
+) -> Result<T, Error> {
+    // Stores with different databases are an error, because any of them can get the request.
+    store.database_id().await?;
+    store.retrier().call(None, |link| attempt(link.channel), Fault::surely_not_applied).await
+}
+
+/// The same client, for the tokens of this cluster.
+pub fn store_of_cluster(store: &StoreClient, cluster_id: ClusterId) -> StoreClient {
+    store.clone().with_cluster(Some(cluster_id))
+}
