@@ -86,6 +86,40 @@ pub enum Command {
     Pulse,
 }
 
+impl Command {
+    /// Upper bound of a command's size in a batch, without its names and lists.
+    pub const BASE_BYTES: usize = 64;
+
+    /// Whether the command keeps claims alive. Such commands have queues and limits of their own,
+    /// so that a flood of other commands ends no lease.
+    pub const fn is_renewal(&self) -> bool {
+        matches!(self, Self::Renew(_))
+    }
+
+    /// Upper bound of the command's size in a batch. Each item of a renewal counts like a command
+    /// of its own, because its answer is as large as that of a command.
+    pub fn bytes_at_most(&self) -> usize {
+        let variable = match self {
+            Self::Acquire(Acquire { resource, holder, terms, principal, .. }) => {
+                let names = resource.as_str().len() + holder.as_str().len();
+                names + principal.as_str().len() + terms.note.as_str().len()
+            }
+            Self::Renew(renew) => Self::BASE_BYTES * (renew.tokens.len() + renew.requests.len()),
+            Self::Release { resource, .. } | Self::ReleaseRest { resource, .. } => {
+                resource.as_str().len()
+            }
+            Self::SetNote { note, author, .. } => {
+                let rules = author.iter().flat_map(|author| &author.may_hold);
+                note.as_str().len() + rules.map(|resources| 2 + resources.len()).sum::<usize>()
+            }
+            // Two sets of settings.
+            Self::Configure(_) => 2 * Self::BASE_BYTES,
+            Self::Cancel { .. } | Self::Withdraw { .. } | Self::Pulse => 0,
+        };
+        Self::BASE_BYTES + variable
+    }
+}
+
 /// The caller that sets a note, with its rights. They travel through the log, because the request
 /// names no resource, and a follower may not know the claim yet.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -86,17 +86,7 @@ struct Lanes<I> {
 
 impl<I: Copy> Lanes<I> {
     fn lane_of(&mut self, command: &Command) -> &mut Line<I> {
-        match command {
-            Command::Renew(_) => &mut self.renewals,
-            Command::Acquire(_)
-            | Command::Release { .. }
-            | Command::ReleaseRest { .. }
-            | Command::Cancel { .. }
-            | Command::Withdraw { .. }
-            | Command::SetNote { .. }
-            | Command::Configure(_)
-            | Command::Pulse => &mut self.others,
-        }
+        if command.is_renewal() { &mut self.renewals } else { &mut self.others }
     }
 
     fn take(&mut self, limits: &Limits) -> Vec<Queued<I>> {

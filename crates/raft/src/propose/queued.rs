@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::{Command, Outcome};
-use leasehold_types::{Acquire, Fault, Renew, Source};
+use leasehold_types::{Fault, Renew, Source};
 use openraft_rt::Instant;
 
 use super::proposal::Reply;
@@ -74,7 +74,7 @@ impl<I: Copy> Queued<I> {
         before: Duration,
         reply: Reply,
     ) -> Self {
-        let bytes = bytes_at_most(&command);
+        let bytes = command.bytes_at_most();
         Self { command, waiter: Waiter { source, origin, since, before, reply, bytes } }
     }
 
@@ -82,43 +82,16 @@ impl<I: Copy> Queued<I> {
     /// answer for all parts. `None` for other commands, and if one of the two parts would be empty.
     pub(super) fn split_off(&mut self, bytes: usize) -> Option<Self> {
         let Command::Renew(renew) = &mut self.command else { return None };
-        let items = (bytes / FRAME).saturating_sub(1);
+        let items = (bytes / Command::BASE_BYTES).saturating_sub(1);
         if items == 0 || items >= renew.tokens.len() + renew.requests.len() {
             return None;
         }
         let tokens: Vec<_> = renew.tokens.drain(..items.min(renew.tokens.len())).collect();
         let requests = renew.requests.drain(..items - tokens.len()).collect();
-        self.waiter.bytes -= FRAME * items;
+        self.waiter.bytes -= Command::BASE_BYTES * items;
         let Waiter { source, origin, since, before, .. } = self.waiter;
         let reply = self.waiter.reply.split_off(items);
         let command = Command::Renew(Renew { tokens, requests, caller: renew.caller });
         Some(Self::new(command, source, origin, since, before, reply))
     }
-}
-
-/// Upper bound of a command's size in a batch, without the names of the resource and the holder.
-const FRAME: usize = 64;
-
-/// Upper bound of a command's size in a batch. Each item of a renewal counts like a command of its
-/// own, because its answer is as large as that of a command.
-fn bytes_at_most(command: &Command) -> usize {
-    let variable = match command {
-        Command::Acquire(acquire) => {
-            let Acquire { resource, holder, terms, principal, .. } = acquire;
-            let names = resource.as_str().len() + holder.as_str().len() + principal.as_str().len();
-            names + terms.note.as_str().len()
-        }
-        Command::Renew(renew) => FRAME * (renew.tokens.len() + renew.requests.len()),
-        Command::Release { resource, .. } | Command::ReleaseRest { resource, .. } => {
-            resource.as_str().len()
-        }
-        Command::SetNote { note, author, .. } => {
-            let rules = author.iter().flat_map(|author| &author.may_hold);
-            note.as_str().len() + rules.map(|resources| 2 + resources.len()).sum::<usize>()
-        }
-        // Two sets of settings.
-        Command::Configure(_) => 2 * FRAME,
-        Command::Cancel { .. } | Command::Withdraw { .. } | Command::Pulse => 0,
-    };
-    FRAME + variable
 }
