@@ -2,7 +2,7 @@
 
 use alloc::format;
 
-use leasehold_types::{BadField, LeaseTtl, LockDelay};
+use leasehold_types::{BadField, LeaseTtl, LockDelay, within};
 
 /// The limits of a cluster. They are replicated with the state and kept in every snapshot, because
 /// `apply` depends on them: if two nodes had different limits, their states would differ.
@@ -95,7 +95,8 @@ impl Settings {
             let allowed = format!("at most ttl_max ({})", self.ttl_max);
             return Err(BadField::new("ttl_min", format!("{}", self.ttl_min), allowed));
         }
-        within("stamp_interval_ms", self.stamp_interval_ms, 1, self.ttl_min.as_ms() / 4)
+        within("stamp_interval_ms", self.stamp_interval_ms, 1, self.ttl_min.as_ms() / 4)?;
+        Ok(())
     }
 
     /// Checks that a running cluster may change to these settings.
@@ -116,13 +117,6 @@ impl Settings {
         }
         Ok(())
     }
-}
-
-fn within(field: &'static str, value: u64, least: u64, most: u64) -> Result<(), BadField> {
-    if (least..=most).contains(&value) {
-        return Ok(());
-    }
-    Err(BadField::new(field, format!("{value}"), format!("{least} to {most}")))
 }
 
 #[cfg(test)]

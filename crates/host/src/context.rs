@@ -10,7 +10,6 @@ use leasehold_net::Reloaded;
 use leasehold_types::{AccessRefusal, Caller, Fault, RESOURCE_NAME_BYTES_MAX, Source};
 
 use crate::accept::call::CallInfo;
-use crate::repeats::ACT;
 
 /// Who calls, from where, and what the client may do. All requests of a stream share one context.
 #[derive(Clone, Debug)]
@@ -95,31 +94,6 @@ impl Context {
         Err(AccessRefusal::NotAllowed { principal, right, resource })
     }
 
-    /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are
-    /// never left out.
-    pub fn audit_act<T>(
-        &self,
-        what: &str,
-        resource: &str,
-        reason: &str,
-        outcome: &Result<T, impl Display>,
-    ) {
-        let outcome = outcome.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
-        // Both can quote a field that is as long as a message.
-        let (reason, outcome) = (format!("{reason:.1024}"), format!("{outcome:.1024}"));
-        let (principal, address) = self.identity();
-        tracing::info!(
-            name: ACT, target: "audit", %principal, address, resource, reason, outcome, "{what}"
-        );
-    }
-
-    /// Writes a line for the audit: an operator has begun something that takes long. If there are
-    /// many such lines, they are counted.
-    pub fn audit_progress(&self, what: &str, reason: &str) {
-        let ((principal, address), outcome) = (self.identity(), "under way");
-        tracing::info!(target: "audit", %principal, address, reason, outcome, "{what}");
-    }
-
     /// Writes a line for the audit: a request was refused. If there are many such lines, they are
     /// counted. Returns `reason`.
     pub fn audit_refusal<E: Display>(&self, reason: E) -> E {
@@ -128,7 +102,7 @@ impl Context {
         reason
     }
 
-    fn identity(&self) -> (impl Display, impl tracing::Value) {
+    pub(crate) fn identity(&self) -> (impl Display, impl tracing::Value) {
         (&self.call.principal, self.call.address.map(tracing::field::display))
     }
 

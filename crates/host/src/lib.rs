@@ -10,6 +10,7 @@
 //! * **Clients cannot fill a disk with log lines.**
 
 mod accept;
+mod act;
 mod common_services;
 mod config;
 mod connect;
@@ -23,7 +24,6 @@ mod protection;
 mod repeats;
 mod security;
 mod stderr;
-mod stopping;
 mod task;
 mod tls;
 pub mod unary;
@@ -35,11 +35,12 @@ pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
 pub use accept::source::Remote;
 pub use accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 pub use accept::work::requeue;
+pub use act::Act;
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
     BadConfig, ConfigError, ConfigSources, config_text, data_directory, host_name, listen_address,
-    load_config, parse_config, public_address, required, within,
+    load_config, parse_config, public_address, required,
 };
 pub use context::Context;
 pub use files::{TooFewFiles, connections_within_files, raise_open_files};
@@ -51,7 +52,6 @@ pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_files};
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};
-pub use stopping::{Stopper, Stopping, stopping};
 pub use task::{TaskFailure, supervise};
 pub use tls::ending::EndingCertificates;
 pub use tls::server::TlsServer;

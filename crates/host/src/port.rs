@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpIncoming;
 
 use crate::accept::routes::Routes;
 use crate::accept::serve::{Incoming, PortOptions, serve};
 use crate::connect;
-use crate::stopping::{Stopper, stopping};
 use crate::tls::server::TlsServer;
 
 /// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The
@@ -88,7 +88,7 @@ pub struct PortEnded {
 #[derive(Debug)]
 pub struct Port {
     name: &'static str,
-    stopper: Stopper,
+    stopping: CancellationToken,
     // Always one task. It is in a set, because dropping the set aborts the task.
     task: JoinSet<()>,
 }
@@ -101,13 +101,13 @@ impl Port {
         connections: Incoming,
         options: PortOptions,
     ) -> Self {
-        let (stopper, signal) = stopping();
+        let stopping = CancellationToken::new();
         let mut task = JoinSet::new();
-        let shutdown = async move { signal.begun().await }.boxed();
+        let shutdown = stopping.clone().cancelled_owned().boxed();
         let gateway =
             (!options.members_only).then(|| connect::gateway(routes.clone(), connections.status()));
         task.spawn(serve(routes, gateway, connections, options, shutdown));
-        Self { name, stopper, task }
+        Self { name, stopping, task }
     }
 
     /// Waits until the port is no longer served, which happens only after a failure.
@@ -121,7 +121,7 @@ impl Port {
     /// Stops accepting connections and waits for the calls under way. Returns false if that takes
     /// too long.
     pub async fn drain(mut self, within: Duration) -> bool {
-        self.stopper.begin();
+        self.stopping.cancel();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()
     }
 }

@@ -1,6 +1,6 @@
 //! A named limit with its value.
 
-use leasehold_types::{BadField, Fault, LimitReached};
+use leasehold_types::{BadField, Fault, LimitReached, within};
 
 /// A row of the [`table`](crate::table), with its default or with a configured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +30,7 @@ impl Limit {
     /// [`BadField`] if the table does not allow the value.
     pub fn configured(self, value: usize) -> Result<Self, BadField> {
         let (least, most) = self.range;
-        match (least..=most).contains(&value) {
-            true => Ok(self.with(value)),
-            false => Err(BadField::new(self.name, value.to_string(), format!("{least} to {most}"))),
-        }
+        Ok(self.with(within(self.name, value, least, most)?))
     }
 
     /// The part of this limit that one caller may use: half, rounded up.

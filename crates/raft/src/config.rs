@@ -5,6 +5,7 @@ pub(crate) mod timing;
 
 use leasehold_core::{LeaseState, Settings};
 use leasehold_disk::{DiskId, StreamOptions};
+use leasehold_limits::NodeLimits;
 use leasehold_types::{Address, BadField, Name, NodeId};
 
 use self::execution::Execution;
@@ -66,23 +67,14 @@ impl From<Vec<Member>> for ClusterInit {
 /// immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Commands in one batch. One batch becomes one log entry.
-    pub batch_commands_max: usize,
-    /// Bytes of one batch.
-    pub batch_bytes_max: usize,
-    /// Batches that are proposed and not yet applied. The default of four keeps disk and network
-    /// busy at the same time.
-    pub batches_in_flight_max: usize,
-    /// Commands waiting in each of the two queues: one for renewals, one for all other commands.
-    pub queue_commands_max: usize,
-    /// Bytes waiting in each of the two queues.
-    pub queue_bytes_max: usize,
+    /// The limits that an operator sets. This crate uses those for batches and queues.
+    pub configured: NodeLimits,
     /// On a follower: batches that are forwarded to the leader and not yet answered.
     pub forwards_in_flight_max: usize,
     /// Bytes of one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// Bytes of the largest message that a peer may send. At least one append of 1 MiB plus one
-    /// batch. The answers to a batch of renewals must fit too, and they are larger than the batch.
+    /// batch. The answers to a batch of renewals must fit too: 5,000 claims can take 3 MiB.
     pub message_bytes_max: usize,
     /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags
     /// further gets an error.
@@ -101,15 +93,17 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        Self::from(&NodeLimits::default())
+    }
+}
+
+impl From<&NodeLimits> for Limits {
+    fn from(configured: &NodeLimits) -> Self {
         Self {
-            batch_commands_max: 4096,
-            batch_bytes_max: 256 * KIB,
-            batches_in_flight_max: 4,
-            queue_commands_max: 65_536,
-            queue_bytes_max: 16 * MIB,
+            configured: configured.clone(),
             forwards_in_flight_max: 4,
             snapshot_chunk_bytes: 256 * KIB,
-            message_bytes_max: 8 * MIB,
+            message_bytes_max: 16 * MIB,
             feed_lag_max: 4096,
             segment_bytes: DISK_DEFAULTS.segment_bytes,
             segment_step_bytes: DISK_DEFAULTS.step_bytes,
@@ -185,10 +179,11 @@ impl Limits {
     /// Checks that a queue holds a whole batch. The table of `leasehold-limits` has the range of
     /// each value that an operator can set.
     pub fn check(&self) -> Result<(), BadField> {
-        if self.queue_bytes_max >= self.batch_bytes_max {
+        let NodeLimits { queue_bytes_max, batch_bytes_max, .. } = self.configured;
+        if queue_bytes_max >= batch_bytes_max {
             return Ok(());
         }
-        let allowed = format!("{} or more", self.batch_bytes_max);
-        Err(BadField::new("limits.queue_bytes_max", self.queue_bytes_max.to_string(), allowed))
+        let allowed = format!("{batch_bytes_max} or more");
+        Err(BadField::new("limits.queue_bytes_max", queue_bytes_max.to_string(), allowed))
     }
 }

@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1::lease_service_server::SERVICE_NAME as SERVICE;
-use leasehold_host::{Stopping, end_health_checks};
+use leasehold_host::end_health_checks;
 use leasehold_raft::{Member, Node, NodeStatus, Watched};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
@@ -33,7 +34,7 @@ impl From<&NodeStatus> for Cluster {
 pub(crate) async fn follow(
     node: Node,
     health: HealthReporter,
-    stopping: Stopping,
+    stopping: CancellationToken,
     cluster: watch::Sender<Cluster>,
     recorder: Arc<Recorder>,
 ) {
@@ -55,7 +56,7 @@ pub(crate) async fn follow(
         tokio::select! {
             biased;
             changed = status.changed() => if changed.is_err() { break },
-            () = stopping.begun() => break,
+            () = stopping.cancelled() => break,
         }
     }
     if node.was_removed() {

@@ -18,7 +18,7 @@ use leasehold_access::Right;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
-use leasehold_host::{Context, Monitor, Protection, Stopping};
+use leasehold_host::{Context, Monitor, Protection};
 use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
@@ -27,6 +27,7 @@ use leasehold_types::{
     Holder, Name, Refusal, RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch::Receiver;
+use tokio_util::sync::CancellationToken;
 
 use crate::config::TimingSection;
 use crate::history::History;
@@ -113,7 +114,7 @@ pub(crate) struct Pipeline {
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) history: Arc<History>,
     pub(crate) waiting_room: WaitingRoom,
-    pub(crate) stopping: Stopping,
+    pub(crate) stopping: CancellationToken,
     pub(crate) protection: Protection,
     pub(crate) cluster: Receiver<Cluster>,
     pub(crate) limits: NodeLimits,
@@ -330,7 +331,7 @@ impl Pipeline {
 
     /// Fails if the node is shutting down, or was removed from its cluster.
     pub(crate) fn refuse_when_stopping(&self) -> Result<(), Fault> {
-        if !self.stopping.is_on() {
+        if !self.stopping.is_cancelled() {
             return Ok(());
         }
         if !self.node.was_removed() {

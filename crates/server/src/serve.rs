@@ -83,7 +83,7 @@ fn run(
             None => {}
             Some(ServeError::Failed(removed @ NodeFailure::Removed)) => {
                 tracing::warn!("{removed}");
-                running.stopper.begin();
+                running.stopping.token().cancel();
                 shutdown.await;
             }
             Some(error) => {
@@ -114,7 +114,7 @@ impl Running {
     async fn stop_after(self, error: &ServeError) {
         tracing::error!(error = error as &dyn std::error::Error, "stopping after a failure");
         self.monitor.begin_stop();
-        self.stopper.begin();
+        self.stopping.token().cancel();
         if tokio::time::timeout(FAILED_STOPS, self.node.shutdown()).await.is_err() {
             tracing::warn!("the failed node did not stop in time");
         }
@@ -126,7 +126,7 @@ impl Running {
         if !self.node.hand_over_leadership().await {
             tracing::warn!("leadership was not handed over in time");
         }
-        self.stopper.begin();
+        self.stopping.token().cancel();
         if !self.clients.drain(drain).await {
             tracing::warn!(?drain, "some calls did not end within the drain time");
         }

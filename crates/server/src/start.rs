@@ -6,18 +6,19 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_disk::{Disk, Identity};
 use leasehold_host::{
-    DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, Stopper, Stopping,
-    TaskFailure, common_services, connections_within_files, supervise,
+    DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, TaskFailure,
+    common_services, connections_within_files, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
 use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
-use leasehold_raft::{Change, Node, NodeConfig, grpc};
+use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use crate::client_threads::ClientThreads;
-use crate::config::{Config, raft_limits};
+use crate::config::Config;
 use crate::error::ServeError;
 use crate::grpc::with_services;
 use crate::history::History;
@@ -50,7 +51,8 @@ pub(crate) struct Running {
     pub(crate) clients: Port,
     pub(crate) peers: Port,
     pub(crate) tasks: JoinSet<TaskFailure>,
-    pub(crate) stopper: Stopper,
+    /// Also ends the streams of clients if the node is dropped.
+    pub(crate) stopping: DropGuard,
     pub(crate) monitor: Arc<Monitor>,
     /// The history, and the disk and the incarnation with which it is saved.
     pub(crate) history: (Arc<History>, Arc<dyn Disk>, u64),
@@ -89,7 +91,7 @@ pub(crate) async fn start(
     }
     let peers = serve_peers(&node, config, listeners.peer);
 
-    let (stopper, stopping) = leasehold_host::stopping();
+    let stopping = CancellationToken::new();
     let (health, routes) = common_services();
     let shown = Shown { monitor: monitor.clone(), history: history.clone(), health };
     let (pipeline, background) =
@@ -118,7 +120,7 @@ pub(crate) async fn start(
         clients,
         peers,
         tasks,
-        stopper,
+        stopping: stopping.drop_guard(),
         monitor,
         history: (history, disk, incarnation),
     })
@@ -135,7 +137,7 @@ pub(crate) async fn start_node(
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
     let incarnation = identity.start.incarnation;
     let timing = config.timing.of_raft();
-    let limits = raft_limits(&config.limits);
+    let limits = Limits::from(&config.limits);
     let transport = grpc::transport(connector, &timing, &limits);
     let node_config = NodeConfig {
         cluster_name: config.cluster_name.clone(),
@@ -156,7 +158,7 @@ pub(crate) async fn start_node(
 /// replay must fit. A replay has about as many entries as there are between two snapshots.
 fn feed_capacity(config: &Config) -> usize {
     let replayed = config.snapshots.entries.min(REPLAY_MAX) as usize;
-    raft_limits(&config.limits).feed_lag_max + replayed
+    Limits::from(&config.limits).feed_lag_max + replayed
 }
 
 fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
@@ -166,11 +168,11 @@ fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
         streams_per_connection_max: PEER_STREAMS_MAX,
         keepalive,
         keepalive_timeout: keepalive,
-        message_bytes_max: MESSAGE_BYTES.with(raft_limits(&config.limits).message_bytes_max),
+        message_bytes_max: MESSAGE_BYTES.with(Limits::from(&config.limits).message_bytes_max),
         members_only: true,
         access: None,
     };
-    let service = grpc::peer_service(node, &raft_limits(&config.limits));
+    let service = grpc::peer_service(node, &Limits::from(&config.limits));
     Port::open("peers", Routes::default().add_service(service), connections, options)
 }
 
@@ -204,7 +206,7 @@ fn pipeline(
     incarnation: u64,
     changes: broadcast::Receiver<Change>,
     config: &Config,
-    stopping: &Stopping,
+    stopping: &CancellationToken,
     protection: Protection,
     Shown { monitor, history, health }: Shown,
 ) -> (Arc<Pipeline>, [Background; 4]) {
@@ -274,13 +276,13 @@ pub fn lease_service(
     node: Node,
     changes: broadcast::Receiver<Change>,
     config: &Config,
-    stopping: &Stopping,
     protection: Protection,
 ) -> (Routes, [BoxFuture<'static, ()>; 4]) {
     let prefixes = config.monitor.prefixes.clone();
     let monitor = Monitor::new(DaemonKind::Node, prefixes, node.clock().clone());
     let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
     let shown = Shown { monitor, history, health: health_reporter().0 };
-    let (pipeline, background) = pipeline(&node, 1, changes, config, stopping, protection, shown);
+    let never = CancellationToken::new();
+    let (pipeline, background) = pipeline(&node, 1, changes, config, &never, protection, shown);
     (with_services(Routes::default(), pipeline), background.map(|(_, task)| task))
 }

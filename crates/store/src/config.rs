@@ -8,13 +8,13 @@ use leasehold_fence::Floor;
 use leasehold_host::{
     BadConfig, ConfigError, ConfigSources, HttpSection, LogConfig, LogFormat, LogSection,
     MonitorConfig, PortSecurity, TlsSection, check_files, config_text, data_directory,
-    listen_address, load_config, parse_config, required, within,
+    listen_address, load_config, parse_config, required,
 };
 use leasehold_limits::Limit;
 use leasehold_limits::table::{
     STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
 };
-use leasehold_types::{BadField, ClusterId};
+use leasehold_types::{BadField, ClusterId, within};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::redb::open::Options;

@@ -10,13 +10,13 @@ use leasehold_clock::MachineClock;
 use leasehold_host::{
     CannotListen, DaemonKind, Incoming, Monitor, MonitorError, Port, PortEnded, PortOptions,
     Protection, TooFewFiles, common_services, connections_within_files, end_health_checks, listen,
-    stopping,
 };
 use leasehold_limits::table::{
     STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
 };
 use leasehold_net::LoadError;
 use leasehold_types::{Fault, Source, StoreRefusal};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::{Config, EngineConfig};
@@ -179,7 +179,8 @@ fn serve_port<'a>(
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), ServeError>> {
     async move {
-        let (stopper, stopping) = stopping();
+        let stopping = CancellationToken::new();
+        let stop_on_drop = stopping.clone().drop_guard();
         let (health, routes) = common_services();
         health.set_serving::<DataServer>().await;
         let options = PortOptions {
@@ -207,7 +208,7 @@ fn serve_port<'a>(
         }
         monitor.begin_stop();
         end_health_checks(health, SERVICE_NAME).await;
-        stopper.begin();
+        drop(stop_on_drop);
         if !port.drain(DRAIN_MAX).await {
             warn!(after = ?DRAIN_MAX, "dropping calls that are still open");
         }

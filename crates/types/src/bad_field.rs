@@ -1,6 +1,7 @@
 //! The error for a value that its field does not allow.
 
 use alloc::borrow::Cow;
+use alloc::format;
 use alloc::string::String;
 
 use crate::table::{Codes, Facts, FindFact, GrpcStatus, NEVER, NOT_APPLIED, exit_code};
@@ -20,6 +21,20 @@ pub struct BadField {
     pub allowed: Cow<'static, str>,
 }
 
+/// Returns `got` if it is from `least` to `most`.
+///
+/// # Errors
+/// [`BadField`] with the allowed range.
+pub fn within<T>(field: &'static str, got: T, least: T, most: T) -> Result<T, BadField>
+where
+    T: PartialOrd + core::fmt::Debug,
+{
+    match got >= least && got <= most {
+        true => Ok(got),
+        false => Err(BadField::new(field, format!("{got:?}"), format!("{least:?} to {most:?}"))),
+    }
+}
+
 impl BadField {
     /// Takes the field's name, the value received, and what is allowed.
     pub fn new(
@@ -33,7 +48,7 @@ impl BadField {
     /// The same error for a field nested in `parent`. Its name becomes `parent.field`.
     #[must_use]
     pub fn inside(self, parent: &str) -> Self {
-        let field = alloc::format!("{parent}.{}", self.field);
+        let field = format!("{parent}.{}", self.field);
         Self { field: field.into(), ..self }
     }
 

@@ -29,7 +29,7 @@ mod table;
 mod terms;
 mod text;
 
-pub use bad_field::BadField;
+pub use bad_field::{BadField, within};
 pub use caller::{Caller, ConnectionTag, Source};
 pub use causes::with_causes;
 pub use claim::{Acquire, ClaimAnswer, Event, EventDetails, EventKind, Renew, Standing};

@@ -9,7 +9,6 @@ pub(crate) mod variables;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -141,17 +140,6 @@ pub fn config_text(raw: &impl Serialize) -> String {
 pub fn required<T>(key: &'static str, value: Option<T>) -> Result<T, BadField> {
     let allowed = || format!("a value in the config file, or in {}", variable_name(key));
     value.ok_or_else(|| BadField::new(key, "nothing", allowed()))
-}
-
-/// Checks that `got` is from `least` to `most`.
-pub fn within<T>(field: &'static str, got: T, least: T, most: T) -> Result<T, BadField>
-where
-    T: PartialOrd + Display + Copy,
-{
-    match got >= least && got <= most {
-        true => Ok(got),
-        false => Err(BadField::new(field, got.to_string(), format!("{least} to {most}"))),
-    }
 }
 
 /// Parses an address to listen on. Port 0 takes any free port.

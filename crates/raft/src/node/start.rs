@@ -222,7 +222,7 @@ async fn start<RT: AsyncRuntime>(
     log_cluster(&replica.peers.auth);
 
     // Start the tasks.
-    let queue = Arc::new(Queue::new(limits.clone()));
+    let queue = Arc::new(Queue::new(limits.configured.clone()));
     let read_points = Arc::new(ReadPoints { replica: replica.clone(), queue: queue.clone() });
     let elections = Arc::new(Elections::new(replica.clone()));
     let members = Arc::new(Members {

@@ -233,7 +233,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     fn until_next_batch(&self) -> Duration {
         match (self.proposing, self.proposed) {
             (0, _) | (_, None) => Duration::ZERO,
-            (others, _) if others >= self.limits.batches_in_flight_max => Duration::MAX,
+            (others, _) if others >= self.limits.configured.batches_in_flight_max => Duration::MAX,
             (_, Some(last)) => {
                 BETWEEN_BATCHES.saturating_sub(RT::Instant::now().saturating_duration_since(last))
             }

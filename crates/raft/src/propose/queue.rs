@@ -11,14 +11,12 @@
 use std::time::Duration;
 
 use leasehold_core::Command;
-use leasehold_limits::table::{QUEUE_BYTES, QUEUE_COMMANDS};
-use leasehold_limits::{FairQueue, TURN_BYTES};
+use leasehold_limits::{FairQueue, NodeLimits, TURN_BYTES};
 use leasehold_types::Fault;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::queued::{Origin, Queued, Waiter};
-use crate::config::Limits;
 
 /// The most bytes of renewals in one batch while clients also send other commands. A renewal has
 /// few bytes but much work: a full batch of them occupies every node for tens of milliseconds, and
@@ -89,7 +87,7 @@ impl<I: Copy> Lanes<I> {
         if command.is_renewal() { &mut self.renewals } else { &mut self.others }
     }
 
-    fn take(&mut self, limits: &Limits) -> Vec<Queued<I>> {
+    fn take(&mut self, limits: &NodeLimits) -> Vec<Queued<I>> {
         let waiting = self.renewals.len() + self.others.len();
         let mut batch = Vec::with_capacity(waiting.min(limits.batch_commands_max));
         let others_wait = !self.others.is_empty();
@@ -122,13 +120,12 @@ fn is_from_peer<I>(queued: &Queued<I>) -> bool {
 pub(crate) struct Queue<I> {
     lines: Mutex<Lanes<I>>,
     arrived: Notify,
-    limits: Limits,
+    limits: NodeLimits,
 }
 
 impl<I: Copy> Queue<I> {
-    pub(crate) fn new(limits: Limits) -> Self {
-        let commands = QUEUE_COMMANDS.with(limits.queue_commands_max);
-        let lane = || FairQueue::new(commands, QUEUE_BYTES.with(limits.queue_bytes_max));
+    pub(crate) fn new(limits: NodeLimits) -> Self {
+        let lane = || FairQueue::new(limits.queue_commands_max(), limits.queue_bytes_max());
         let (renewals, others) = (lane(), lane());
         let lines =
             Mutex::new(Lanes { renewals, others, limited: 0, has_peers: false, open: true });
@@ -224,6 +221,7 @@ impl<I: Copy> Queue<I> {
 mod tests {
     use futures_util::FutureExt;
     use leasehold_core::{Acquire, Renew};
+    use leasehold_limits::table::{QUEUE_BYTES, QUEUE_COMMANDS};
     use leasehold_types::{
         Caller, FencingToken, Holder, LeaseTtl, RequestId, ResourceName, Source, WaitLimit,
     };
@@ -271,10 +269,10 @@ mod tests {
 
     /// A queue in which one caller has room for this many `commands`.
     fn queue(commands: usize, batch: usize) -> Queue<u64> {
-        Queue::new(Limits {
+        Queue::new(NodeLimits {
             queue_commands_max: 2 * commands,
             batch_commands_max: batch,
-            ..Limits::default()
+            ..NodeLimits::default()
         })
     }
 
@@ -339,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_renewal_overtakes_a_flood_of_large_ones_from_its_own_address() {
-        let queue = Queue::new(Limits::default());
+        let queue = Queue::new(NodeLimits::default());
         let put = |connection, command| {
             let (reply, proposal) = Proposal::promised();
             let source = source(connection);
@@ -357,7 +355,7 @@ mod tests {
 
     #[test]
     fn renewals_fill_a_batch_only_while_no_other_commands_come() {
-        let queue = Queue::new(Limits::default());
+        let queue = Queue::new(NodeLimits::default());
         for connection in 1..=8 {
             let reply = Proposal::promised().0;
             let large = renew_many(5_000);
@@ -380,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_large_renewal_is_answered_once_for_all_its_parts() {
-        let queue = Queue::new(Limits::default());
+        let queue = Queue::new(NodeLimits::default());
         let (reply, proposal) = Proposal::promised();
         let large =
             Queued::new(renew_many(1_000), source(1), Origin::Client, 0, Duration::ZERO, reply);
@@ -402,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_bounded_by_bytes_but_never_empty() {
-        let limits = Limits { batch_bytes_max: 200, ..Limits::default() };
+        let limits = NodeLimits { batch_bytes_max: 200, ..NodeLimits::default() };
         let queue = Queue::new(limits);
         put(&queue, acquire(&"x".repeat(250))).expect("there is room");
         for name in ["a", "b", "c"] {
@@ -414,8 +412,8 @@ mod tests {
 
     #[test]
     fn bytes_are_bounded_and_given_free_again() {
-        let limits = Limits { queue_bytes_max: 400, ..Limits::default() };
-        let queue = Queue::new(limits.clone());
+        let limits = NodeLimits { queue_bytes_max: 400, ..NodeLimits::default() };
+        let queue = Queue::new(limits.configured.clone());
         put(&queue, acquire(&"x".repeat(100))).expect("there is room");
         assert_eq!(
             put(&queue, acquire(&"y".repeat(100))),

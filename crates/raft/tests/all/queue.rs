@@ -2,17 +2,18 @@
 
 use crate::support::{BOUND, Cluster, Options, acquire, grant, renew};
 use leasehold_core::Answer;
+use leasehold_limits::NodeLimits;
 use leasehold_raft::Limits;
 use leasehold_types::{Fault, Source};
 use tokio::time::timeout;
 
 fn narrow() -> Options {
-    let limits = Limits {
+    let limits = Limits::from(&NodeLimits {
         batch_commands_max: 8,
         batches_in_flight_max: 1,
         queue_commands_max: 64,
-        ..Limits::default()
-    };
+        ..NodeLimits::default()
+    });
     Options { limits, ..Options::default() }
 }
 

@@ -116,7 +116,7 @@ async fn wait_for_grant(
                     }
                 }
             }
-            () = pipeline.stopping.begun() => return Err(unknown(&Fault::ShuttingDown)),
+            () = pipeline.stopping.cancelled() => return Err(unknown(&Fault::ShuttingDown)),
         }
     };
     Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
@@ -180,14 +180,8 @@ mod tests {
                 .await
                 .expect("started")
                 .0;
-        let (_stopper, stopping) = leasehold_host::stopping();
-        let (routes, [hub, relay, _waiting_room, _leadership]) = crate::lease_service(
-            node.clone(),
-            node.applied(),
-            &config,
-            &stopping,
-            Default::default(),
-        );
+        let (routes, [hub, relay, _waiting_room, _leadership]) =
+            crate::lease_service(node.clone(), node.applied(), &config, Default::default());
         tokio::spawn(relay);
         node.init(vec![node.own().clone()]).await.expect("an empty disk");
 

@@ -13,7 +13,7 @@ use leasehold_core::{
     Answer, Command, FrozenState, LeaseState, LongLease, Settings, SettingsChange, Summary,
 };
 use leasehold_disk::DiskId;
-use leasehold_host::Context;
+use leasehold_host::{Act, Context};
 use leasehold_raft::{ClusterInit, CommittedMembers, Member, MembersChange, Node, NodeStatus};
 use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, check_text,
@@ -28,42 +28,6 @@ const TAKE_OVER: Duration = Duration::from_secs(5);
 const LONGEST_MAX: usize = 10;
 /// The longest time for which a new cluster may be closed.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
-
-/// An operator's act. Writes its audit line when it is dropped, because a client can cancel a call
-/// that has had its effect.
-struct Act<'a> {
-    context: &'a Context,
-    what: &'static str,
-    reason: String,
-    /// `None` if the act is under way, and the client asks again and again.
-    outcome: Option<Result<(), String>>,
-}
-
-impl<'a> Act<'a> {
-    fn begin(context: &'a Context, what: &'static str, reason: &str) -> Self {
-        let outcome = Some(Err("unknown, because the call was cancelled".to_owned()));
-        Self { context, what, reason: reason.to_owned(), outcome }
-    }
-
-    fn end<T>(mut self, result: &Result<T, impl ToString>, goes_on: bool) {
-        self.outcome = (!goes_on).then(|| result.as_ref().map(drop).map_err(ToString::to_string));
-    }
-
-    async fn run<T, E: ToString>(self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        let result = work.await;
-        self.end(&result, false);
-        result
-    }
-}
-
-impl Drop for Act<'_> {
-    fn drop(&mut self) {
-        match &self.outcome {
-            Some(outcome) => self.context.audit_act(self.what, "", &self.reason, outcome),
-            None => self.context.audit_progress(self.what, &self.reason),
-        }
-    }
-}
 
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
@@ -104,7 +68,7 @@ impl Call for pb::InitRequest {
     ) -> Result<Self::Response, Problem> {
         let init = init_from_wire(&pipeline.settings, self)?;
         let members = names(&init.members);
-        let act = Act::begin(&context, "initialises the cluster", &members);
+        let act = Act::begin(&context, "initialises the cluster", "", &members);
         let cluster_id = act.run(pipeline.node.init(init)).await;
         Ok(pb::InitResponse { cluster_id: cluster_id?.to_string() })
     }
@@ -123,10 +87,13 @@ impl Call for pb::ChangeMembersRequest {
         let add = nodes_from_wire("add", self.add)?;
         let reason = format!("adds {}; removes {remove:?}", names(&add));
         let only_reads = add.is_empty() && remove.is_empty();
-        let act = (!only_reads).then(|| Act::begin(&context, "changes the members", &reason));
+        let act = (!only_reads).then(|| Act::begin(&context, "changes the members", "", &reason));
         let changed = pipeline.node.change_members(add, &remove).await;
-        if let Some(act) = act {
-            act.end(&changed, matches!(changed, Ok(MembersChange::UnderWay(_))));
+        if let Some(mut act) = act {
+            match changed {
+                Ok(MembersChange::UnderWay(_)) => act.record_progress(),
+                _ => act.record(&changed),
+            }
         }
         let MembersChange::UnderWay(lacking) = changed? else {
             // If another change has begun meanwhile, the client asks again.
@@ -153,9 +120,13 @@ impl Call for pb::ReaddressRequest {
     ) -> Result<Self::Response, Problem> {
         let nodes = nodes_from_wire("nodes", self.nodes)?;
         let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
-        let act = Act::begin(&context, "readdresses members", &each.collect::<Vec<_>>().join(", "));
+        let mut act =
+            Act::begin(&context, "readdresses members", "", &each.collect::<Vec<_>>().join(", "));
         let done = pipeline.node.readdress(&nodes).await;
-        act.end(&done, matches!(done, Ok(false)));
+        match done {
+            Ok(false) => act.record_progress(),
+            _ => act.record(&done),
+        }
         Ok(pb::ReaddressResponse { done: done? })
     }
 }
@@ -185,7 +156,8 @@ impl Call for pb::ConfigureRequest {
     ) -> Result<Self::Response, Problem> {
         let Self { setting, value } = &self;
         let change = change_setting(pipeline, &context, setting, value);
-        let act = || Act::begin(&context, "changes a setting", &format!("{setting} = {value:?}"));
+        let act =
+            || Act::begin(&context, "changes a setting", "", &format!("{setting} = {value:?}"));
         let changed = if setting.is_empty() { change.await } else { act().run(change).await };
         Ok(pb::ConfigureResponse { settings: settings_as_text(&changed?).into_iter().collect() })
     }
@@ -211,7 +183,7 @@ impl Call for pb::BackupRequest {
             let read = tokio::task::spawn_blocking(read).await;
             read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })
         };
-        Ok(Act::begin(&context, "takes a backup of the cluster", "").run(backup).await?)
+        Ok(Act::begin(&context, "takes a backup of the cluster", "", "").run(backup).await?)
     }
 }
 
@@ -225,7 +197,7 @@ impl Call for pb::TransferLeaderRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let to = self.to_node_id;
-        let act = Act::begin(&context, "transfers the leadership", &format!("to node {to}"));
+        let act = Act::begin(&context, "transfers the leadership", "", &format!("to node {to}"));
         act.run(transfer_leader_to(&pipeline.node, to)).await
     }
 }
@@ -260,7 +232,7 @@ impl Call for pb::ForceReleaseRequest {
                 });
             }
             let reason = format!("token {token}: {reason}");
-            context.audit_act(act, resource.as_str(), &reason, &released);
+            Act::begin(&context, act, resource.as_str(), &reason).record(&released);
             drop(reply.send(released));
         };
         // A task of its own, because a cancelled call must not leave half of a group, or an act

@@ -20,7 +20,7 @@ impl Call for pb::StatusRequest {
 
     async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
         let status = pipeline.node.status();
-        let role = match pipeline.stopping.is_on() {
+        let role = match pipeline.stopping.is_cancelled() {
             true if pipeline.node.was_removed() => pb::NodeRole::Removed,
             true => pb::NodeRole::Stopping,
             // A leader that has lost its majority can grant nothing. Its status names no leader, so

@@ -157,7 +157,7 @@ impl Cursor {
         let Pipeline { node, stopping, timing, leaderless_max, .. } = &*self.pipeline;
         let runtime = node.runtime();
         let events = loop {
-            if stopping.is_on() {
+            if stopping.is_cancelled() {
                 return Err(Fault::ShuttingDown.into());
             }
             // Comes before the read, so that a batch that arrives during the read wakes this task.
@@ -190,7 +190,7 @@ impl Cursor {
                 () = runtime.sleep_until_some(self.gives_up_at) => {
                     return Err(Fault::NoLeader { leader_address: None }.into());
                 }
-                () = stopping.begun() => return Err(Fault::ShuttingDown.into()),
+                () = stopping.cancelled() => return Err(Fault::ShuttingDown.into()),
             }
         };
         (self.sent, self.sent_at) = (self.read, runtime.now());

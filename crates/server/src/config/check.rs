@@ -5,18 +5,13 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    check_files, data_directory, host_name, listen_address, public_address, required, within,
+    check_files, data_directory, host_name, listen_address, public_address, required,
 };
-use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
-use leasehold_types::{BadField, LeaseTtl, LockDelay, Name};
+use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
 
 use super::sections::{LOG_FILTER, RUNTIME_THREADS, Raw, RawCluster};
 use super::{Config, TimingSection};
-
-/// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3
-/// MiB: 5,000 claims with the longest names.
-const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 impl TryFrom<Raw> for Config {
     type Error = BadField;
@@ -34,7 +29,7 @@ impl TryFrom<Raw> for Config {
         }
         raw.timing.check()?;
         raw.limits.check().map_err(|bad| bad.inside("limits"))?;
-        raft_limits(&raw.limits).check()?;
+        Limits::from(&raw.limits).check()?;
         check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
         let client_address = raw.client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
@@ -144,10 +139,7 @@ impl TimingSection {
             ("watch_progress", self.watch_progress, Duration::from_millis(10), hour),
         ];
         for (field, got, least, most) in bounds {
-            if got < least || got > most {
-                let allowed = format!("{least:?} to {most:?}");
-                return Err(BadField::new(field, format!("{got:?}"), allowed).inside("timing"));
-            }
+            within(field, got, least, most).map_err(|bad| bad.inside("timing"))?;
         }
         let (least, year) = (Duration::from_secs(1), hour * 24 * 365);
         if !self.replace_emptied.is_zero() && !(least..=year).contains(&self.replace_emptied) {
@@ -156,19 +148,6 @@ impl TimingSection {
             return Err(BadField::new("timing.replace_emptied", got, allowed));
         }
         Ok(())
-    }
-}
-
-/// The limits of the consensus node: the configured values, and the defaults for all others.
-pub(crate) fn raft_limits(limits: &NodeLimits) -> Limits {
-    Limits {
-        batch_commands_max: limits.batch_commands_max,
-        batch_bytes_max: limits.batch_bytes_max,
-        batches_in_flight_max: limits.batches_in_flight_max,
-        queue_commands_max: limits.queue_commands_max,
-        queue_bytes_max: limits.queue_bytes_max,
-        message_bytes_max: PEER_MESSAGE_BYTES_MAX,
-        ..Limits::default()
     }
 }
 

@@ -24,7 +24,6 @@ use leasehold_limits::NodeLimits;
 use leasehold_raft::SnapshotPolicy;
 use leasehold_types::{Address, Name};
 
-pub(crate) use check::raft_limits;
 pub use sections::TimingSection;
 pub(crate) use setting::{settings_as_text, with_setting, with_settings};
 

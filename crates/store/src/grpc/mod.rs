@@ -12,12 +12,13 @@ use leasehold_api::pb::admin::v1::diagnostics_service_server::{
 };
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_clock::Clock;
-use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Routes, Stopping};
+use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Routes};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
 use pb::store_service_server::{StoreService, StoreServiceServer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::engine::USE_DATABASE_TOOLS;
@@ -31,21 +32,16 @@ pub(crate) type DataServer = StoreServiceServer<Service>;
 type Reply<T> = Result<Response<T>, Status>;
 
 /// The services of an open store, for a simulator that carries the calls itself.
-pub fn store_service(
-    store: &Store,
-    protection: Protection,
-    stopping: Stopping,
-    clock: Arc<dyn Clock>,
-) -> Routes {
+pub fn store_service(store: &Store, protection: Protection, clock: Arc<dyn Clock>) -> Routes {
     let monitor = Monitor::new(DaemonKind::Store, Prefixes::default(), clock);
-    add_services(Routes::default(), store, protection, stopping, monitor)
+    add_services(Routes::default(), store, protection, CancellationToken::new(), monitor)
 }
 
 pub(crate) fn add_services(
     routes: Routes,
     store: &Store,
     protection: Protection,
-    stopping: Stopping,
+    stopping: CancellationToken,
     monitor: Arc<Monitor>,
 ) -> Routes {
     let pipeline = Pipeline::new(store.clone(), protection, monitor);
@@ -59,7 +55,7 @@ pub(crate) fn add_services(
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     pipeline: Arc<Pipeline>,
-    stopping: Stopping,
+    stopping: CancellationToken,
 }
 
 impl Service {
@@ -116,7 +112,7 @@ impl StoreAdminService for Service {
         self.pipeline.store.execution.spawn(async move {
             tokio::select! {
                 biased;
-                () = stopping.begun() => {}
+                () = stopping.cancelled() => {}
                 () = send_all => {}
             }
         });

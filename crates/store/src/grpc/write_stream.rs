@@ -12,8 +12,9 @@ use leasehold_access::rpcs::STORE_WRITE_STREAM;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
-use leasehold_host::{Context, HeldBytes, STREAM_BYTES, Stopping};
+use leasehold_host::{Context, HeldBytes, STREAM_BYTES};
 use leasehold_types::{BadField, Fault};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming};
 
 use crate::engine::queue::{Pending, StreamState};
@@ -45,7 +46,7 @@ struct Reader {
 /// it first answers all writes that it has queued.
 pub(super) fn serve(
     pipeline: &Arc<Pipeline>,
-    stopping: Stopping,
+    stopping: CancellationToken,
     request: Request<Streaming<pb::WriteStreamRequest>>,
 ) -> Result<Answers, Problem> {
     let context = pipeline.protection.context(&request);
@@ -74,11 +75,11 @@ pub(super) fn serve(
 }
 
 /// Waits until the store stops, or the client has no right left.
-async fn end(mut context: Context, stopping: Stopping) -> Problem {
+async fn end(mut context: Context, stopping: CancellationToken) -> Problem {
     loop {
         tokio::select! {
             biased;
-            () = stopping.begun() => return Fault::ShuttingDown.into(),
+            () = stopping.cancelled() => return Fault::ShuttingDown.into(),
             () = context.rules_changed() => {}
         }
         if let Err(refusal) = context.authorize(&STORE_WRITE_STREAM, "") {

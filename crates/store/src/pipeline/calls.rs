@@ -7,13 +7,13 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::Mark;
-use leasehold_host::{Context, Protection};
+use leasehold_host::{Act, Context, Protection};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
     FencingToken, MutationKind, ResourceName, check_prune_prefix,
 };
 
-use super::{Act, Answer, Call, Operation, Pipeline};
+use super::{Answer, Call, Operation, Pipeline};
 use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
 use crate::rules::{Entry, Prune, Pruned, Query, Request, Reset, WriteResult, check_cluster};
 
@@ -241,8 +241,8 @@ impl Operation for pb::BackupRequest {
     /// `None` if the engine makes no backups.
     type Answer = Option<BoxStream<'static, Result<pb::BackupResponse, Problem>>>;
 
-    fn act(&self, context: &Context) -> Option<Box<Act>> {
-        Some(Act::new(context, "begins a backup", "", String::new()))
+    fn act(&self, context: &Context) -> Option<Act> {
+        Some(Act::begin(context, "begins a backup", "", ""))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
@@ -250,7 +250,7 @@ impl Operation for pb::BackupRequest {
         // The empty backup of an unbound store would replace the file that its operator needs now.
         check_cluster(pipeline.store.engine.probe(context.source(), false).await?.as_ref(), None)?;
         let parts = pipeline.store.engine.backup(context.source()).await?;
-        let mut act = Act::new(context, "ends a backup", "", String::new());
+        let mut act = Act::begin(context, "ends a backup", "", "");
         if parts.is_none() {
             act.record(&Err::<(), _>(USE_DATABASE_TOOLS));
         }

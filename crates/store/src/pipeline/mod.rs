@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
-use leasehold_host::{Context, Monitor, Protection};
+use leasehold_host::{Act, Context, Monitor, Protection};
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota};
 use leasehold_net::CLUSTER_ID_HEADER;
@@ -74,39 +74,12 @@ pub(crate) trait Operation {
     type Answer;
 
     /// What the audit says about this operation. `None` unless it needs the right `admin`.
-    fn act(&self, _: &Context) -> Option<Box<Act>> {
+    fn act(&self, _: &Context) -> Option<Act> {
         None
     }
 
     /// Admits the operation within its limits, and passes it to the engine.
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem>;
-}
-
-/// An act of an operator. Dropping it writes the audit line, so that a client cannot avoid the line
-/// by ending its call.
-pub(crate) struct Act {
-    context: Context,
-    /// What is done, to which resource, and the details.
-    line: (&'static str, String, String),
-    outcome: Result<(), String>,
-}
-
-impl Act {
-    fn new(context: &Context, what: &'static str, resource: &str, details: String) -> Box<Self> {
-        let outcome = Err("unknown, because the call ended early".into());
-        Box::new(Self { context: context.clone(), line: (what, resource.into(), details), outcome })
-    }
-
-    fn record<T>(&mut self, outcome: &Result<T, impl ToString>) {
-        self.outcome = outcome.as_ref().map(drop).map_err(ToString::to_string);
-    }
-}
-
-impl Drop for Act {
-    fn drop(&mut self) {
-        let (what, resource, details) = &self.line;
-        self.context.audit_act(what, resource, details, &self.outcome);
-    }
 }
 
 /// The cluster that a call names in its header.
@@ -219,7 +192,7 @@ impl Pipeline {
         &self,
         context: &Context,
         ticket: Ticket,
-        act: Option<Box<Act>>,
+        act: Option<Act>,
         answer: Result<Answer<C>, Problem>,
     ) -> Result<C::Response, Problem> {
         if let Some(mut act) = act {
@@ -240,7 +213,7 @@ impl Pipeline {
 impl Operation for Request {
     type Answer = WriteResult;
 
-    fn act(&self, context: &Context) -> Option<Box<Act>> {
+    fn act(&self, context: &Context) -> Option<Act> {
         let (what, details) = match self {
             Self::Write(_) | Self::Raise { .. } | Self::Prune(..) => return None,
             Self::Adopt { cluster_id, first_token } => {
@@ -250,7 +223,7 @@ impl Operation for Request {
                 ("resets a mark", format!("from {from} to token {to}"))
             }
         };
-        Some(Act::new(context, what, self.resource(), details))
+        Some(Act::begin(context, what, self.resource(), &details))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
@@ -262,9 +235,9 @@ impl Operation for Prune {
     type Answer = Pruned;
 
     /// Only for the first step, because a large prune has thousands.
-    fn act(&self, context: &Context) -> Option<Box<Act>> {
+    fn act(&self, context: &Context) -> Option<Act> {
         let details = format!("below token {}", self.floor);
-        self.after.is_empty().then(|| Act::new(context, "prunes marks", &self.prefix, details))
+        self.after.is_empty().then(|| Act::begin(context, "prunes marks", &self.prefix, &details))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Pruned, Problem> {

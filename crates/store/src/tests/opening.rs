@@ -204,8 +204,8 @@ fn a_database_of_another_format_or_another_program_is_refused() {
     assert!(matches!(other, OpenError::NotAStore { .. }), "{other}");
     fs::remove_file(&path).expect("is there");
     drop(Database::create(&path).expect("creates"));
-    let earlier = open_directory(dir.path(), &options()).expect_err("has no log");
-    assert!(matches!(earlier, OpenError::Format { found: 3, .. }), "{earlier}");
+    let plain = open_directory(dir.path(), &options()).expect_err("has no log");
+    assert!(matches!(plain, OpenError::Storage { .. }), "{plain}");
     fs::write(&path, b"hello, I am a letter to my aunt").expect("writes");
     let letter = open_directory(dir.path(), &options()).expect_err("is no database");
     assert!(matches!(letter, OpenError::Storage { .. }), "{letter}");

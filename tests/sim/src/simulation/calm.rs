@@ -42,11 +42,7 @@ impl Calm {
             client_address: own.client_address,
             peer_address: own.peer_address,
             timing: self.timing.clone(),
-            limits: Limits {
-                segment_step_bytes: 1 << 20,
-                queue_commands_max: self.limits.queue_commands_max,
-                ..Limits::default()
-            },
+            limits: Limits { segment_step_bytes: 1 << 20, ..Limits::from(&self.limits) },
             snapshots: self.snapshots.clone(),
             execution: Execution::Tasks { sync: self.sync },
             settings: self.settings.clone(),

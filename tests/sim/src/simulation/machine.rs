@@ -122,8 +122,7 @@ async fn serve_clients(
     mut knocks: mpsc::UnboundedReceiver<Knock>,
     mutation: Option<Mutation>,
 ) {
-    let (_stopper, stopping) = leasehold_host::stopping();
-    let (service, tasks) = lease_service(node.clone(), changes, config, &stopping, protection);
+    let (service, tasks) = lease_service(node.clone(), changes, config, protection);
     tasks.into_iter().for_each(|task| drop(SimProcesses::spawn(task)));
     let (memory, mut connection) = (Arc::default(), 0);
     while let Some(knock) = knocks.recv().await {

@@ -409,12 +409,12 @@ fn limits(seed: u64) -> (Limits, NodeLimits, usize, usize) {
         let behind_max = limits.feed_lag_max;
         return (limits, services, behind_max, 4_096);
     }
-    let limits = Limits {
+    let configured = NodeLimits {
         batch_commands_max: few.usize(1..=8),
         batches_in_flight_max: few.usize(1..=4),
-        forwards_in_flight_max: few.usize(1..=4),
-        ..limits
+        ..NodeLimits::default()
     };
+    let limits = Limits { configured, forwards_in_flight_max: few.usize(1..=4), ..limits };
     let services = NodeLimits {
         session_attempts_max: few.usize(1..=8),
         session_renewals_max: few.usize(1..=2),

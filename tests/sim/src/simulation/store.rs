@@ -44,9 +44,8 @@ pub(crate) async fn run(boot: Boot) {
         Ok(opened) => opened,
         Err(error) => return reporter.say(Seen::StoreFailed { why: with_causes(&error) }),
     };
-    let (_stopper, stopping) = leasehold_host::stopping();
     let protection = security::protection(&network, Place::Store, pid);
-    let service = store_service(&store, protection, stopping, Arc::new(super::calm::clocks()));
+    let service = store_service(&store, protection, Arc::new(super::calm::clocks()));
     let mut knocks = network.listen(Place::Store, pid);
     let failed = store.clone();
     let fails = reporter.clone();

@@ -176,7 +176,7 @@ impl Session {
                         (self.is_reading, end) = (false, Err(revoked.into()));
                     }
                 }
-                () = self.pipeline.stopping.begun(), if self.is_reading => self.is_reading = false,
+                () = self.pipeline.stopping.cancelled(), if self.is_reading => self.is_reading = false,
                 () = replies.closed() => return Ok(()),
             }
             self.permit.set_holder(!self.followed.is_empty());

@@ -1,7 +1,5 @@
 //! The checks of a database, at each start and for `leasehold store --verify`. They change no data.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -39,12 +37,6 @@ pub(super) fn builder(verify: bool) -> Builder {
 
 /// Opens the file of an existing database.
 pub(crate) fn open_file(path: &Path, reserve: Arc<Reserve>) -> Result<DatabaseFile, OpenError> {
-    // Format 3 had no log, so it began with the magic number of redb.
-    let mut start = [0; 9];
-    let read = File::open(path).and_then(|file| file.read_exact_at(&mut start, 0));
-    if read.is_ok() && start == *b"redb\x1a\n\xa9\r\n" {
-        return Err(OpenError::Format { path: path.to_owned(), found: 3 });
-    }
     DatabaseFile::open(path, reserve).map_err(OpenError::database(path))
 }
 
