@@ -228,7 +228,7 @@ fn pipeline(
         recorder.clone(),
     );
     let background = [
-        ("hub", hub_task.run(node.runtime().clone()).boxed()),
+        ("hub", hub_task.run().boxed()),
         ("relay", relay),
         ("waiting room", waiting_task.run().boxed()),
         ("leadership", leadership.boxed()),

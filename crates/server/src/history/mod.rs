@@ -34,10 +34,6 @@ const LATENCY_MIN: Duration = Duration::from_millis(250);
 const NOTICE_MS: u64 = 2_000;
 /// Expired and forced leases have this part of `history_records_max` in addition.
 const LOST_PART: usize = 20;
-/// A ring with this many records reserves room for up to [`RESERVED_MAX`], because each doubling
-/// would copy it while clients wait. The system provides the memory only when it is used.
-const RECORDS_FEW: usize = 4_096;
-const RESERVED_MAX: usize = 1 << 18;
 
 /// A lease that has ended.
 #[derive(Clone, Debug)]
@@ -164,10 +160,6 @@ impl History {
     fn add(&self, state: &mut State, record: Record) {
         let group = self.monitor.prefixes.group_of(record.resource.as_str());
         let ring = &mut state.rings[2 * group + usize::from(record.state != ClaimState::Released)];
-        if ring.records.len() == RECORDS_FEW {
-            let room = RESERVED_MAX.min(ring.records_max + 1);
-            ring.records.reserve_exact(room.saturating_sub(RECORDS_FEW));
-        }
         ring.records.push_back(record);
         if ring.records.len() > ring.records_max
             && let Some(oldest) = ring.records.pop_front()

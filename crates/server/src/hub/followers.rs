@@ -94,10 +94,6 @@ impl Followers {
         self.sweep_when_due();
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_claim.is_empty()
-    }
-
     pub(super) fn send(&mut self, event: &Event) {
         let Some(followers) = self.by_claim.get(&event.request) else { return };
         for (follower, after) in followers {

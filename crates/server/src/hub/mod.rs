@@ -19,12 +19,8 @@ mod followers;
 mod model;
 mod ring;
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use hashbrown::HashSet;
 use leasehold_api::Problem;
-use leasehold_net::Runtime;
 use leasehold_raft::{AppliedBatch, Change};
 use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
@@ -37,11 +33,6 @@ use ring::Ring;
 
 /// Capacity of the hub's request queue. A short queue is enough, because the hub never blocks.
 const REQUESTS_MAX: usize = 1_024;
-
-/// On a node that does not lead, the hub reads no changes for this long if no client waits for one.
-/// Otherwise each batch would wake the clients' thread only for metrics and the history. A read or
-/// a subscription ends the pause.
-const IDLE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Gets each change before any watch or subscription does. If the hub has lost changes before this
 /// one, it also gets the revision up to which they are lost.
@@ -195,44 +186,29 @@ pub(crate) struct Task {
 
 impl Task {
     /// Runs until every [`Hub`] is dropped or the node ends.
-    pub(crate) async fn run(mut self, runtime: Arc<dyn Runtime>) {
-        let mut pause_until = None;
+    pub(crate) async fn run(mut self) {
         loop {
-            let mut is_follower = false;
             tokio::select! {
-                biased;
-                change = self.feed.recv(), if pause_until.is_none() => match change {
-                    Ok(change) => {
-                        is_follower = matches!(&change, Change::Batch(it) if !it.is_proposed_here);
-                        self.state.on_change(change);
-                    }
-                    Err(RecvError::Lagged(changes)) => self.state.on_lag(changes),
-                    Err(RecvError::Closed) => return,
-                },
-                request = self.inbox.recv() => match request {
-                    Some(Request::Read { after, answer }) => {
-                        // Fails only if the caller has stopped waiting.
-                        let _ = answer.send(self.state.ring.read(after));
-                    }
-                    Some(Request::Follow { claims, follower }) => {
-                        self.state.follow(claims, &follower);
-                    }
-                    None => return,
-                },
-                () = runtime.sleep_until_some(pause_until) => {}
-            }
-            pause_until = (is_follower && self.is_idle()).then(|| runtime.now() + IDLE_PAUSE);
+                            biased;
+                            change = self.feed.recv() => match change {
+            Ok(change) => self.state.on_change(change),
+                                Err(RecvError::Lagged(changes)) => self.state.on_lag(changes),
+                                Err(RecvError::Closed) => return,
+                            },
+                            request = self.inbox.recv() => match request {
+                                Some(Request::Read { after, answer }) => {
+                                    // Fails only if the caller has stopped waiting.
+                                    let _ = answer.send(self.state.ring.read(after));
+                                }
+                                Some(Request::Follow { claims, follower }) => {
+                                    self.state.follow(claims, &follower);
+                                }
+                                None => return,
+                            },
+                        }
             let reached = self.state.ring.reached();
             self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
         }
-    }
-
-    /// Whether all changes are handled, and no client waits for the next one.
-    fn is_idle(&self) -> bool {
-        // The `Hub` itself has one receiver.
-        self.feed.is_empty()
-            && self.state.followers.is_empty()
-            && self.progress.receiver_count() == 1
     }
 }
 
@@ -303,36 +279,6 @@ mod tests {
         }
         let (_, task) = Hub::new(heard, 100, Box::new(|_, _| {}));
         task.state
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_hub_pauses_only_on_a_follower_and_only_while_no_client_waits() {
-        for (is_proposed_here, is_followed, is_watched) in [
-            (false, false, false),
-            (true, false, false),
-            (false, true, false),
-            (false, false, true),
-        ] {
-            let (feed, changes) = broadcast::channel(8);
-            let (seen, mut times) = mpsc::unbounded_channel();
-            let observer = Box::new(move |_: &_, _| {
-                seen.send(tokio::time::Instant::now()).expect("it is read")
-            });
-            let (hub, task) = Hub::new(changes, 100, observer);
-            tokio::spawn(task.run(Arc::new(leasehold_net::Tokio)));
-            let ((follower, _following), _watch) =
-                (Follower::new(), is_watched.then(|| hub.reached()));
-            let claims = Vec::from_iter(is_followed.then(|| (request(1), Revision(0))));
-            hub.follow(claims, &follower).await.expect("the hub runs");
-            hub.read(Revision(0)).await.expect("the hub runs");
-            let mut next = async || {
-                let batch = AppliedBatch { is_proposed_here, ..Default::default() };
-                feed.send(Change::Batch(batch.into())).expect("the hub runs");
-                times.recv().await.expect("the hub runs")
-            };
-            let (first, second) = (next().await, next().await);
-            assert_eq!(second > first, !(is_proposed_here || is_followed || is_watched));
-        }
     }
 
     fn snapshot(revision: u64) -> Change {

@@ -195,7 +195,6 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     assert_eq!(session.pushed().await.token, next.token);
 }
 
-/// These requests arrive before a lease has its subscription.
 #[tokio::test]
 async fn right_after_a_grant_only_a_successful_release_on_the_session_ends_its_pushes() {
     let cluster = Cluster::start(1).await;

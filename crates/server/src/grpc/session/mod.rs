@@ -17,7 +17,6 @@ mod attempts;
 mod backoff;
 mod released_tokens;
 mod replies;
-mod young_leases;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,8 +35,7 @@ use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, QuotaPermit};
 use leasehold_net::Runtime;
 use leasehold_types::{
-    BadField, Event, EventKind, Fault, FencingToken, HIDDEN_NAME, RequestId, ResourceName,
-    Revision, Standing,
+    BadField, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -50,7 +48,6 @@ use attempts::{Attempts, Completion, Encode, released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
 use replies::{Replies, ReplyStream};
-use young_leases::YoungLeases;
 
 /// After this many commands and renewed claims, the session lets other tasks run, because a client
 /// that renews thousands of leases at a time must not delay other clients.
@@ -88,7 +85,6 @@ impl Call for Inbound {
             follower,
             following,
             followed: HashMap::new(),
-            young_leases: YoungLeases::default(),
             released_tokens: ReleasedTokens::default(),
             cluster: pipeline.cluster.clone(),
         };
@@ -113,9 +109,8 @@ struct Session {
     attempts: Attempts,
     follower: Follower,
     following: Following,
-    /// The claims whose events the client gets. Those in `young_leases` have no subscription yet.
+    /// The claims whose events the client gets.
     followed: HashMap<RequestId, Followed>,
-    young_leases: YoungLeases,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
     permit: PoolPermit,
@@ -155,10 +150,6 @@ impl Session {
                 }
                 Ok(full) = &mut self.permit.evicted, if self.is_reading => {
                     (self.is_reading, end) = (false, Err(full.into()));
-                }
-                () = runtime.sleep_until_some(self.young_leases.next_tick) => {
-                    let claims = self.young_leases.tick(runtime.now());
-                    self.subscribe(claims).await?;
                 }
                 first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
                     match self.on_requests(first, inbound, replies) {
@@ -310,7 +301,6 @@ impl Session {
             // The old follower's subscriptions must end, because the quota no longer counts them.
             (self.follower, self.following) = Follower::new();
             self.followed.clear();
-            self.young_leases.stop();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
         let mut answers = Vec::new();
@@ -330,11 +320,14 @@ impl Session {
             if let Ok(outcome) = &outcome {
                 Pipeline::wait_to_finish(&self.context, outcome, self.attempts.claims).await?;
             }
-            if let Some(token) = attempt.releases {
-                self.on_release(token, &outcome);
+            if let Some(token) = attempt.releases
+                && !matches!(outcome, Ok(Outcome { answer: Answer::Released { .. }, .. }))
+            {
+                // The release has failed, so the lease's end must still be pushed.
+                self.released_tokens.remove(token);
             }
             let answer = outcome.map_err(Problem::from).and_then(|mut outcome| {
-                self.follow(&mut outcome, attempt.by_token, now, &mut new_claims);
+                self.follow(&mut outcome, attempt.by_token, &mut new_claims);
                 (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
             });
             let (monitor, (rpc, began)) = (&self.pipeline.monitor, attempt.counted);
@@ -348,15 +341,10 @@ impl Session {
             next = if self.has_done_enough(items) { None } else { self.attempts.try_next() };
         }
         replies.push_all(answers)?;
-        self.subscribe(new_claims).await?;
-        Ok(items)
-    }
-
-    async fn subscribe(&mut self, claims: Vec<(RequestId, Revision)>) -> Result<(), Fault> {
-        if claims.is_empty() {
-            return Ok(());
+        if !new_claims.is_empty() {
+            self.pipeline.hub.follow(new_claims, &self.follower).await?;
         }
-        self.pipeline.hub.follow(claims, &self.follower).await
+        Ok(items)
     }
 
     /// Remembers the claims in an outcome. Adds those to `new` that need a subscription.
@@ -364,7 +352,6 @@ impl Session {
         &mut self,
         outcome: &mut Outcome,
         by_token: usize,
-        now: Instant,
         new: &mut Vec<(RequestId, Revision)>,
     ) {
         for (at, claim) in claims_in(&mut outcome.answer) {
@@ -377,25 +364,12 @@ impl Session {
                 }
             }
             let followed = self.followed.entry(claim.request).or_insert_with(|| {
-                if !self.young_leases.add(claim, outcome.revision, now) {
-                    new.push((claim.request, outcome.revision));
-                }
+                new.push((claim.request, outcome.revision));
                 Followed::default()
             });
             let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
             followed.is_known |= at >= by_token;
             followed.waits_for = is_waiting.then(|| claim.resource.clone());
-        }
-    }
-
-    /// After a failed release, the lease's end must be pushed as before. After a successful one, a
-    /// lease without a subscription is forgotten here, because no event will report its end.
-    fn on_release(&mut self, token: FencingToken, outcome: &Result<Outcome, Fault>) {
-        if !matches!(outcome, Ok(Outcome { answer: Answer::Released { .. }, .. })) {
-            self.released_tokens.remove(token);
-        } else if let Some(request) = self.young_leases.remove(token) {
-            self.followed.remove(&request);
-            self.released_tokens.remove(token);
         }
     }
 

@@ -41,7 +41,7 @@ impl ReleasedTokens {
         }
     }
 
-    /// Forgets a lease whose release has failed, or for which no end event will arrive.
+    /// Forgets a lease whose release has failed.
     pub(super) fn remove(&mut self, token: FencingToken) {
         self.tokens.remove(&token);
     }
