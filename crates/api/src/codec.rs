@@ -48,15 +48,6 @@ fn unpadded<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
     Ok(message)
 }
 
-/// Decodes a message between a client and a server.
-///
-/// # Errors
-/// `INTERNAL` if it is not protobuf. `INVALID_ARGUMENT` for a write with far too many mutations.
-pub fn decode_message<M: Message + Default + 'static>(bytes: Bytes) -> Result<M, Status> {
-    crate::store::check_encoded::<M>(&bytes).map_err(crate::Problem::from)?;
-    unpadded(bytes).map_err(|error| Status::internal(error.to_string()))
-}
-
 /// The codec for calls of clients. The generated code uses it.
 pub type PlainCodec<E, D> = MessageCodec<E, D, false>;
 /// The codec for calls between nodes. The generated code uses it.
@@ -115,7 +106,8 @@ impl<E, D: Message + Default + 'static, const IS_SEALED: bool> Decoder
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         if !IS_SEALED {
-            return decode_message(bytes).map(Some);
+            crate::store::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
+            return unpadded(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
         }
         let why = "a message between nodes is damaged: its checksum is wrong";
         unseal(bytes).map(Some).ok_or_else(|| Status::data_loss(why))

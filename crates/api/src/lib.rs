@@ -23,7 +23,7 @@ pub use claim::{
     id_to_wire, kind_from_wire, kind_to_wire, lease_from_answer, proof_to_wire,
     waiting_from_answer,
 };
-pub use codec::{MessageCodec, PlainCodec, SealedCodec, decode_message, seal, unseal};
+pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};
 pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{

@@ -1,7 +1,7 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
 //! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), `unary` (gRPC), `connect` (HTTP/JSON), `monitor` (metrics and probes),
+//! (who sent a request), `connect` (HTTP/JSON), `monitor` (metrics and probes),
 //! then `log` with its parts `stderr` and `repeats`.
 //!
 //! Invariants:
@@ -15,6 +15,7 @@ mod common_services;
 mod config;
 mod connect;
 mod context;
+mod envelope;
 mod files;
 mod log;
 mod monitor;
@@ -26,7 +27,6 @@ mod security;
 mod stderr;
 mod task;
 mod tls;
-pub mod unary;
 
 pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
 pub use accept::http::{HttpHandler, serve_http};

@@ -18,7 +18,7 @@ use tonic::server::NamedService;
 pub type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 
-/// The gRPC services and methods of a port, by name. tonic's own router costs a tenth of a unary
+/// The generated gRPC services of a port, by name. tonic's own router costs a tenth of a unary
 /// call, because it is made for web pages with parameters in their paths.
 #[derive(Clone, Default)]
 pub struct Routes(Vec<(&'static str, Handler)>);
@@ -38,17 +38,6 @@ impl Routes {
         self
     }
 
-    /// Adds one method, which is `SERVICE/METHOD`. `start` begins a call of it.
-    #[must_use]
-    pub fn add_method(
-        mut self,
-        method: &'static str,
-        start: impl Fn(Request<Body>) -> Answer + Send + Sync + 'static,
-    ) -> Self {
-        self.0.push((method, Arc::new(start)));
-        self
-    }
-
     /// Whether there is a service for this path, which is `/SERVICE/METHOD`.
     pub fn serves(&self, path: &str) -> bool {
         self.handler(path).is_some()
@@ -63,9 +52,8 @@ impl Routes {
     }
 
     fn handler(&self, path: &str) -> Option<&Handler> {
-        let find = |name| self.0.iter().find(|(known, _)| *known == name).map(|(_, it)| it);
-        let method = path.strip_prefix('/')?;
-        find(method).or_else(|| find(method.split('/').next()?))
+        let name = path.split('/').nth(1)?;
+        self.0.iter().find(|(known, _)| *known == name).map(|(_, handler)| handler)
     }
 }
 

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -27,7 +27,7 @@ use tonic::body::Body;
 use crate::accept::call::CallInfo;
 use crate::accept::routes::Routes;
 use crate::accept::serve::{Gateway, PortStatus};
-use crate::unary::{ENVELOPE_BYTES, announced_bytes, envelope_header, is_one_message};
+use crate::envelope::{ENVELOPE_BYTES, Messages, check_status, envelope, is_one_message};
 use error::Error;
 use json::Converter;
 use method::{Calls, Method};
@@ -153,13 +153,13 @@ impl Connect {
         }
         let Ok(answer) = self.routes.start(Request::from_parts(head, body)).await;
         check_status(answer.headers())?;
-        let mut messages = Messages { body: answer.into_body(), buffer: BytesMut::new() };
+        let mut messages = Messages::new(answer.into_body());
         if call.method.calls == Calls::Unary {
             let message = messages.next().await?;
             // The status follows the message.
             messages.next().await?;
             drop(messages);
-            let message = message.ok_or_else(|| Status::internal("the answer is missing"))?;
+            let (_, message) = message.ok_or_else(|| Status::internal("the answer is missing"))?;
             return Ok(whole(call.content_type(), self.encode(call, &info, message).await?));
         }
         let frames = self.clone().stream(call, info, messages).map(Frame::data);
@@ -200,7 +200,7 @@ impl Connect {
         stream::unfold(Some((self, info, messages)), move |state| async move {
             let (connect, info, mut messages) = state?;
             let next = async {
-                let Some(message) = messages.next().await? else { return Ok(None) };
+                let Some((_, message)) = messages.next().await? else { return Ok(None) };
                 connect.encode(call, &info, message).await.map(Some)
             };
             Some(match until(call.deadline, next).await {
@@ -208,33 +208,6 @@ impl Connect {
                 end => (end_of_stream(call, end.err().as_ref()), None),
             })
         })
-    }
-}
-
-/// Reads the messages of a gRPC answer.
-struct Messages {
-    body: Body,
-    buffer: BytesMut,
-}
-
-impl Messages {
-    /// `None` after the last message of a call that has succeeded.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            let end = announced_bytes(&self.buffer);
-            if (ENVELOPE_BYTES..=self.buffer.len()).contains(&end) {
-                return Ok(Some(self.buffer.split_to(end).freeze().slice(ENVELOPE_BYTES..)));
-            }
-            // An idle stream must not keep the memory of its largest message.
-            if self.buffer.is_empty() {
-                self.buffer = BytesMut::new();
-            }
-            match self.body.frame().await.transpose()?.map(Frame::into_data) {
-                Some(Ok(data)) => self.buffer.extend_from_slice(&data),
-                Some(Err(trailers)) => trailers.trailers_ref().map_or(Ok(()), check_status)?,
-                None => return Ok(None),
-            }
-        }
     }
 }
 
@@ -247,20 +220,9 @@ async fn until<T>(
     timeout_at(deadline, call).await.unwrap_or_else(late)
 }
 
-fn check_status(headers: &HeaderMap) -> Result<(), Status> {
-    match headers.get("grpc-status") {
-        Some(code) if code != "0" => Status::from_header_map(headers).map_or(Ok(()), Err),
-        _ => Ok(()),
-    }
-}
-
 /// The value of a header, or `?` if it is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
-}
-
-fn envelope(flags: u8, message: &[u8]) -> Bytes {
-    [&envelope_header(flags, message.len()), message].concat().into()
 }
 
 fn end_of_stream(call: Call, status: Option<&Status>) -> Bytes {

@@ -2,123 +2,104 @@
 
 mod session;
 
-use std::convert::identity;
-use std::future::ready;
 use std::sync::Arc;
 
-use futures_util::{Stream, TryFutureExt};
 use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::admin::v1::admin_service_server::{AdminService, AdminServiceServer};
+use leasehold_api::pb::admin::v1::diagnostics_service_server::{
+    DiagnosticsService, DiagnosticsServiceServer,
+};
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{PlainCodec, decode_message};
-use leasehold_host::{Answer, Context, Routes, unary};
+use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
+use leasehold_host::Routes;
 use leasehold_net::CLUSTER_ID_HEADER;
-use prost::Message;
-use tonic::body::Body;
-use tonic::codegen::http;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::server::Grpc;
-use tonic::{Request, Response, Status};
-use tower::service_fn;
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::calls::acquire::AcquireAndWait;
+use crate::calls::watch::WatchStream;
 use crate::pipeline::{Call, Pipeline};
 
 /// Adds the services for clients and operators.
 pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
-    let services = Services { routes, pipeline }
-        .unary(AcquireAndWait)
-        .unary(identity::<pb::RenewRequest>)
-        .unary(identity::<pb::ReleaseRequest>)
-        .unary(identity::<pb::CancelRequest>)
-        .unary(identity::<pb::SetNoteRequest>)
-        .unary(identity::<pb::GetRequest>)
-        .unary(identity::<pb::ListRequest>)
-        .unary(identity::<pb::StatusRequest>)
-        .unary(identity::<admin::NodeInfoRequest>)
-        .unary(identity::<admin::InitRequest>)
-        .unary(identity::<admin::ChangeMembersRequest>)
-        .unary(identity::<admin::ReaddressRequest>)
-        .unary(identity::<admin::PingRequest>)
-        .unary(identity::<admin::ConfigureRequest>)
-        .unary(identity::<admin::BackupRequest>)
-        .unary(identity::<admin::TransferLeaderRequest>)
-        .unary(identity::<admin::ForceReleaseRequest>)
-        .unary(identity::<admin::DiagnoseRequest>)
-        .unary(identity::<admin::HistoryRequest>)
-        .add::<pb::WatchRequest>(|pipeline, request| {
-            let mut grpc = grpc(&pipeline);
-            let watch = service_fn(move |it| stream::<pb::WatchRequest>(pipeline.clone(), it));
-            Box::pin(async move { Ok(grpc.server_streaming(watch, request).await) })
-        })
-        .add::<session::Inbound>(|pipeline, request| {
-            let mut grpc = grpc(&pipeline);
-            let session = service_fn(move |it| stream::<session::Inbound>(pipeline.clone(), it));
-            Box::pin(async move { Ok(grpc.streaming(session, request).await) })
-        });
-    services.routes
+    let (max, grpc) = (pipeline.limits.message_bytes_max, Grpc(pipeline));
+    routes
+        .add_service(LeaseServiceServer::new(grpc.clone()).max_decoding_message_size(max))
+        .add_service(ClusterServiceServer::new(grpc.clone()).max_decoding_message_size(max))
+        .add_service(DiagnosticsServiceServer::new(grpc.clone()).max_decoding_message_size(max))
+        .add_service(AdminServiceServer::new(grpc).max_decoding_message_size(max))
 }
 
-struct Services {
-    routes: Routes,
-    pipeline: Arc<Pipeline>,
-}
+#[derive(Clone)]
+struct Grpc(Arc<Pipeline>);
 
-impl Services {
-    fn add<C: Call>(
-        self,
-        start: impl Fn(Arc<Pipeline>, http::Request<Body>) -> Answer + Send + Sync + 'static,
-    ) -> Self {
-        let pipeline = self.pipeline.clone();
-        let start = move |request| start(pipeline.clone(), request);
-        Self { routes: self.routes.add_method(C::RPC.method, start), ..self }
-    }
+type Answer<C> = Result<Response<<C as Call>::Response>, Status>;
 
-    /// Adds a unary method. `call` makes the [`Call`] of its request message.
-    fn unary<M, C>(self, call: impl Fn(M) -> C + Copy + Send + Sync + 'static) -> Self
-    where
-        M: Message + Default + 'static,
-        C: Call<Response: Message> + 'static,
-    {
-        self.add::<C>(move |pipeline, request| {
-            // The headers are freed here, so that the next call can use their memory.
-            let request = Request::from_http(request);
-            if let Err(status) = unary::refuse_compression(request.metadata()) {
-                return Box::pin(ready(Ok(status.into_http())));
-            }
-            let (context, cluster_id) = context_of(&pipeline, &request);
-            let body = request.into_inner();
-            let answer = async move {
-                let bytes_max = pipeline.limits.message_bytes_max;
-                let request = call(decode_message(unary::read_message(body, bytes_max).await?)?);
-                let cluster_id = cluster_id.as_ref().map(AsciiMetadataValue::as_bytes);
-                Ok(unary::answer(&pipeline.call(context, cluster_id, request).await?))
-            };
-            Box::pin(answer.or_else(|status: Status| ready(Ok(status.into_http()))))
-        })
+impl Grpc {
+    async fn call<C: Call>(&self, request: Request<C>) -> Answer<C> {
+        let expected = request.metadata().get(CLUSTER_ID_HEADER).cloned();
+        let expected = expected.as_ref().map(|id| id.as_bytes());
+        let context = self.0.protection.context(&request);
+        Ok(Response::new(self.0.call(context, expected, request.into_inner()).await?))
     }
 }
 
-/// Who calls, and which cluster the client expects.
-fn context_of<T>(
-    pipeline: &Pipeline,
-    request: &Request<T>,
-) -> (Context, Option<AsciiMetadataValue>) {
-    (pipeline.protection.context(request), request.metadata().get(CLUSTER_ID_HEADER).cloned())
+/// Implements a service whose methods all go through [`Grpc::call`]. Other items follow the list.
+macro_rules! routes {
+    ($service:ident { $($method:ident: $request:ty,)* } $($items:tt)*) => {
+        #[tonic::async_trait]
+        impl $service for Grpc {
+            $(async fn $method(&self, request: Request<$request>) -> Answer<$request> {
+                self.call(request).await
+            })*
+            $($items)*
+        }
+    };
 }
 
-fn grpc<E, D>(pipeline: &Pipeline) -> Grpc<PlainCodec<E, D>>
-where
-    E: Message + 'static,
-    D: Message + Default + 'static,
-{
-    Grpc::new(PlainCodec::default()).max_decoding_message_size(pipeline.limits.message_bytes_max)
+routes! {
+    LeaseService {
+        renew: pb::RenewRequest,
+        release: pb::ReleaseRequest,
+        cancel: pb::CancelRequest,
+        set_note: pb::SetNoteRequest,
+        get: pb::GetRequest,
+        list: pb::ListRequest,
+        watch: pb::WatchRequest,
+        session: Streaming<pb::SessionRequest>,
+    }
+
+    type WatchStream = WatchStream;
+    type SessionStream = session::ReplyStream;
+
+    async fn acquire(&self, request: Request<pb::AcquireRequest>) -> Answer<AcquireAndWait> {
+        self.call(request.map(AcquireAndWait)).await
+    }
 }
 
-async fn stream<C: Call<Response: Stream>>(
-    pipeline: Arc<Pipeline>,
-    request: Request<C>,
-) -> Result<Response<C::Response>, Status> {
-    let (context, cluster_id) = context_of(&pipeline, &request);
-    let cluster_id = cluster_id.as_ref().map(AsciiMetadataValue::as_bytes);
-    Ok(Response::new(pipeline.call(context, cluster_id, request.into_inner()).await?))
+routes! {
+    ClusterService {
+        status: pb::StatusRequest,
+    }
+}
+
+routes! {
+    AdminService {
+        node_info: admin::NodeInfoRequest,
+        init: admin::InitRequest,
+        change_members: admin::ChangeMembersRequest,
+        readdress: admin::ReaddressRequest,
+        ping: admin::PingRequest,
+        configure: admin::ConfigureRequest,
+        backup: admin::BackupRequest,
+        transfer_leader: admin::TransferLeaderRequest,
+        force_release: admin::ForceReleaseRequest,
+    }
+}
+
+routes! {
+    DiagnosticsService {
+        diagnose: admin::DiagnoseRequest,
+        history: admin::HistoryRequest,
+    }
 }

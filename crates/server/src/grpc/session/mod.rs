@@ -47,7 +47,8 @@ use crate::pipeline::{Call, LeaseCommand, Pipeline, claims_in, encode};
 use attempts::{Attempts, Completion, Encode, released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
-use replies::{Replies, ReplyStream};
+use replies::Replies;
+pub(crate) use replies::ReplyStream;
 
 /// After this many commands and renewed claims, the session lets other tasks run, because a client
 /// that renews thousands of leases at a time must not delay other clients.
@@ -56,7 +57,7 @@ const TOGETHER: usize = 256;
 /// A session takes this many subscriptions from the quota at a time. The first ones are free.
 const SUBSCRIPTIONS_TOGETHER: usize = 16;
 
-pub(super) type Inbound = Streaming<pb::SessionRequest>;
+type Inbound = Streaming<pb::SessionRequest>;
 
 impl Call for Inbound {
     const RPC: Rpc = rpcs::SESSION;
