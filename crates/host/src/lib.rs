@@ -1,7 +1,7 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
 //! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), `connect` (HTTP/JSON), `monitor` (metrics and probes),
+//! (who sent a request), `gzip`, `connect` (HTTP/JSON), `monitor` (metrics and probes),
 //! then `log` with its parts `stderr` and `repeats`.
 //!
 //! Invariants:
@@ -17,6 +17,7 @@ mod connect;
 mod context;
 mod envelope;
 mod files;
+mod gzip;
 mod log;
 mod monitor;
 mod os;

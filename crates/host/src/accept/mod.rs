@@ -12,7 +12,7 @@ pub(crate) mod http;
 mod request;
 pub(crate) mod routes;
 pub(crate) mod serve;
-mod slot;
+pub(crate) mod slot;
 pub(crate) mod source;
 pub(crate) mod window;
 pub(crate) mod work;

@@ -36,6 +36,7 @@ use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
 use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::gzip;
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
 
@@ -383,14 +384,16 @@ impl Calls {
         let max = if is_common { COMMON_MESSAGE_BYTES } else { self.options.message_bytes_max };
         // Without gRPC, only reflection reads a stream of messages.
         let is_one_message = !(is_grpc || is_common && request.version() == Version::HTTP_2);
+        let encoding = request.headers_mut().remove(gzip::ENCODING).filter(|_| is_grpc);
         request.map(|body| {
             let mut body = RequestBody::new(Arc::clone(call), body, max);
             if self.options.members_only {
                 body.pass_on_at_once();
+                return Ok(Body::new(body));
             } else if is_one_message {
                 body.read_as_one_message();
             }
-            Ok(Body::new(body))
+            gzip::inflated(Body::new(body), encoding, call, max)
         })
     }
 

@@ -358,7 +358,7 @@ async fn a_revision_from_the_future_cannot_be_watched() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_compressed_or_too_large_is_refused_with_what_to_do() {
+async fn a_request_that_has_an_unknown_compression_or_is_too_large_is_refused_with_what_to_do() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let encoded = |encoding: &str| {
@@ -366,13 +366,35 @@ async fn a_request_that_is_compressed_or_too_large_is_refused_with_what_to_do() 
         request.metadata_mut().insert("grpc-encoding", encoding.parse().unwrap());
         request
     };
-    let refused = client.acquire(encoded("gzip")).await.unwrap_err();
+    let refused = client.acquire(encoded("zstd")).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unimplemented);
-    assert_eq!(refused.metadata().get("grpc-accept-encoding").unwrap(), "identity");
+    assert_eq!(refused.metadata().get("grpc-accept-encoding").unwrap(), "gzip,identity");
 
     let refused = client.acquire(acquire(&"a".repeat(2 << 20))).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::OutOfRange);
     assert!(refused.message().contains("message_bytes_max"), "{refused}");
 
     client.acquire(encoded("identity")).await.unwrap();
+}
+
+#[tokio::test]
+async fn calls_and_sessions_accept_gzip_within_the_size_limit() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0).send_compressed(tonic::codec::CompressionEncoding::Gzip);
+    granted(&mut client, acquire("a")).await;
+    let (mut session, _) = crate::session::Session::open(&mut client).await;
+    let claim = |name: &str| pb::session_request::Command::Acquire(Box::new(acquire(name)));
+    crate::session::lease_of(session.ask(claim("b")).await);
+
+    let long = "a".repeat(1 << 20);
+    let refused = client.acquire(acquire(&long)).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::OutOfRange);
+    assert!(refused.message().contains("message_bytes_max"), "{refused}");
+    session.send(claim(&long)).await;
+    let end = loop {
+        if let Err(end) = session.next().await.map(|message| message.expect("an error")) {
+            break end;
+        }
+    };
+    assert!(end.message().contains("message_bytes_max"), "{end}");
 }

@@ -266,3 +266,19 @@ async fn a_client_without_any_right_loses_its_idle_stream_and_cannot_open_anothe
     drop(idle);
     store.stop().await.expect("stops");
 }
+
+#[tokio::test]
+async fn calls_and_streams_accept_gzip_within_the_size_limit() {
+    let dir = temporary();
+    let store = start(config(&dir)).await;
+    let mut client = store.client.clone().send_compressed(tonic::codec::CompressionEncoding::Gzip);
+    let value: Vec<u8> = (0..50_000_u32).flat_map(u32::to_le_bytes).collect();
+    let mut stream = pipeline(&mut client).await;
+    stream.send(1, Some(write("r", 1, 1, [put("k", value.clone())]))).await;
+    stream.answer().await.1.expect("is written");
+    let read = client.get(get("r", "k")).await.expect("answers").into_inner();
+    assert!(read.entry.expect("is there").value == value);
+
+    let refused = client.write(write("r", 1, 2, [put("k", vec![0; 4 << 20])])).await;
+    assert_eq!(refused.expect_err("is too large").code(), Code::OutOfRange);
+}

@@ -1,0 +1,195 @@
+//! Inflates gRPC requests that are compressed with gzip, before a service reads them.
+//!
+//! One kilobyte can inflate to a megabyte, and a megabyte of empty blocks takes seconds. tonic would
+//! do both without a pause, and a port counts only the bytes on the wire. So this module inflates
+//! in small steps, and charges the call for the memory and the work.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flate2::write::GzDecoder;
+use futures_util::stream::try_unfold;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use hyper::header::{HeaderName, HeaderValue};
+use leasehold_limits::Limit;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataValue;
+
+use crate::accept::call::Call;
+use crate::accept::slot::{ENDED, MemoryUser as _};
+use crate::envelope::{Messages, envelope};
+
+pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+/// The flag of a compressed message.
+const COMPRESSED: u8 = 1;
+/// The input of one step. It inflates to at most 260 KiB.
+const STEP_BYTES: usize = 256;
+/// The memory of a decoder, without its output.
+const DECODER_BYTES: usize = 80 << 10;
+/// This much CPU time counts as one unit of work, like one received or inflated byte.
+const NANOSECONDS_PER_WORK: usize = 16;
+
+/// The same body without compression. `encoding` is the value of the header [`ENCODING`].
+pub(crate) fn inflated(
+    body: Body,
+    encoding: Option<HeaderValue>,
+    call: &Arc<Call>,
+    max: Limit,
+) -> Result<Body, Status> {
+    let Some(encoding) = encoding.filter(|it| it != "identity") else { return Ok(body) };
+    if encoding != "gzip" {
+        let got = encoding.to_str().unwrap_or("?");
+        let why = format!("the request is compressed with {got:.20}; use gzip, or no compression");
+        let mut status = Status::unimplemented(why);
+        let accepted = MetadataValue::from_static("gzip,identity");
+        status.metadata_mut().insert("grpc-accept-encoding", accepted);
+        return Err(status);
+    }
+    let inflater = Inflater { messages: Messages::new(body), call: call.clone(), max, largest: 0 };
+    Ok(Body::new(StreamBody::new(try_unfold(inflater, Inflater::next))))
+}
+
+struct Inflater {
+    messages: Messages,
+    call: Arc<Call>,
+    max: Limit,
+    /// The largest envelope so far. The service keeps a buffer of this size.
+    largest: usize,
+}
+
+impl Inflater {
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, Status> {
+        let data = match self.messages.next().await? {
+            Some((COMPRESSED, message)) => envelope(0, &self.inflate(&message).await?),
+            Some((flags, message)) => envelope(flags, &message),
+            None => return Ok(None),
+        };
+        self.call.add_overhead(data.len().saturating_sub(self.largest))?;
+        self.largest = self.largest.max(data.len());
+        Ok(Some((Frame::data(data), self)))
+    }
+
+    async fn inflate(&mut self, message: &[u8]) -> Result<Vec<u8>, Status> {
+        let damaged = |error: io::Error| Status::internal(format!("invalid gzip data: {error}"));
+        let mut began = Instant::now();
+        let mut decoder = GzDecoder::new(Vec::new());
+        for step in message.chunks(STEP_BYTES) {
+            while self.call.slot.work().is_bursting() {
+                self.pause(DECODER_BYTES + decoder.get_ref().capacity()).await?;
+                began = Instant::now();
+            }
+            let before = decoder.get_ref().len();
+            decoder.write_all(step).and_then(|()| decoder.flush()).map_err(damaged)?;
+            let took = std::mem::replace(&mut began, Instant::now()).elapsed().as_nanos() as usize;
+            let bytes = decoder.get_ref().len();
+            self.call.slot.work().add(bytes - before + took / NANOSECONDS_PER_WORK);
+            if bytes > self.max.value {
+                let reached = self.max.reached();
+                return Err(Status::out_of_range(format!(
+                    "the message inflates to {bytes} bytes or more: {reached}; send smaller ones"
+                )));
+            }
+        }
+        decoder.finish().map_err(damaged)
+    }
+
+    /// Lets other tasks run. Meanwhile, `bytes` count as memory of the call.
+    async fn pause(&mut self, bytes: usize) -> Result<(), Status> {
+        // The service would keep its first message meanwhile, which is decoded and not counted.
+        if self.largest > 0 && !self.call.is_answered() {
+            return Err(Status::out_of_range("a unary call has only one message"));
+        }
+        let _held = self.call.hold_answer(bytes)?;
+        tokio::task::yield_now().await;
+        if self.call.is_ended() { Err(ENDED.into()) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use futures_util::FutureExt;
+    use http_body_util::{BodyExt, Full};
+    use leasehold_limits::table::MESSAGE_BYTES;
+    use tonic::Code;
+
+    use super::*;
+    use crate::accept::call::OpenCall;
+    use crate::accept::slot::SlotTable;
+    use crate::accept::slot::tests::source;
+
+    const MAX: usize = MESSAGE_BYTES.value;
+
+    fn gzip(message: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(message).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn zeros(bytes: usize) -> Bytes {
+        envelope(COMPRESSED, &gzip(&vec![0; bytes]))
+    }
+
+    fn request(data: impl Into<Bytes>) -> (OpenCall, Body) {
+        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
+        let (body, encoding) = (Body::new(Full::new(data.into())), "gzip".parse().ok());
+        let body = inflated(body, encoding, &call, MESSAGE_BYTES).unwrap();
+        (call, body)
+    }
+
+    async fn refusal(data: impl Into<Bytes>) -> Code {
+        let (_call, body) = request(data);
+        body.collect().await.map(drop).unwrap_err().code()
+    }
+
+    #[tokio::test]
+    async fn a_stream_can_mix_plain_and_compressed_messages_and_its_largest_counts_as_memory() {
+        let (call, body) = request([zeros(0), envelope(0, b"plain"), zeros(MAX)].concat());
+        let before = call.slot.charged();
+        call.set_answered();
+        let expected = [&[][..], b"plain", &vec![0; MAX]].map(|message| envelope(0, message));
+        assert!(body.collect().await.unwrap().to_bytes() == expected.concat());
+        assert_eq!(call.slot.charged() - before, expected[2].len());
+    }
+
+    #[tokio::test]
+    async fn a_message_above_the_limit_is_refused_before_its_end_is_read() {
+        assert_eq!(refusal(zeros(MAX + 1)).await, Code::OutOfRange);
+        let with_damaged_end = [gzip(&vec![0; 2 * MAX]), vec![7]].concat();
+        assert_eq!(refusal(envelope(COMPRESSED, &with_damaged_end)).await, Code::OutOfRange);
+    }
+
+    #[tokio::test]
+    async fn a_message_that_is_cut_short_or_has_bytes_after_its_end_is_refused() {
+        let whole = gzip(b"a message");
+        for length in 0..whole.len() {
+            assert_eq!(refusal(envelope(COMPRESSED, &whole[..length])).await, Code::Internal);
+        }
+        assert_eq!(refusal(envelope(COMPRESSED, &whole.repeat(2))).await, Code::Internal);
+        assert_eq!(refusal(zeros(9).slice(..9)).await, Code::Internal);
+    }
+
+    #[tokio::test]
+    async fn a_costly_message_lets_other_tasks_run_and_counts_as_memory_meanwhile() {
+        let (header, four_empty_blocks) = (&gzip(b"")[..10], [2, 8, 32, 128, 0]);
+        let empty = envelope(COMPRESSED, &[header, &four_empty_blocks.repeat(4 * MAX)].concat());
+        for data in [zeros(MAX), empty] {
+            let (call, mut body) = request(data);
+            assert!(body.frame().now_or_never().is_none());
+            assert!(call.bytes() >= DECODER_BYTES);
+            call.end();
+            assert!(body.frame().await.unwrap().is_err());
+            assert_eq!(call.bytes(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_unary_call_with_many_large_messages_is_refused() {
+        assert_eq!(refusal(zeros(MAX / 4).repeat(20)).await, Code::OutOfRange);
+    }
+}
