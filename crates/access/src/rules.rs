@@ -123,12 +123,6 @@ impl Rules {
         })
     }
 
-    /// Whether `principal` has this right for at least one resource.
-    pub fn gives(&self, principal: &Principal, right: Right) -> bool {
-        let rules = self.rules.iter().filter(|rule| rule.may.contains(&right));
-        rules.flat_map(|rule| &rule.principals).any(|pattern| pattern.matches(principal))
-    }
-
     /// The resources of all rules that give `principal` this right.
     pub fn resources_of(&self, principal: &Principal, right: Right) -> Vec<String> {
         let rules = self.rules.iter().filter(|rule| {

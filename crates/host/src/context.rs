@@ -106,11 +106,6 @@ impl Context {
         (&self.call.principal, self.call.address.map(tracing::field::display))
     }
 
-    /// Whether the client has this right for at least one resource.
-    pub fn has_somewhere(&self, right: Right) -> bool {
-        self.rules.as_ref().is_none_or(|rules| rules.get().gives(&self.call.principal, right))
-    }
-
     /// Takes a permit for `count` items from a quota.
     ///
     /// # Errors

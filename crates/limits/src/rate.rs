@@ -28,18 +28,11 @@ impl Rate {
         Self { limit, window: Mutex::default() }
     }
 
-    /// Counts `requests` requests, and fails if the caller had already reached the limit. Refused
-    /// requests count too, so that one that is exempt can be refunded like any other. Calls `now`
-    /// only if there is a limit.
+    /// Counts a request. Calls `now` only if there is a limit.
     ///
     /// # Errors
     /// [`Fault::TooManyRequests`].
-    pub fn count(
-        &self,
-        caller: Caller,
-        requests: usize,
-        now: impl FnOnce() -> Instant,
-    ) -> Result<(), Fault> {
+    pub fn count(&self, caller: Caller, now: impl FnOnce() -> Instant) -> Result<(), Fault> {
         if self.limit.value == 0 {
             return Ok(());
         }
@@ -49,17 +42,11 @@ impl Rate {
             window.by_caller.clear();
         }
         let own = window.by_caller.entry(caller).or_default();
-        if std::mem::replace(own, *own + requests) >= self.limit.value {
+        *own += 1;
+        if *own > self.limit.value {
             return Err(Fault::TooManyRequests { reached: self.limit.reached() });
         }
         Ok(())
-    }
-
-    /// Takes back requests that have turned out to be harmless.
-    pub fn refund(&self, caller: Caller, requests: usize) {
-        if let Some(own) = self.window.lock().by_caller.get_mut(&caller) {
-            *own = own.saturating_sub(requests);
-        }
     }
 }
 
@@ -103,14 +90,12 @@ mod tests {
     fn each_client_has_its_requests_in_each_second() {
         let (start, limit) = (Instant::now(), REQUESTS_PER_CLIENT.with(2));
         let count = |rate: &Rate, caller, ms| {
-            rate.count(Caller::from_number(caller), 1, || start + Duration::from_millis(ms))
+            rate.count(Caller::from_number(caller), || start + Duration::from_millis(ms))
         };
         let (rate, unlimited) = (Rate::new(limit), Rate::new(limit.with(0)));
         let refused = Err(Fault::TooManyRequests { reached: limit.reached() });
         assert!((0..2).all(|_| count(&rate, 1, 0).is_ok()));
         assert_eq!(count(&rate, 1, 0), refused);
-        rate.refund(Caller::from_number(1), 1);
-        assert_eq!(count(&rate, 1, 0), refused, "only the refused request was refunded");
         assert_eq!(count(&rate, 2, 0), Ok(()));
         assert_eq!(count(&rate, 1, 999), refused);
         assert_eq!(count(&rate, 1, 1_000), Ok(()));

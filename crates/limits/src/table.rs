@@ -120,9 +120,6 @@ limits! {
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
     /// It holds while the log has more than `snapshots.bytes`.
     LOG_BYTES_KEPT log_bytes_kept_max = 16 * MIB, "bytes of the log before a snapshot", ALL;
-    /// Each claim in a renewal counts. Live claims count only until they are answered.
-    REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
-        "requests a second without the right `hold`", CALLER;
     /// Sessions and waiting calls count. The oldest one loses its subscription.
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }

@@ -19,7 +19,6 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Monitor, Protection};
-use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
@@ -101,7 +100,6 @@ impl<C: LeaseCommand> Call for C {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let command = self.decode(pipeline, &context)?;
-        pipeline.admit(&context, &command)?;
         encode::<C>(&pipeline.commit(&context, command).await?)
     }
 }
@@ -123,7 +121,6 @@ pub(crate) struct Pipeline {
     pub(crate) watches: Quota,
     pub(crate) waiting_calls: Quota,
     pub(crate) requests: Rate,
-    pub(crate) requests_without_hold: Rate,
     pub(crate) reads: FairSemaphore,
     pub(crate) large_answers: FairSemaphore,
     pub(crate) large_answer_bytes: Throttle,
@@ -168,51 +165,9 @@ impl Pipeline {
             self.refuse_when_stopping()?;
         }
         if C::IS_COUNTED {
-            self.requests.count(context.caller(), 1, || self.node.runtime().now())?;
+            self.requests.count(context.caller(), || self.node.runtime().now())?;
         }
         Ok(())
-    }
-
-    /// Limits the commands of a client that may hold nothing. They cannot all be refused, because
-    /// the client can have leases from earlier rules. Only the log can answer them, because this
-    /// node may not know such a lease yet. [`Self::finish`] refunds those that name a live claim.
-    ///
-    /// A neighbour can use up the rate. So each connection has a free request above it, with which
-    /// a holder shows its lease.
-    pub(crate) fn admit(
-        self: &Arc<Self>,
-        context: &Context,
-        command: &Command,
-    ) -> Result<(), Fault> {
-        if context.has_somewhere(Right::Hold) {
-            return Ok(());
-        }
-        let renew = if let Command::Renew(renew) = command { Some(renew) } else { None };
-        let claims = renewed_by(command).max(1);
-        let now = || self.node.runtime().now();
-        let Err(fault) = self.requests_without_hold.count(context.caller(), claims, now) else {
-            return Ok(());
-        };
-        let (call, free_claims) = (&context.call, REQUESTS_WITHOUT_HOLD.value);
-        match renew {
-            None if call.is_protected() && call.take_free_request() => Ok(()),
-            Some(_) if call.is_protected() => Ok(()),
-            Some(_) if claims <= free_claims && call.take_free_request() => Ok(()),
-            Some(renew) if call.take_free_request() => {
-                // Only the first claims are renewed. If one of them is live, the retry is admitted.
-                let (pipeline, context, mut first) = (self.clone(), context.clone(), renew.clone());
-                first.tokens.truncate(free_claims);
-                first.requests.truncate(free_claims - first.tokens.len());
-                self.node.runtime().spawn(Box::pin(async move {
-                    if let Err(problem) = pipeline.commit(&context, Command::Renew(first)).await {
-                        tracing::debug!(%problem, "a free renewal has failed");
-                    }
-                }));
-                let why = format!("only the first {free_claims} claims are renewed: {fault}");
-                Err(Fault::OutcomeUnknown { why })
-            }
-            _ => Err(fault),
-        }
     }
 
     /// Waits until `throttle` allows more work.
@@ -264,15 +219,7 @@ impl Pipeline {
         mut outcome: Outcome,
     ) -> Result<Outcome, Problem> {
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
-        let mut live = claims_in(&mut outcome.answer).count();
-        if !context.has_somewhere(Right::Hold) {
-            live += usize::from(matches!(
-                outcome.answer,
-                Answer::Released { was_held: true } | Answer::Cancelled { ended: Some(_) }
-            ));
-            self.requests_without_hold.refund(context.caller(), live);
-        }
-        if live > 0 {
+        if claims_in(&mut outcome.answer).next().is_some() {
             context.call.protect_connection();
         }
         for (at, claim) in claims_in(&mut outcome.answer) {

@@ -9,7 +9,7 @@ use leasehold_host::{
     DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, TaskFailure,
     common_services, connections_within_files, supervise,
 };
-use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
+use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING};
 use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
@@ -252,7 +252,6 @@ fn pipeline(
         watches: Quota::new(config.limits.watches_max(), per_client),
         waiting_calls: Quota::new(config.limits.waiting_calls_max(), per_client),
         requests: Rate::new(config.limits.requests_per_client_max()),
-        requests_without_hold: Rate::new(REQUESTS_WITHOUT_HOLD),
         reads: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
         large_answers: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
         large_answer_bytes: Throttle::new(config.limits.read_bytes_max()),

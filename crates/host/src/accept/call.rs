@@ -267,12 +267,6 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_protected())
     }
 
-    /// Whether the connection may make one request above a rate limit. True once for a new
-    /// connection, and once after each [`Self::protect_connection`].
-    pub fn take_free_request(&self) -> bool {
-        self.call.as_ref().is_none_or(|it| it.slot.has_free_request.swap(false, Ordering::Relaxed))
-    }
-
     /// Counts memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
     ///
     /// # Errors

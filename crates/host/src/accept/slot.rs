@@ -118,8 +118,6 @@ pub(crate) struct ConnectionSlot {
     /// The age of the connection at which its protection ends, in seconds.
     protected_until: AtomicU64,
     pub(crate) free_items: FreeItems,
-    /// See [`crate::CallInfo::take_free_request`].
-    pub(crate) has_free_request: AtomicBool,
     /// Whether the body of the current HTTP/1.1 request was not read to its end.
     pub(crate) has_unread_body: AtomicBool,
     is_closed: AtomicBool,
@@ -163,7 +161,6 @@ impl SlotTable {
             consumed: AtomicUsize::new(0),
             protected_until: AtomicU64::new(0),
             free_items: FreeItems::new(),
-            has_free_request: AtomicBool::new(true),
             has_unread_body: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
@@ -251,9 +248,8 @@ impl Usage {
 }
 
 impl ConnectionSlot {
-    /// Protects the connection for [`PROTECTION_SECONDS`], and gives it a new free request.
+    /// Protects the connection for [`PROTECTION_SECONDS`].
     pub(crate) fn protect(&self) {
-        self.has_free_request.store(true, Ordering::Relaxed);
         let until = self.since.elapsed().as_secs() + PROTECTION_SECONDS;
         self.protected_until.store(until, Ordering::Relaxed);
     }

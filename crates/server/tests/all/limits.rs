@@ -60,87 +60,21 @@ async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_eve
 }
 
 #[tokio::test]
-async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_lease() {
+async fn a_client_that_has_lost_the_right_to_hold_keeps_and_ends_its_leases() {
     let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
-    let claim = acquire_long("r");
-    let lease = granted(&mut cluster.lease(0), claim.clone()).await;
+    let (mut client, claim) = (cluster.lease(0), acquire_long("s"));
+    let token = granted(&mut client, acquire_long("r")).await.token;
+    granted(&mut client, claim.clone()).await;
     take_away_hold(&cluster).await;
 
-    let cancel = |request_id| pb::CancelRequest { request_id, work_stopped: false };
-    let release = pb::ReleaseRequest { resource: "r".into(), token: 1 << 62, work_stopped: false };
-    let (mut stranger, _) = Session::open(&mut cluster.lease(0)).await;
-    for command in
-        [Command::Cancel(cancel(fresh_id().into())), Command::Release(release), renewal(1 << 62)]
-    {
-        eventually("the rate is limited on a session", async || {
-            let mut is_limited = false;
-            for _ in 0..200 {
-                stranger.send(command.clone()).await;
-            }
-            for _ in 0..200 {
-                let answer = stranger.next().await.unwrap().unwrap().message.unwrap();
-                is_limited |= matches!(answer, Message::Failed(_))
-                    && failure_of(answer).reason() == "TOO_MANY_REQUESTS";
-            }
-            is_limited.then_some(())
-        })
-        .await;
-    }
-    eventually("a new connection does not lift the limit", async || {
-        let renew = pb::RenewRequest { tokens: vec![1 << 62; 200], request_ids: Vec::new() };
-        let error = cluster.lease(0).renew(renew).await.err();
-        error.filter(|it| it.message().contains("requests_without_hold_max"))
-    })
-    .await;
-    let unary = cluster.lease(0);
-    let refusal = eventually("the rate of calls is limited", async || {
-        let call = async || unary.clone().cancel(cancel(fresh_id().into())).await;
-        join_all((0..200).map(|_| call())).await.into_iter().find_map(Result::err)
-    })
-    .await;
-    assert!(refusal.message().contains("requests_without_hold_max"), "{refusal:?}");
-
-    let (mut holder, _) = Session::open(&mut cluster.lease(0)).await;
-    assert!(renews(&mut holder, lease.token).await);
-    let cancel = cancel(claim.request_id);
-    let answer =
-        eventually("the next second", async || unary.clone().cancel(cancel.clone()).await.ok());
-    assert!(answer.await.into_inner().was_live);
-}
-
-#[tokio::test]
-async fn a_holder_without_the_right_renews_and_releases_beside_a_neighbour_that_uses_up_the_rate() {
-    let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
-    let (mut neighbour, mut leases) = (cluster.lease(0), Vec::new());
-    for number in 0..101 {
-        leases.push(granted(&mut cluster.lease(0), acquire_long(&number.to_string())).await);
-    }
-    take_away_hold(&cluster).await;
-    let renew = |tokens| pb::RenewRequest { tokens, request_ids: Vec::new() };
-    let all = renew(leases.iter().map(|lease| lease.token).collect());
-    let invented = renew(vec![1 << 62; 100]);
-    let mut use_up_rate = async || while neighbour.renew(invented.clone()).await.is_ok() {};
-
-    let mut holder = loop {
-        let mut holder = cluster.lease(0);
-        use_up_rate().await;
-        // The renewal succeeds only if the next second has just begun.
-        if let Err(error) = holder.renew(all.clone()).await {
-            assert_eq!(reason(&error), "OUTCOME_UNKNOWN", "{error:?}");
-            break holder;
-        }
-    };
-    // These renewals name no live claim, so only the first one can have protected the connection.
-    eventually("the connection is protected", async || {
-        let calls = (0..10).map(|_| async { holder.clone().renew(invented.clone()).await });
-        join_all(calls).await.iter().all(Result::is_ok).then_some(())
-    })
-    .await;
-    for pb::Lease { resource, token, .. } in leases {
-        use_up_rate().await;
-        holder.renew(all.clone()).await.unwrap();
-        holder.release(pb::ReleaseRequest { resource, token, work_stopped: false }).await.unwrap();
-    }
+    let (mut holder, _) = Session::open(&mut client).await;
+    assert!(renews(&mut holder, token).await);
+    let refused = holder.ask(Command::Acquire(Box::new(acquire_long("t")))).await;
+    assert_eq!(failure_of(refused).reason(), "NOT_ALLOWED");
+    let release = pb::ReleaseRequest { resource: "r".into(), token, work_stopped: false };
+    assert!(client.release(release).await.unwrap().into_inner().was_held);
+    let cancel = pb::CancelRequest { request_id: claim.request_id, work_stopped: false };
+    assert!(client.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
 #[tokio::test]

@@ -271,7 +271,6 @@ impl Session {
         };
         pipeline.prepare(context, &request).map_err(count)?;
         let command = request.decode(pipeline, context).map_err(|it| count(it.into()))?;
-        pipeline.admit(context, &command).map_err(|it| count(it.into()))?;
         let released = released_by(&command);
         let begun = self.attempts.begin(
             &pipeline.node,
