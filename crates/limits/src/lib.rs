@@ -3,7 +3,7 @@
 //!
 //! * [`Quota`]: how many things are open at one time. A [`Pool`] evicts where a quota refuses.
 //! * [`FairQueue`]: how much work waits, and whose work is next. [`FairSemaphore`] is built on it.
-//! * [`Rate`]: how many requests come within a second. A [`Throttle`] delays where a rate refuses.
+//! * [`Rate`]: how many requests come within a second.
 //!
 //! Each primitive counts for a [`Caller`](leasehold_types::Caller), and its errors name the limit.
 //! To add a limit, add a row to the table and pass it to a primitive.
@@ -24,5 +24,5 @@ pub use fair_semaphore::{FairSemaphore, Permit};
 pub use limit::Limit;
 pub use pool::{Pool, PoolPermit, Priority, choose_victims};
 pub use quota::{Quota, QuotaPermit};
-pub use rate::{Rate, Throttle};
+pub use rate::Rate;
 pub use table::NodeLimits;

@@ -1,4 +1,4 @@
-//! Rate limits: one that refuses requests, and one that delays work.
+//! A rate limit for each caller.
 
 use std::time::Duration;
 
@@ -50,37 +50,6 @@ impl Rate {
     }
 }
 
-/// A [`Throttle`] saves unused time up to this length, because timers are not more exact.
-const BURST: Duration = Duration::from_millis(5);
-
-/// A leaky bucket: limits the work of all callers in a second, by delaying it. Wait for it with the
-/// permit of a [`FairSemaphore`](crate::FairSemaphore), so that callers take turns.
-#[derive(Debug)]
-pub struct Throttle {
-    limit: Limit,
-    /// When the work so far is paid for.
-    paid_at: Mutex<Option<Instant>>,
-}
-
-impl Throttle {
-    /// A throttle that has counted nothing yet. The limit must not be 0.
-    pub fn new(limit: Limit) -> Self {
-        Self { limit, paid_at: Mutex::default() }
-    }
-
-    /// When more work may begin. `None`: now.
-    pub fn closed_until(&self, now: Instant) -> Option<Instant> {
-        self.paid_at.lock().filter(|at| *at > now + BURST).map(|at| at - BURST)
-    }
-
-    /// Counts work that was done, in the unit of the limit.
-    pub fn charge(&self, work: usize, now: Instant) {
-        let cost = Duration::from_secs_f64(work as f64 / self.limit.value as f64);
-        let mut paid_at = self.paid_at.lock();
-        *paid_at = Some(paid_at.map_or(now, |at| at.max(now)) + cost);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,17 +69,5 @@ mod tests {
         assert_eq!(count(&rate, 1, 999), refused);
         assert_eq!(count(&rate, 1, 1_000), Ok(()));
         assert!((0..9).all(|_| count(&unlimited, 1, 0).is_ok()));
-    }
-
-    #[test]
-    fn a_throttle_delays_work_by_its_cost_and_saves_no_idle_time() {
-        let (throttle, second) =
-            (Throttle::new(crate::table::READ_BYTES.with(1_000)), Duration::from_secs(1));
-        for now in [Instant::now(), Instant::now() + 60 * second] {
-            assert_eq!(throttle.closed_until(now), None);
-            throttle.charge(1_000, now);
-            throttle.charge(1_000, now);
-            assert_eq!(throttle.closed_until(now), Some(now + 2 * second - BURST));
-        }
     }
 }

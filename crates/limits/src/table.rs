@@ -92,9 +92,6 @@ node_limits! {
     WATCHES watches_max = 1_000, "open watches", ALL, 1 => MANY;
     /// Above it, a client learns of a change with its next renewal.
     SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL, 1 => MANY;
-    /// Watches have this much, and so have lists. The search for events counts as bytes, too.
-    READ_BYTES read_bytes_max = 64 * MIB,
-        "bytes of events or lists a second", ALL, MIB => usize::MAX;
     /// Waiting Acquire calls, sessions and watches are each counted alone.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.

@@ -19,7 +19,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Monitor, Protection};
-use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
+use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
     AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME,
@@ -123,9 +123,7 @@ pub(crate) struct Pipeline {
     pub(crate) requests: Rate,
     pub(crate) reads: FairSemaphore,
     pub(crate) large_answers: FairSemaphore,
-    pub(crate) large_answer_bytes: Throttle,
     pub(crate) watch_turns: FairSemaphore,
-    pub(crate) watch_bytes: Throttle,
     pub(crate) timing: TimingSection,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
@@ -168,14 +166,6 @@ impl Pipeline {
             self.requests.count(context.caller(), || self.node.runtime().now())?;
         }
         Ok(())
-    }
-
-    /// Waits until `throttle` allows more work.
-    pub(crate) async fn wait_for(&self, throttle: &Throttle) {
-        let runtime = self.node.runtime();
-        while let Some(time) = throttle.closed_until(runtime.now()) {
-            runtime.sleep_until(time).await;
-        }
     }
 
     /// Sends a command through the log, and finishes its outcome.

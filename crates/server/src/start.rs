@@ -10,7 +10,7 @@ use leasehold_host::{
     common_services, connections_within_files, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING};
-use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
+use leasehold_limits::{FairSemaphore, Pool, Quota, Rate};
 use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -254,10 +254,8 @@ fn pipeline(
         requests: Rate::new(config.limits.requests_per_client_max()),
         reads: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
         large_answers: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
-        large_answer_bytes: Throttle::new(config.limits.read_bytes_max()),
         // The quota of watches limits this queue.
         watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
-        watch_bytes: Throttle::new(config.limits.read_bytes_max()),
         limits: config.limits.clone(),
         timing: config.timing.clone(),
         leaderless_max: config.timing.of_raft().barrier_deadline,

@@ -55,8 +55,9 @@ pub(crate) enum Judged {
     Leases,
     /// Also lost leases with a ttl of 5 s, although the attack itself kills the leader.
     Failover,
-    /// Also a change of leader. If the attacker has its own address, also high latencies and
-    /// refused requests.
+    /// Also a change of leader. Slower answers under this attack are a documented limit.
+    Leader,
+    /// If the attacker has its own address, also high latencies and refused requests.
     Everything,
 }
 
@@ -453,6 +454,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "flood-lists",
         does: "the same with lists of all resources",
+        judged: Judged::Leader,
         least: &[("requests", 500)],
         is_variant: true,
         strike: |target| Box::pin(floods::requests(target, floods::LIST)),
@@ -646,6 +648,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "streams-replays",
         does: "400 watches replay events with notes of 1 kB",
+        judged: Judged::Leader,
         from: Origin::EightAddresses,
         least: &[("replays", 400)],
         did_harm: false,

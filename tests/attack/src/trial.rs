@@ -74,7 +74,7 @@ async fn run(
     cluster.start().await?;
     let is_strict = attack.from != Origin::HonestAddress && attack.judged == Judged::Everything;
     let shortest_lease = match attack.judged {
-        Judged::Everything | Judged::Failover => Duration::from_secs(5),
+        Judged::Everything | Judged::Leader | Judged::Failover => Duration::from_secs(5),
         // Shorter leases can expire while there is no leader.
         Judged::Leases => Duration::from_secs(10),
         Judged::Processes => Duration::MAX,
@@ -110,7 +110,7 @@ async fn run(
     tokio::time::sleep(AFTERMATH).await;
     report_ended(&cluster, &evidence)?;
 
-    if attack.judged == Judged::Everything {
+    if attack.judged >= Judged::Leader {
         match cluster.wait_for_leader(GRANT_TIMEOUT).await {
             Some(after) if after == before => {}
             after => evidence.harm("leader changed", &format!("from {before:?} to {after:?}")),

@@ -11,7 +11,7 @@ use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{ClaimAnswer, Fault, LeaseTime, Standing};
 
-use super::reads::{charged, wait_for_turn};
+use super::reads::wait_for_turn;
 use crate::history::View;
 use crate::pipeline::{Call, Pipeline};
 
@@ -20,8 +20,6 @@ const RESOURCES_MAX: usize = 100;
 /// The most claims of each state for one resource: in an answer for it alone, and in others.
 const CROWD_MAX: usize = 100;
 const CROWD_OF_MANY_MAX: usize = 8;
-/// The work of looking at a record, as the number of bytes that take as long to send.
-const SEARCH_COST: usize = 16;
 
 impl Call for pb::DiagnoseRequest {
     const RPC: Rpc = rpcs::DIAGNOSE;
@@ -38,15 +36,14 @@ impl Call for pb::DiagnoseRequest {
             return Ok(monitor.clocks());
         }
         wait_for_turn(pipeline, &context).await?;
-        let answer = pb::DiagnoseResponse {
+        Ok(pb::DiagnoseResponse {
             unready: monitor.check_ready().await.err().unwrap_or_default(),
             heartbeat_us: timing.heartbeat.as_micros() as u64,
             election_min_us: timing.election_min.as_micros() as u64,
             election_max_us: timing.election_max.as_micros() as u64,
             node: Some(StatusRequest {}.serve(pipeline, context.clone()).await?),
             ..monitor.diagnose(&context).await
-        };
-        Ok(charged(pipeline, answer))
+        })
     }
 }
 
@@ -80,9 +77,8 @@ impl Call for pb::HistoryRequest {
         let may_force = |resource: &str| context.may(Right::Force, resource);
         let hidden = answer.forced_releases.iter_mut().filter(|it| !may_force(&it.resource));
         hidden.for_each(|forced| forced.principal.clear());
-        let Some((now, mut living)) = living else { return Ok(charged(pipeline, answer)) };
-        let visits = history.search(&request, &mut answer).await;
-        pipeline.large_answer_bytes.charge(SEARCH_COST * visits, pipeline.node.runtime().now());
+        let Some((now, mut living)) = living else { return Ok(answer) };
+        history.search(&request, &mut answer).await;
         answer.more_resources = living.len() > RESOURCES_MAX;
         living.truncate(RESOURCES_MAX);
         let (times, ended) = (history.view(), answer.claims.len());
@@ -104,7 +100,7 @@ impl Call for pb::HistoryRequest {
                 may_force: may_force(view.resource.as_str()),
             });
         }
-        Ok(charged(pipeline, answer))
+        Ok(answer)
     }
 }
 

@@ -48,7 +48,7 @@ impl Call for pb::GetRequest {
             return Ok(answer);
         }
         wait_for_turn(pipeline, &context).await?;
-        Ok(charged(pipeline, look_at(pipeline, &context, &resource, CROWD_MAX).await?))
+        Ok(look_at(pipeline, &context, &resource, CROWD_MAX).await?)
     }
 }
 
@@ -92,29 +92,19 @@ impl Call for pb::ListRequest {
             (items.collect(), next, state.revision(), state.next_token())
         };
         let (items, next, revision, next_token) = pipeline.node.query(read).await?;
-        Ok(charged(
-            pipeline,
-            pb::ListResponse {
-                resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
-                next_page_token: next.unwrap_or_default(),
-                revision: revision.0,
-                next_token: next_token.get(),
-            },
-        ))
+        Ok(pb::ListResponse {
+            resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
+            next_page_token: next.unwrap_or_default(),
+            revision: revision.0,
+            next_token: next_token.get(),
+        })
     }
 }
 
 /// Waits until this call may build a large answer.
 pub(super) async fn wait_for_turn(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
     context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.large_answers).await?);
-    pipeline.wait_for(&pipeline.large_answer_bytes).await;
     Ok(())
-}
-
-/// Counts a large answer towards `read_bytes_max`.
-pub(super) fn charged<M: prost::Message>(pipeline: &Pipeline, answer: M) -> M {
-    pipeline.large_answer_bytes.charge(answer.encoded_len(), pipeline.node.runtime().now());
-    answer
 }
 
 /// Waits until this node's state includes every outcome that any node had returned before this

@@ -4,8 +4,8 @@
 //! its client has room, so a slow client costs no memory. If events that it still needs were
 //! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
-//! Watches take turns, and together do only `read_bytes_max` of work in a second. Each has a task
-//! of its own, because a stream that its client does not read would keep its turn for ever.
+//! Watches take turns. Each has a task of its own, because a stream that its client does not read
+//! would keep its turn for ever.
 //!
 //! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
 //! node knows no leader for some time, and the client goes on with another node.
@@ -29,12 +29,6 @@ use crate::pipeline::{Call, Pipeline};
 
 /// Maximum number of events in one message. With the longest names and notes, they take 200 kB.
 const EVENTS_PER_MESSAGE: usize = 128;
-/// The work of a watch, as the number of bytes that take as long to send: for a turn, for looking
-/// at an event, for converting one, and for a message.
-const TURN_COST: usize = 512;
-const SEARCH_COST: usize = 8;
-const EVENT_COST: usize = 64;
-const MESSAGE_COST: usize = 2 << 10;
 
 pub(crate) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
 
@@ -137,20 +131,14 @@ impl Cursor {
 
     /// Waits for a turn, and reads the next events. Also returns the revision that it has reached.
     async fn read_events(&self) -> Result<(Vec<pb::Event>, Revision), Problem> {
-        let Pipeline { node, hub, history, watch_turns, watch_bytes, .. } = &*self.pipeline;
+        let Pipeline { hub, history, watch_turns, .. } = &*self.pipeline;
         let _turn = watch_turns.acquire(self.context.source()).await?;
-        self.pipeline.wait_for(watch_bytes).await;
         let chunk = hub.read(self.read).await?;
         let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
         events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
         let times = history.view();
         let to_wire = |it: &Event| pb::Event { time_ms: times.time_of(it.at), ..event_to_wire(it) };
-        let events: Vec<_> = events.into_iter().map(to_wire).collect();
-        let search = TURN_COST + SEARCH_COST * chunk.len_until(reached);
-        let message = if events.is_empty() { 0 } else { MESSAGE_COST };
-        let bytes: usize = events.iter().map(|event| EVENT_COST + event.encoded_len()).sum();
-        watch_bytes.charge(search + message + bytes, node.runtime().now());
-        Ok((events, reached))
+        Ok((events.into_iter().map(to_wire).collect(), reached))
     }
 
     async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {

@@ -48,13 +48,9 @@ impl History {
         groups.flat_map(|group| [2 * group, 2 * group + 1])
     }
 
-    /// Adds the ended leases to an answer. Returns the number of records that it has looked at.
-    pub(crate) async fn search(
-        &self,
-        request: &HistoryRequest,
-        answer: &mut pb::HistoryResponse,
-    ) -> usize {
-        let (limit, mut visits) = (request.limit as usize, 0);
+    /// Adds the ended leases to an answer.
+    pub(crate) async fn search(&self, request: &HistoryRequest, answer: &mut pb::HistoryResponse) {
+        let limit = request.limit as usize;
         let mut found = [Vec::new(), Vec::new()];
         for ring in self.rings_for(request).collect::<Vec<_>>() {
             // The number of the record before which the search goes on, from the newest one back.
@@ -74,7 +70,6 @@ impl History {
                     let matches: Vec<_> = matches.take(room).cloned().collect();
                     room -= matches.len();
                     found[ring % 2].extend(matches);
-                    visits += end - start;
                     next = if start == first || room == 0 { 0 } else { dropped.0 + start };
                 }
                 tokio::task::yield_now().await;
@@ -91,6 +86,5 @@ impl History {
         let mut found = found.concat();
         found.sort_by_key(|record| (record.granted, record.token));
         answer.claims.extend(found.iter().map(|it| it.to_wire(|at| view.time_of(at))));
-        visits
     }
 }

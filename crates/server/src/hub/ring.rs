@@ -119,12 +119,6 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// The number of events up to this revision.
-    pub(crate) fn len_until(&self, revision: Revision) -> usize {
-        let events = self.batches.iter().map(|batch| events_after(batch, self.after));
-        events.map(|events| events.partition_point(|event| event.revision <= revision)).sum()
-    }
-
     /// Up to `limit` events of resources whose names start with `prefix`, in order. Also returns
     /// the revision up to which this result is complete.
     pub(crate) fn matching(&self, prefix: &str, limit: usize) -> (Vec<&Event>, Revision) {
