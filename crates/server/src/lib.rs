@@ -19,6 +19,7 @@ mod backup;
 mod calls;
 mod client_threads;
 mod config;
+mod daemon;
 mod error;
 mod grpc;
 mod history;

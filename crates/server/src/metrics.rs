@@ -1,4 +1,4 @@
-//! The metrics and the readiness of a node. Requests are counted in the pipeline.
+//! The metrics of leases and leaders. Requests are counted in the pipeline.
 //!
 //! Only the leader counts grants, ends and renewals, so that the sum over all nodes is right. Every
 //! node knows the numbers of leases and of waiting claims from the events, so a scrape reads no
@@ -9,23 +9,17 @@ use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::ClaimState;
 use leasehold_core::LeaseState;
-use leasehold_host::{Daemon, Histogram, Monitor, Protection, Scrape, Timer};
-use leasehold_limits::Limit;
-use leasehold_limits::table::{CLAIM_BYTES, CLAIMS};
-use leasehold_raft::{AppliedBatch, Change, Member, Node, Role};
+use leasehold_host::{Histogram, Monitor, Scrape};
+use leasehold_raft::{AppliedBatch, Change, Member, Node};
 use leasehold_types::{Event, EventKind, LeaseTime, NodeId, Revision};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
 
 use crate::history::{History, end_of_lease};
-use crate::pipeline::Pipeline;
 
 /// The reasons of `ends_total`. The last one is for a claim that left the queue without a lease.
 const ENDS: [&str; 4] = ["released", "expired", "forced", "gave_up"];
-/// How long a scrape waits for the state machine, which may be installing a snapshot.
-const QUERY_MAX: Duration = Duration::from_secs(1);
-const NOT_COMPARED: &str = "the leader has not answered its calls, so its log may be behind";
 
 /// The numbers of one group of resources.
 #[derive(Clone, Debug)]
@@ -152,7 +146,7 @@ impl Recorder {
         }
     }
 
-    fn export(&self, scrape: &mut Scrape) {
+    pub(crate) fn export(&self, scrape: &mut Scrape) {
         let counts = self.counts.lock().clone();
         let groups = || self.monitor.prefixes.labels().map(|it| [it]).zip(&counts.groups);
         let known = || groups().filter(|_| counts.counted_at.is_some());
@@ -202,88 +196,5 @@ fn count_on_leader(group: &mut Group, event: &Event) {
         }
         (EventKind::Ended { .. }, None) => group.ends[ENDS.len() - 1] += 1,
         _ => {}
-    }
-}
-
-#[tonic::async_trait]
-impl Daemon for Pipeline {
-    fn protection(&self) -> &Protection {
-        &self.protection
-    }
-
-    fn syncs(&self) -> Timer {
-        self.node.measurements().syncs
-    }
-
-    fn on_tick(&self, lateness: Duration) {
-        self.history.on_pause(lateness);
-        self.history.on_latency(self.node.measurements().majority);
-    }
-
-    async fn check_ready(&self) -> Result<(), String> {
-        let status = self.node.status();
-        if self.node.was_removed() {
-            return Err("it was removed from its cluster".into());
-        } else if status.members.iter().all(|member| member.node_id() != status.node_id) {
-            return Err("it belongs to no cluster: run `leasehold cluster init` or `add`".into());
-        }
-        let Some(leader) = status.leader.filter(|_| status.serving && status.has_quorum) else {
-            return Err("it knows no leader with a majority".into());
-        };
-        let Some(peer) = self.node.measurements().peers.remove(&leader.node_id()) else {
-            let leads = leader.node_id() == status.node_id;
-            return if leads { Ok(()) } else { Err(NOT_COMPARED.into()) };
-        };
-        let own = status.applied_index.unwrap_or(0);
-        match peer.applied_index.filter(|_| peer.answers).map(|it| it.saturating_sub(own)) {
-            None => Err(NOT_COMPARED.into()),
-            Some(0 | 1) => Ok(()),
-            Some(lag) => Err(format!("its log is {lag} entries behind that of {}", leader.name)),
-        }
-    }
-
-    async fn limits(&self) -> Vec<(Limit, usize)> {
-        let quotas = [&self.watches, &self.waiting_calls, &self.subscriptions].map(|it| it.usage());
-        let queue = (self.limits.queue_commands_max(), self.node.measurements().queued);
-        let claims = self.node.query(|state| {
-            let (settings, bytes) = (state.settings(), state.claim_bytes() as usize);
-            [
-                (CLAIMS.with(settings.claims_max as usize), state.claims_len()),
-                (CLAIM_BYTES.with(settings.claim_bytes_max as usize), bytes),
-            ]
-        });
-        // A node without a cluster has no state.
-        let claims = self.node.runtime().timeout(QUERY_MAX, claims).await.and_then(Result::ok);
-        let own = quotas.into_iter().chain([self.sessions.usage(), queue]);
-        own.chain(claims.into_iter().flatten()).collect()
-    }
-
-    async fn export(&self, scrape: &mut Scrape) {
-        let (status, measured) = (self.node.status(), self.node.measurements());
-        let leads = status.role == Role::Leader && status.serving;
-        scrape.gauge("is_leader", "Whether this node leads, with a majority", leads.into());
-        let answers =
-            |id: &&NodeId| measured.peers.get(id).is_none_or(|it| it.answers && !it.disk_hangs);
-        let (answering, voters) =
-            (status.voters.iter().filter(answers).count(), status.voters.len());
-        let spare = leads.then(|| ([], answering.saturating_sub(voters / 2 + 1) as f64));
-        scrape.gauges("spare_voters", "How many more voters may fail", [], spare);
-        // During a replacement, two members can have one name.
-        let mut peers: Vec<_> =
-            measured.peers.values().map(|it| ([it.name.as_str()], it)).collect();
-        peers.sort_by_key(|(name, peer)| (*name, !peer.answers));
-        peers.dedup_by_key(|(name, _)| *name);
-        let (peers, by) = (|| peers.iter().copied(), ["peer"]);
-        let lags = peers().filter_map(|(name, it)| Some((name, it.lag.filter(|_| leads)? as f64)));
-        scrape.gauges("peer_lag_entries", "Entries of the leader that a member lacks", by, lags);
-        let reachable = peers().map(|(name, it)| (name, it.answers.into()));
-        scrape.gauges("peer_reachable", "Whether a member answers this node", by, reachable);
-        let round_trips = peers().map(|(name, it)| (name, it.round_trips.clone()));
-        scrape.add("peer_round_trip_seconds", "Round trips to a member", by, round_trips);
-        let help = "The time from the proposal of a batch to its outcomes";
-        scrape.histogram("commit_seconds", help, &measured.commits);
-        let election_min = self.timing.election_min.as_secs_f64();
-        scrape.gauge("election_min_seconds", "The setting timing.election_min", election_min);
-        self.recorder.export(scrape);
     }
 }
