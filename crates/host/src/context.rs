@@ -16,6 +16,8 @@ use crate::accept::call::CallInfo;
 pub struct Context {
     /// The client and its connection.
     pub call: CallInfo,
+    /// The id of the cluster that the client expects, if a header of the call names one.
+    pub expected_cluster: Option<String>,
     pub(crate) rules: Option<Reloaded<Rules>>,
 }
 

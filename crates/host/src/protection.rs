@@ -5,10 +5,10 @@ use std::path::Path;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
-use leasehold_net::{LoadError, Reloaded};
+use leasehold_net::{CLUSTER_ID_HEADER, LoadError, Reloaded};
 use leasehold_types::{
-    AccessRefusal, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseKind,
-    RequestId, ResourceName, Standing,
+    AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ClusterId, FencingToken,
+    GrantProof, LeaseKind, RequestId, ResourceName, Standing,
 };
 use tonic::Request;
 
@@ -41,7 +41,11 @@ impl Protection {
 
     /// The context of a gRPC request.
     pub fn context<T>(&self, request: &Request<T>) -> Context {
-        Context { call: CallInfo::of(request), rules: self.rules.clone() }
+        let header = request.metadata().get(CLUSTER_ID_HEADER);
+        // A stream keeps the text. One byte more than the longest id still matches no cluster.
+        let header = header.map(|it| &it.as_bytes()[..it.len().min(CLUSTER_ID_BYTES_MAX + 1)]);
+        let expected_cluster = header.map(|it| String::from_utf8_lossy(it).into_owned());
+        Context { expected_cluster, call: CallInfo::of(request), rules: self.rules.clone() }
     }
 
     /// A hash of the access file. Empty without a file.

@@ -52,8 +52,7 @@ impl Daemon for Pipeline {
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
-        let quotas = [&self.watches, &self.waiting_calls, &self.subscriptions].map(|it| it.usage());
-        let queue = (self.limits.queue_commands_max(), self.node.measurements().queued);
+        let queue = (self.admission.limits.queue_commands_max(), self.node.measurements().queued);
         let claims = self.node.query(|state| {
             let (settings, bytes) = (state.settings(), state.claim_bytes() as usize);
             [
@@ -63,7 +62,7 @@ impl Daemon for Pipeline {
         });
         // A node without a cluster has no state.
         let claims = self.node.runtime().timeout(QUERY_MAX, claims).await.and_then(Result::ok);
-        let own = quotas.into_iter().chain([self.sessions.usage(), queue]);
+        let own = self.admission.usage().into_iter().chain([queue]);
         own.chain(claims.into_iter().flatten()).collect()
     }
 

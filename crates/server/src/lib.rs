@@ -2,9 +2,9 @@
 //!
 //! This crate connects clients to the replicated node (`leasehold-raft`), which turns commands into
 //! outcomes. Reading order: `serve` (start and shutdown), `pipeline` (the one path of every
-//! request), `calls` (what each call does), `grpc` (unary calls and sessions), `hub` (delivers
-//! events), `waiting` (renews the claims of waiting calls), `metrics` and `history` (what
-//! operators see).
+//! request), `admission` (when a request is refused), `calls` (what each call does), `grpc` (unary
+//! calls and sessions), `hub` (delivers events), `waiting` (renews the claims of waiting calls),
+//! `daemon`, `metrics` and `history` (what operators see).
 //!
 //! Each piece of state has one owner: the node owns the replicated state, the hub the recent events
 //! and the subscriptions, the waiting room the schedule of renewals, and each session its stream.
@@ -15,6 +15,7 @@
 //! (`leasehold-raft`), gRPC statuses (`leasehold-api`), and signals, logging set-up and the node's
 //! own runtime (the caller).
 
+mod admission;
 mod backup;
 mod calls;
 mod client_threads;

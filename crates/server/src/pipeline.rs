@@ -1,15 +1,13 @@
 //! The one path of every request.
 //!
 //! ```text
-//! transport -> Context -> prepare -> decode -> log -> finish -> encode -> count -> transport
-//!                   (authorize, admit)          (prove, hide, audit)
+//! transport -> Context -> before_log -> log -> after_log -> encode -> count -> transport
+//!                      (admit, decode)    (hide, prove, audit)
 //! ```
 //!
-//! A read takes its answer from this node's state, in place of the log and `finish`.
-//!
-//! A transport only moves messages. Every step before and after the log is synchronous, so that
-//! one request of a session cannot make the others wait. The exception is a large renewal
-//! ([`Pipeline::wait_to_finish`]).
+//! [`Pipeline::command`] shows these steps for a unary call. A session calls the same functions,
+//! but has many commands in the log at a time. Reads, streams and the calls of operators are
+//! admitted and counted in the same way, by [`Pipeline::call`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +17,15 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Monitor, Protection};
-use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate};
-use leasehold_raft::{Node, NodeStatus, Proposal};
+use leasehold_raft::{Node, Proposal};
 use leasehold_types::{
-    AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME,
-    Holder, Name, Refusal, RequestId, ResourceName, Revision, Standing,
+    AccessRefusal, BadField, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME, Holder, Name, Refusal,
+    RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::{Admission, Policy};
 use crate::config::TimingSection;
 use crate::history::History;
 use crate::hub::Hub;
@@ -35,16 +33,11 @@ use crate::leadership::Cluster;
 use crate::metrics::Recorder;
 use crate::waiting::WaitingRoom;
 
-/// The request message of a call, with the rules for that call.
+/// The request message of a call that is no [`LeaseCommand`], with the rules for that call.
 pub(crate) trait Call: Send + Sized {
     /// The right that the call needs.
     const RPC: Rpc;
-    /// Whether the call counts towards `requests_per_client_max`.
-    const IS_COUNTED: bool = false;
-    /// Whether a node that is stopping, or was removed, still answers.
-    const IS_SERVED_WHILE_STOPPING: bool = false;
-    /// False for a call that records its duration itself, because it waits for a resource.
-    const IS_TIMED: bool = true;
+    const POLICY: Policy = Policy::WhileRunning;
     type Response;
 
     /// The resource or the prefix for which the right is needed.
@@ -57,7 +50,7 @@ pub(crate) trait Call: Send + Sized {
         Self::RPC
     }
 
-    /// Checks the fields and does the work. [`Pipeline::prepare`] has accepted the request.
+    /// Checks the fields and does the work. [`Admission::admit`] has accepted the request.
     fn serve(
         self,
         pipeline: &Arc<Pipeline>,
@@ -65,12 +58,11 @@ pub(crate) trait Call: Send + Sized {
     ) -> impl Future<Output = Result<Self::Response, Problem>> + Send;
 }
 
-/// A request that is one command in the log. It is a [`Call`], and a session can carry it too.
+/// A request that is one command in the log. A unary call or a session carries it.
 pub(crate) trait LeaseCommand: Send + Sized {
     /// As [`Call::RPC`].
     const RPC: Rpc;
-    /// As [`Call::IS_COUNTED`].
-    const IS_COUNTED: bool = false;
+    const POLICY: Policy = Policy::WhileRunning;
     type Response;
 
     /// As [`Call::name`].
@@ -85,25 +77,6 @@ pub(crate) trait LeaseCommand: Send + Sized {
     fn encode(answer: &Answer, revision: Revision) -> Option<Self::Response>;
 }
 
-impl<C: LeaseCommand> Call for C {
-    const RPC: Rpc = <C as LeaseCommand>::RPC;
-    const IS_COUNTED: bool = <C as LeaseCommand>::IS_COUNTED;
-    type Response = <C as LeaseCommand>::Response;
-
-    fn name(&self) -> &str {
-        LeaseCommand::name(self)
-    }
-
-    async fn serve(
-        self,
-        pipeline: &Arc<Pipeline>,
-        context: Context,
-    ) -> Result<Self::Response, Problem> {
-        let command = self.decode(pipeline, &context)?;
-        encode::<C>(&pipeline.commit(&context, command).await?)
-    }
-}
-
 /// The handles and settings that all calls use.
 pub(crate) struct Pipeline {
     pub(crate) node: Node,
@@ -115,15 +88,7 @@ pub(crate) struct Pipeline {
     pub(crate) stopping: CancellationToken,
     pub(crate) protection: Protection,
     pub(crate) cluster: Receiver<Cluster>,
-    pub(crate) limits: NodeLimits,
-    pub(crate) sessions: Pool,
-    pub(crate) subscriptions: Quota,
-    pub(crate) watches: Quota,
-    pub(crate) waiting_calls: Quota,
-    pub(crate) requests: Rate,
-    pub(crate) reads: FairSemaphore,
-    pub(crate) large_answers: FairSemaphore,
-    pub(crate) watch_turns: FairSemaphore,
+    pub(crate) admission: Admission,
     pub(crate) timing: TimingSection,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
@@ -134,41 +99,50 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Takes a request through the whole pipeline. `cluster_id` is the cluster that the client
-    /// expects, if it names one.
-    pub(crate) async fn call<C: Call>(
-        self: &Arc<Self>,
+    /// Answers a unary call that is one command.
+    pub(crate) async fn command<C: LeaseCommand>(
+        &self,
         context: Context,
-        cluster_id: Option<&[u8]>,
         request: C,
     ) -> Result<C::Response, Problem> {
-        let began = C::IS_TIMED.then(|| self.node.runtime().now());
-        let (principal, address) = (context.call.principal.clone(), context.call.address);
-        let checked = cluster_id.map_or(Ok(()), |expected| self.refuse_other_cluster(expected));
-        let answer =
-            match checked.map_err(Problem::from).and_then(|()| self.prepare(&context, &request)) {
-                Ok(()) => request.serve(self, context).await,
-                Err(problem) => Err(problem),
-            };
-        self.monitor.count(&C::RPC, (&principal, address), answer.as_ref().err());
-        began.inspect(|began| self.monitor.time(&C::RPC, self.node.runtime().now() - *began));
+        let began = self.node.runtime().now();
+        let outcome = match self.before_log(&context, request) {
+            Ok(command) => self.commit(&context, command).await,
+            Err(problem) => Err(problem),
+        };
+        let answer = outcome.and_then(|outcome| encode::<C>(&outcome));
+        self.count(&context, &C::RPC, answer.as_ref().err(), self.node.runtime().now() - began);
         answer
     }
 
-    /// Authorizes and admits a request. This comes before the check of its fields, so that a client
-    /// without the right learns nothing from an error.
-    pub(crate) fn prepare<C: Call>(&self, context: &Context, request: &C) -> Result<(), Problem> {
-        context.authorize(&request.rpc(), request.name())?;
-        if !C::IS_SERVED_WHILE_STOPPING {
-            self.refuse_when_stopping()?;
-        }
-        if C::IS_COUNTED {
-            self.requests.count(context.caller(), || self.node.runtime().now())?;
-        }
-        Ok(())
+    /// Answers any other call.
+    pub(crate) async fn call<C: Call>(
+        self: &Arc<Self>,
+        context: Context,
+        request: C,
+    ) -> Result<C::Response, Problem> {
+        let began = self.node.runtime().now();
+        let answer = match self.admission.admit(&context, &request.rpc(), request.name(), C::POLICY)
+        {
+            Ok(()) => request.serve(self, context.clone()).await,
+            Err(problem) => Err(problem),
+        };
+        self.count(&context, &C::RPC, answer.as_ref().err(), self.node.runtime().now() - began);
+        answer
     }
 
-    /// Sends a command through the log, and finishes its outcome.
+    /// Admits a request, checks its fields, and makes its command. This is synchronous, so that one
+    /// request of a session cannot make the others wait.
+    pub(crate) fn before_log<C: LeaseCommand>(
+        &self,
+        context: &Context,
+        request: C,
+    ) -> Result<Command, Problem> {
+        self.admission.admit(context, &C::RPC, request.name(), C::POLICY)?;
+        Ok(request.decode(self, context)?)
+    }
+
+    /// Sends one command through the log, and its outcome through [`Self::after_log`].
     pub(crate) async fn commit(
         &self,
         context: &Context,
@@ -176,43 +150,29 @@ impl Pipeline {
     ) -> Result<Outcome, Problem> {
         let by_token = renewed_by_token(&command);
         let outcome = self.node.propose(context.source(), command)?.await?;
-        Self::wait_to_finish(context, &outcome, 0).await?;
-        self.finish(context, by_token, outcome)
+        self.after_log(context, outcome, by_token, 0, |_, _| {}).await
     }
 
-    /// Charges the client's address for the answer to a renewal. A large one waits while its
-    /// address is bursting, because the log renews claims faster than a node can answer them.
-    /// `behind` is the number of claims in further renewals that wait with this one.
-    pub(crate) async fn wait_to_finish(
-        context: &Context,
-        outcome: &Outcome,
-        behind: usize,
-    ) -> Result<(), Fault> {
-        let Answer::Renewed(items) = &outcome.answer else { return Ok(()) };
-        if items.len() > 1 && context.call.is_bursting() {
-            if items.iter().any(Result::is_ok) {
-                context.call.protect_connection();
-            }
-            let bytes = (items.len() + behind) * size_of_val(&items[0]);
-            context.call.wait_out_burst(items.len(), bytes).await?;
-        }
-        context.call.add_work(items.len());
-        Ok(())
-    }
-
-    /// Makes an outcome fit for its client, or turns it into its refusal. `by_token` is from
-    /// [`renewed_by_token`].
-    pub(crate) fn finish(
+    /// Makes an outcome fit for its client, or turns it into its refusal.
+    ///
+    /// `by_token` is from [`renewed_by_token`], and `behind` is for
+    /// [`Admission::turn_for_outcome`]. `on_claim` gets each live claim before anything is hidden,
+    /// and whether the client has presented its request id.
+    pub(crate) async fn after_log(
         &self,
         context: &Context,
-        by_token: usize,
         mut outcome: Outcome,
+        by_token: usize,
+        behind: usize,
+        mut on_claim: impl FnMut(&ClaimAnswer, bool),
     ) -> Result<Outcome, Problem> {
-        let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
         if claims_in(&mut outcome.answer).next().is_some() {
             context.call.protect_connection();
         }
+        Admission::turn_for_outcome(context, &outcome.answer, behind).await?;
+        let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
         for (at, claim) in claims_in(&mut outcome.answer) {
+            on_claim(claim, at >= by_token);
             if matches!(claim.standing, Standing::Waiting { .. }) {
                 self.withdraw_if_forbidden(context, &claim.resource, claim.request);
             }
@@ -244,6 +204,18 @@ impl Pipeline {
         }
     }
 
+    /// Adds an answered request to the metrics.
+    pub(crate) fn count(
+        &self,
+        context: &Context,
+        rpc: &Rpc,
+        why: Option<&Problem>,
+        took: Duration,
+    ) {
+        self.monitor.count(rpc, context.client(), why);
+        self.monitor.time(rpc, took);
+    }
+
     /// Ends a waiting claim if its client may not hold the resource any more. Does not wait for the
     /// outcome: after a failure, the next renewal tries it again, or the claim expires.
     pub(crate) fn withdraw_if_forbidden(
@@ -264,37 +236,6 @@ impl Pipeline {
         request: RequestId,
     ) -> Result<Proposal, Fault> {
         self.node.propose(context.source(), Command::Withdraw { request })
-    }
-
-    /// Fails if the node is shutting down, or was removed from its cluster.
-    pub(crate) fn refuse_when_stopping(&self) -> Result<(), Fault> {
-        if !self.stopping.is_cancelled() {
-            return Ok(());
-        }
-        if !self.node.was_removed() {
-            return Err(Fault::ShuttingDown);
-        }
-        let NodeStatus { node_id, members, .. } = self.node.status();
-        let others = members.iter().filter(|member| member.node_id() != node_id);
-        let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
-        Err(Fault::NodeRemoved { others: others.join(",") })
-    }
-
-    /// Fails if a client expects another cluster than this node's.
-    fn refuse_other_cluster(&self, expected: &[u8]) -> Result<(), Fault> {
-        // Without a cluster, the node could join another one while the call waits for a leader.
-        let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
-        if own.as_str().as_bytes() == expected {
-            return Ok(());
-        }
-        Err(Fault::OtherCluster {
-            address: self.node.own().client_address.to_string(),
-            found: own.to_string(),
-            expected: String::from_utf8_lossy(expected)
-                .chars()
-                .take(CLUSTER_ID_BYTES_MAX)
-                .collect(),
-        })
     }
 
     /// The number of a request's connection, from an offset that differs for each node and start.
@@ -320,14 +261,6 @@ fn hide_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
     refusal
 }
 
-/// How many claims a command renews.
-pub(crate) fn renewed_by(command: &Command) -> usize {
-    match command {
-        Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
-        _ => 0,
-    }
-}
-
 /// How many claims a command names by their tokens. They come first in the answer to a renewal.
 pub(crate) fn renewed_by_token(command: &Command) -> usize {
     match command {
@@ -337,7 +270,7 @@ pub(crate) fn renewed_by_token(command: &Command) -> usize {
 }
 
 /// The live claims in an answer, each with its position in the request.
-pub(crate) fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnswer)> {
+fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnswer)> {
     let (one, renewed) = match answer {
         Answer::Claim(claim) => (Some((0, claim)), &mut [][..]),
         Answer::Renewed(items) => (None, &mut items[..]),

@@ -9,14 +9,14 @@ use leasehold_host::{
     DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, TaskFailure,
     common_services, connections_within_files, supervise,
 };
-use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING};
-use leasehold_limits::{FairSemaphore, Pool, Quota, Rate};
+use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES};
 use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic_health::server::{HealthReporter, health_reporter};
 
+use crate::admission::Admission;
 use crate::client_threads::ClientThreads;
 use crate::config::Config;
 use crate::error::ServeError;
@@ -35,11 +35,6 @@ const PEER_CONNECTIONS_MAX: usize = 96;
 /// Maximum number of calls on one connection from a member, which needs one stream and a few unary
 /// calls.
 const PEER_STREAMS_MAX: usize = 256;
-
-/// Reads that are processed at one time. With more, each of them would take longer.
-const READS_AT_ONCE: usize = 64;
-/// Large answers that are built at one time. A page of a list can take a megabyte of memory.
-const LARGE_ANSWERS_AT_ONCE: usize = 2;
 
 /// Maximum number of batches that the feed keeps when a starting node replays its log. After a
 /// longer replay, watches can read only the events of the last batches.
@@ -233,7 +228,6 @@ fn pipeline(
         ("waiting room", waiting_task.run().boxed()),
         ("leadership", leadership.boxed()),
     ];
-    let per_client = config.limits.streams_per_client_max();
     let pipeline = Arc::new(Pipeline {
         node: relayed,
         hub,
@@ -244,19 +238,7 @@ fn pipeline(
         stopping: stopping.clone(),
         protection,
         cluster,
-        sessions: Pool::new(config.limits.sessions_max(), per_client),
-        subscriptions: Quota::new(
-            config.limits.subscriptions_max(),
-            config.limits.subscriptions_max(),
-        ),
-        watches: Quota::new(config.limits.watches_max(), per_client),
-        waiting_calls: Quota::new(config.limits.waiting_calls_max(), per_client),
-        requests: Rate::new(config.limits.requests_per_client_max()),
-        reads: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
-        large_answers: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
-        // The quota of watches limits this queue.
-        watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
-        limits: config.limits.clone(),
+        admission: Admission::new(node.clone(), stopping.clone(), &config.limits),
         timing: config.timing.clone(),
         leaderless_max: config.timing.of_raft().barrier_deadline,
         cluster_name: config.cluster_name.clone(),

@@ -1,73 +1,60 @@
 //! The unary Acquire call. Unlike an Acquire on a session, it waits until its claim is granted. It
 //! succeeds only with a lease.
 
-use std::sync::Arc;
-
-use leasehold_access::rpcs::{self, Rpc};
+use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
-use leasehold_limits::QuotaPermit;
 use leasehold_types::{
     ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
     Standing,
 };
 
 use crate::hub::Follower;
-use crate::pipeline::{Call, LeaseCommand, Pipeline, unexpected};
+use crate::pipeline::{Pipeline, unexpected};
 use crate::waiting::Verdict;
 
-/// The memory of a waiting call, in addition to that of any call.
-const WAITING_BYTES: usize = 4 << 10;
-
-pub(crate) struct AcquireAndWait(pub(crate) pb::AcquireRequest);
-
-impl Call for AcquireAndWait {
-    const RPC: Rpc = <pb::AcquireRequest as Call>::RPC;
-    const IS_COUNTED: bool = <pb::AcquireRequest as Call>::IS_COUNTED;
-    const IS_TIMED: bool = false;
-    type Response = pb::AcquireResponse;
-
-    fn name(&self) -> &str {
-        Call::name(&self.0)
-    }
-
-    async fn serve(
-        self,
-        pipeline: &Arc<Pipeline>,
-        mut context: Context,
-    ) -> Result<Self::Response, Problem> {
-        let command = self.0.decode(pipeline, &context)?;
-        let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
-        let permit = may_wait.then(|| permit_to_wait(pipeline, &context)).transpose()?;
-        let began = pipeline.node.runtime().now();
-        let outcome = pipeline.commit(&context, command).await;
-        pipeline.monitor.time(&Self::RPC, pipeline.node.runtime().now() - began);
-        let Outcome { answer, at, mut revision } = outcome?;
-        let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
-        if matches!(claim.standing, Standing::Waiting { .. }) {
-            // A call that did not ask to wait can repeat the request id of one that did.
-            let permit = permit.map_or_else(|| permit_to_wait(pipeline, &context), Ok);
-            let _permit = permit.map_err(|full| unknown(&full))?;
-            // Boxed, because this future is large and most calls do not need it.
-            let grant = Box::pin(wait_for_grant(pipeline, &mut context, claim, at, revision));
-            (claim, revision) = grant.await?;
-            context.call.protect_connection();
-            pipeline.protection.prove(pipeline.node.cluster_id().as_ref(), &mut claim);
-        }
-        Ok(pb::AcquireResponse {
-            lease: Some(lease_from_answer(&claim).ok_or_else(|| unexpected(&claim))?),
-            revision: revision.0,
-            cluster_id: pipeline.cluster_id(),
-        })
-    }
+/// Like [`Pipeline::command`], and then waits for the grant.
+pub(crate) async fn acquire(
+    pipeline: &Pipeline,
+    mut context: Context,
+    request: pb::AcquireRequest,
+) -> Result<pb::AcquireResponse, Problem> {
+    let answer = acquire_and_wait(pipeline, &mut context, request).await;
+    pipeline.monitor.count(&rpcs::ACQUIRE, context.client(), answer.as_ref().err());
+    answer
 }
 
-fn permit_to_wait(pipeline: &Pipeline, context: &Context) -> Result<QuotaPermit, Fault> {
-    let permit = context.take(&pipeline.waiting_calls, 1)?;
-    context.call.add_overhead(WAITING_BYTES)?;
-    Ok(permit)
+async fn acquire_and_wait(
+    pipeline: &Pipeline,
+    context: &mut Context,
+    request: pb::AcquireRequest,
+) -> Result<pb::AcquireResponse, Problem> {
+    let command = pipeline.before_log(context, request)?;
+    let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
+    let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
+    let began = pipeline.node.runtime().now();
+    let outcome = pipeline.commit(context, command).await;
+    // The wait for the resource is no part of the call's latency.
+    pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
+    let Outcome { answer, at, mut revision } = outcome?;
+    let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
+    if matches!(claim.standing, Standing::Waiting { .. }) {
+        // A call that did not ask to wait can repeat the request id of one that did.
+        let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
+        let _permit = permit.map_err(|full| unknown(&full))?;
+        // Boxed, because this future is large and most calls do not need it.
+        let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision));
+        (claim, revision) = grant.await?;
+        context.call.protect_connection();
+        pipeline.protection.prove(pipeline.node.cluster_id().as_ref(), &mut claim);
+    }
+    Ok(pb::AcquireResponse {
+        lease: Some(lease_from_answer(&claim).ok_or_else(|| unexpected(&claim))?),
+        revision: revision.0,
+        cluster_id: pipeline.cluster_id(),
+    })
 }
 
 /// Waits until a claim is granted or ends. The validity of the lease counts from `acquired_at`,

@@ -19,6 +19,7 @@ use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, check_text,
 };
 
+use crate::admission::Policy;
 use crate::config::{settings_as_text, with_setting, with_settings};
 use crate::pipeline::{Call, Pipeline};
 
@@ -31,7 +32,7 @@ const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
-    const IS_SERVED_WHILE_STOPPING: bool = true;
+    const POLICY: Policy = Policy::Always;
     type Response = pb::NodeInfoResponse;
 
     async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
@@ -140,7 +141,7 @@ impl Call for pb::PingRequest {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let _permit = pipeline.reads.acquire(context.source()).await?;
+        let _permit = pipeline.admission.read_turns.acquire(context.source()).await?;
         Ok(pb::PingResponse { answered: pipeline.node.ping(NodeId(self.node_id)).await })
     }
 }
@@ -172,7 +173,7 @@ impl Call for pb::BackupRequest {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let permit = pipeline.large_answers.acquire(context.source()).await?;
+        let permit = pipeline.admission.large_answer_turns.acquire(context.source()).await?;
         let backup = async {
             pipeline.node.barrier().await?;
             let state = pipeline.node.query(LeaseState::freeze).await?;

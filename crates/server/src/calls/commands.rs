@@ -12,11 +12,12 @@ use leasehold_core::{Acquire, Answer, Author, Command};
 use leasehold_host::Context;
 use leasehold_types::{BadField, ClaimAnswer, FencingToken, Refusal, Revision};
 
+use crate::admission::Policy;
 use crate::pipeline::{LeaseCommand, Pipeline};
 
 impl LeaseCommand for pb::AcquireRequest {
     const RPC: Rpc = rpcs::ACQUIRE;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = pb::SessionAcquired;
 
     fn name(&self) -> &str {
@@ -89,7 +90,7 @@ impl LeaseCommand for pb::CancelRequest {
 
 impl LeaseCommand for pb::SetNoteRequest {
     const RPC: Rpc = rpcs::SET_NOTE;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = pb::SetNoteResponse;
 
     fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {

@@ -11,7 +11,7 @@ use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{ClaimAnswer, Fault, LeaseTime, Standing};
 
-use super::reads::wait_for_turn;
+use crate::admission::Policy;
 use crate::history::View;
 use crate::pipeline::{Call, Pipeline};
 
@@ -23,7 +23,7 @@ const CROWD_OF_MANY_MAX: usize = 8;
 
 impl Call for pb::DiagnoseRequest {
     const RPC: Rpc = rpcs::DIAGNOSE;
-    const IS_SERVED_WHILE_STOPPING: bool = true;
+    const POLICY: Policy = Policy::Always;
     type Response = pb::DiagnoseResponse;
 
     async fn serve(
@@ -35,7 +35,7 @@ impl Call for pb::DiagnoseRequest {
         if self.only_clocks {
             return Ok(monitor.clocks());
         }
-        wait_for_turn(pipeline, &context).await?;
+        pipeline.admission.turn_for_large_answer(&context).await?;
         Ok(pb::DiagnoseResponse {
             unready: monitor.check_ready().await.err().unwrap_or_default(),
             heartbeat_us: timing.heartbeat.as_micros() as u64,
@@ -49,7 +49,7 @@ impl Call for pb::DiagnoseRequest {
 
 impl Call for pb::HistoryRequest {
     const RPC: Rpc = rpcs::HISTORY;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = pb::HistoryResponse;
 
     fn name(&self) -> &str {
@@ -67,7 +67,7 @@ impl Call for pb::HistoryRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let (request, history) = (self.checked()?, &pipeline.history);
-        wait_for_turn(pipeline, &context).await?;
+        pipeline.admission.turn_for_large_answer(&context).await?;
         // The state comes first. A lease that ends meanwhile is then in both, and never in neither.
         let living = match request.limit {
             0 => None,

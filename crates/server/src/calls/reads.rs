@@ -16,6 +16,7 @@ use leasehold_types::{
     BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, Standing,
 };
 
+use crate::admission::Policy;
 use crate::pipeline::{Call, Pipeline};
 
 /// Maximum number of other holders and of waiting claims in the answer to a Get.
@@ -28,7 +29,7 @@ const PERMIT_TIME_MAX: Duration = Duration::from_millis(10);
 
 impl Call for pb::GetRequest {
     const RPC: Rpc = rpcs::GET;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = pb::GetResponse;
 
     fn name(&self) -> &str {
@@ -47,14 +48,14 @@ impl Call for pb::GetRequest {
         if answer.state.as_ref().map_or(0, crowd) <= CROWD_SMALL as u64 {
             return Ok(answer);
         }
-        wait_for_turn(pipeline, &context).await?;
+        pipeline.admission.turn_for_large_answer(&context).await?;
         Ok(look_at(pipeline, &context, &resource, CROWD_MAX).await?)
     }
 }
 
 impl Call for pb::ListRequest {
     const RPC: Rpc = rpcs::LIST;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = pb::ListResponse;
 
     fn name(&self) -> &str {
@@ -77,7 +78,7 @@ impl Call for pb::ListRequest {
         }
         let CheckedList { prefix, page_size, after, position } = self.try_into()?;
         catch_up(pipeline, &context).await?;
-        wait_for_turn(pipeline, &context).await?;
+        pipeline.admission.turn_for_large_answer(&context).await?;
         let read = move |state: &LeaseState| {
             if let Some(owner) = owner {
                 let start = after.map(|name| (name, position));
@@ -101,17 +102,11 @@ impl Call for pb::ListRequest {
     }
 }
 
-/// Waits until this call may build a large answer.
-pub(super) async fn wait_for_turn(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
-    context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.large_answers).await?);
-    Ok(())
-}
-
 /// Waits until this node's state includes every outcome that any node had returned before this
 /// call. Gives its permit back early if that is slow, because permits share the processor, and a
 /// read that waits does not use it.
 async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
-    let permit = pipeline.reads.acquire(context.source()).await?;
+    let permit = pipeline.admission.read_turns.acquire(context.source()).await?;
     let mut barrier = std::pin::pin!(pipeline.node.barrier());
     if let Some(passed) = pipeline.node.runtime().timeout(PERMIT_TIME_MAX, &mut barrier).await {
         return passed;

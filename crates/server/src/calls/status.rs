@@ -11,11 +11,12 @@ use leasehold_host::Context;
 use leasehold_raft::{LatencyReport, Member, Role};
 use leasehold_types::{FencingToken, NodeId};
 
+use crate::admission::Policy;
 use crate::pipeline::{Call, Pipeline};
 
 impl Call for pb::StatusRequest {
     const RPC: Rpc = rpcs::CLUSTER_STATUS;
-    const IS_SERVED_WHILE_STOPPING: bool = true;
+    const POLICY: Policy = Policy::Always;
     type Response = pb::StatusResponse;
 
     async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {

@@ -16,7 +16,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire};
-use leasehold_host::{Context, HeldBytes, STREAM_BYTES};
+use leasehold_host::{Context, HeldBytes};
 use leasehold_limits::QuotaPermit;
 use leasehold_types::{Event, Fault, Revision, WatchRefusal};
 use prost::Message as _;
@@ -24,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::admission::Policy;
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, Pipeline};
 
@@ -34,7 +35,7 @@ pub(crate) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Statu
 
 impl Call for pb::WatchRequest {
     const RPC: Rpc = rpcs::WATCH;
-    const IS_COUNTED: bool = true;
+    const POLICY: Policy = Policy::RateLimited;
     type Response = WatchStream;
 
     fn name(&self) -> &str {
@@ -53,8 +54,7 @@ impl Call for pb::WatchRequest {
     ) -> Result<Self::Response, Problem> {
         let (node, rpc) = (&pipeline.node, self.rpc());
         let CheckedWatch { prefix, after, exact } = self.try_into()?;
-        let permit = context.take(&pipeline.watches, 1)?;
-        context.call.add_overhead(STREAM_BYTES)?;
+        let permit = pipeline.admission.permit_watch(&context)?;
         // Makes sure that `current` includes every outcome that any node had returned before this
         // call.
         node.barrier().await?;
@@ -131,8 +131,8 @@ impl Cursor {
 
     /// Waits for a turn, and reads the next events. Also returns the revision that it has reached.
     async fn read_events(&self) -> Result<(Vec<pb::Event>, Revision), Problem> {
-        let Pipeline { hub, history, watch_turns, .. } = &*self.pipeline;
-        let _turn = watch_turns.acquire(self.context.source()).await?;
+        let Pipeline { hub, history, admission, .. } = &*self.pipeline;
+        let _turn = admission.watch_turns.acquire(self.context.source()).await?;
         let chunk = hub.read(self.read).await?;
         let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
         events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);

@@ -13,16 +13,15 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
 use leasehold_host::Routes;
-use leasehold_net::CLUSTER_ID_HEADER;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::calls::acquire::AcquireAndWait;
+use crate::calls::acquire::acquire;
 use crate::calls::watch::WatchStream;
-use crate::pipeline::{Call, Pipeline};
+use crate::pipeline::{Call, LeaseCommand, Pipeline};
 
 /// Adds the services for clients and operators.
 pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
-    let (max, grpc) = (pipeline.limits.message_bytes_max, Grpc(pipeline));
+    let (max, grpc) = (pipeline.admission.limits.message_bytes_max, Grpc(pipeline));
     routes
         .add_service(LeaseServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(ClusterServiceServer::new(grpc.clone()).max_decoding_message_size(max))
@@ -33,36 +32,31 @@ pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
 #[derive(Clone)]
 struct Grpc(Arc<Pipeline>);
 
-type Answer<C> = Result<Response<<C as Call>::Response>, Status>;
+type Reply<T> = Result<Response<T>, Status>;
 
-impl Grpc {
-    async fn call<C: Call>(&self, request: Request<C>) -> Answer<C> {
-        let expected = request.metadata().get(CLUSTER_ID_HEADER).cloned();
-        let expected = expected.as_ref().map(|id| id.as_bytes());
-        let context = self.0.protection.context(&request);
-        Ok(Response::new(self.0.call(context, expected, request.into_inner()).await?))
-    }
-}
-
-/// Implements a service whose methods all go through [`Grpc::call`]. Other items follow the list.
+/// Implements a service. The methods in the list go to [`Pipeline::call`]. Other items follow it.
 macro_rules! routes {
-    ($service:ident { $($method:ident: $request:ty,)* } $($items:tt)*) => {
+    ($service:ident { $($method:ident: $input:ty,)* } $($items:tt)*) => {
         #[tonic::async_trait]
         impl $service for Grpc {
-            $(async fn $method(&self, request: Request<$request>) -> Answer<$request> {
-                self.call(request).await
+            $(async fn $method(&self, it: Request<$input>) -> Reply<<$input as Call>::Response> {
+                let context = self.0.protection.context(&it);
+                Ok(Response::new(self.0.call(context, it.into_inner()).await?))
             })*
             $($items)*
         }
     };
 }
 
+impl Grpc {
+    async fn command<C: LeaseCommand>(&self, request: Request<C>) -> Reply<C::Response> {
+        let context = self.0.protection.context(&request);
+        Ok(Response::new(self.0.command(context, request.into_inner()).await?))
+    }
+}
+
 routes! {
     LeaseService {
-        renew: pb::RenewRequest,
-        release: pb::ReleaseRequest,
-        cancel: pb::CancelRequest,
-        set_note: pb::SetNoteRequest,
         get: pb::GetRequest,
         list: pb::ListRequest,
         watch: pb::WatchRequest,
@@ -72,8 +66,25 @@ routes! {
     type WatchStream = WatchStream;
     type SessionStream = session::ReplyStream;
 
-    async fn acquire(&self, request: Request<pb::AcquireRequest>) -> Answer<AcquireAndWait> {
-        self.call(request.map(AcquireAndWait)).await
+    async fn acquire(&self, request: Request<pb::AcquireRequest>) -> Reply<pb::AcquireResponse> {
+        let context = self.0.protection.context(&request);
+        Ok(Response::new(acquire(&self.0, context, request.into_inner()).await?))
+    }
+
+    async fn renew(&self, request: Request<pb::RenewRequest>) -> Reply<pb::RenewResponse> {
+        self.command(request).await
+    }
+
+    async fn release(&self, request: Request<pb::ReleaseRequest>) -> Reply<pb::ReleaseResponse> {
+        self.command(request).await
+    }
+
+    async fn cancel(&self, request: Request<pb::CancelRequest>) -> Reply<pb::CancelResponse> {
+        self.command(request).await
+    }
+
+    async fn set_note(&self, request: Request<pb::SetNoteRequest>) -> Reply<pb::SetNoteResponse> {
+        self.command(request).await
     }
 }
 

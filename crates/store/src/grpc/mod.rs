@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::engine::USE_DATABASE_TOOLS;
-use crate::pipeline::{Call, Pipeline, cluster_of};
+use crate::pipeline::{Call, Pipeline};
 use crate::store::Store;
 
 /// How long a client may leave a part of a backup unread. Until then, the store keeps its data.
@@ -60,8 +60,8 @@ pub(crate) struct Service {
 
 impl Service {
     async fn call<C: Call>(&self, request: Request<C>) -> Reply<C::Response> {
-        let (context, header) = (self.pipeline.protection.context(&request), cluster_of(&request));
-        let answer = self.pipeline.call(&context, header.as_deref(), request.into_inner());
+        let context = self.pipeline.protection.context(&request);
+        let answer = self.pipeline.call(&context, request.into_inner());
         Ok(Response::new(answer.await?))
     }
 }

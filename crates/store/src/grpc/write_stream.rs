@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming};
 
 use crate::engine::queue::{Pending, StreamState};
-use crate::pipeline::{Pipeline, Ticket, cluster_of};
+use crate::pipeline::{Pipeline, Ticket};
 use crate::rules;
 
 /// Writes of one stream that were read but not yet answered.
@@ -36,8 +36,6 @@ type Attempt = (u64, Ticket, Result<Pending, Box<Problem>>, HeldBytes);
 struct Reader {
     shared: Arc<(Arc<Pipeline>, Context)>,
     requests: Streaming<pb::WriteStreamRequest>,
-    /// The cluster that the stream names for all its writes.
-    header: Option<String>,
     state: Arc<StreamState>,
     end: BoxFuture<'static, Problem>,
 }
@@ -52,10 +50,9 @@ pub(super) fn serve(
     let context = pipeline.protection.context(&request);
     context.authorize(&STORE_WRITE_STREAM, "")?;
     context.call.add_overhead(STREAM_BYTES)?;
-    let header = cluster_of(&request);
     let (end, requests) = (end(context.clone(), stopping).boxed(), request.into_inner());
     let shared = Arc::new((pipeline.clone(), context));
-    let reader = Reader { shared: shared.clone(), requests, header, state: Arc::default(), end };
+    let reader = Reader { shared: shared.clone(), requests, state: Arc::default(), end };
     let answers = try_unfold(Box::new(reader), Reader::next).map(move |attempt| {
         let shared = shared.clone();
         async move {
@@ -119,7 +116,7 @@ impl Reader {
     fn prepare(&self, write: Option<pb::WriteRequest>) -> Result<rules::Request, Problem> {
         let (pipeline, context) = &*self.shared;
         let write = write.ok_or_else(|| BadField::new("write", "a missing field", "a write"))?;
-        pipeline.prepare(context, self.header.as_deref(), write).map_err(|problem| match problem {
+        pipeline.prepare(context, write).map_err(|problem| match problem {
             Problem::BadField(bad) => bad.inside("write").into(),
             other => other,
         })

@@ -82,12 +82,6 @@ pub(crate) trait Operation {
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem>;
 }
 
-/// The cluster that a call names in its header.
-pub(crate) fn cluster_of<T>(request: &tonic::Request<T>) -> Option<String> {
-    let header = request.metadata().get(CLUSTER_ID_HEADER)?;
-    Some(String::from_utf8_lossy(header.as_bytes()).into_owned())
-}
-
 /// What [`Pipeline::finish`] must know of a request.
 pub(crate) struct Ticket {
     began: Instant,
@@ -140,17 +134,17 @@ impl Pipeline {
         pipeline
     }
 
-    /// Takes one request through all steps. `header` is the cluster that the call names.
+    /// Takes one request through all steps.
     pub(crate) async fn call<C: Call>(
         &self,
         context: &Context,
-        header: Option<&str>,
         mut message: C,
     ) -> Result<C::Response, Problem> {
         let ticket = Ticket::of(Some(&message));
-        let unchecked = header.filter(|_| message.cluster_id().is_none());
+        let unchecked =
+            context.expected_cluster.as_deref().filter(|_| message.cluster_id().is_none());
         let prepared = async {
-            let operation = self.prepare(context, header, message)?;
+            let operation = self.prepare(context, message)?;
             if let Some(expected) = unchecked.map(ClusterId::new).transpose()?
                 && let Some(own) = self.store.engine.probe(context.source(), false).await?
             {
@@ -165,14 +159,14 @@ impl Pipeline {
         self.finish::<C>(context, ticket, act, answer)
     }
 
-    /// Copies `header` into the request's own field, which the engine checks in its transaction.
+    /// Copies the expected cluster into the request, because the engine checks it in a transaction.
     pub(crate) fn prepare<C: Call>(
         &self,
         context: &Context,
-        header: Option<&str>,
         mut message: C,
     ) -> Result<C::Operation, Problem> {
-        if let Some((field, header)) = message.cluster_id().zip(header) {
+        if let Some((field, header)) = message.cluster_id().zip(context.expected_cluster.as_deref())
+        {
             let header = ClusterId::new(header)?.to_string();
             if !field.is_empty() && *field != header {
                 let allowed = format!("{header:?}, as in the header {CLUSTER_ID_HEADER}");

@@ -30,7 +30,7 @@ async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
     let monitor = Monitor::new(DaemonKind::Store, Default::default(), Arc::new(MachineClock));
     let pipeline = Pipeline::new(store.clone(), Default::default(), monitor);
     let context = pipeline.protection.context(&tonic::Request::new(()));
-    let parts = pipeline.call(&context, None, pb::BackupRequest {}).await;
+    let parts = pipeline.call(&context, pb::BackupRequest {}).await;
     let parts = parts.expect("reads").expect("this engine makes backups");
     let Request::Write(meanwhile) = meanwhile else { unreachable!("a write") };
     store.write(meanwhile).await.expect("accepted");

@@ -13,7 +13,7 @@ use leasehold_types::{Fault, FencingToken, Source};
 use slab::Slab;
 use tokio::time::Instant;
 
-use crate::pipeline::{renewed_by, renewed_by_token};
+use crate::pipeline::renewed_by_token;
 
 /// Makes the answer to a request from its outcome.
 pub(super) type Encode = fn(&Outcome) -> Result<Message, Problem>;
@@ -31,6 +31,14 @@ pub(super) struct Attempt {
     pub(super) releases: Option<FencingToken>,
     /// See [`renewed_by`].
     claims: usize,
+}
+
+/// How many claims a command renews.
+fn renewed_by(command: &Command) -> usize {
+    match command {
+        Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
+        _ => 0,
+    }
 }
 
 /// The token of the lease that a command releases.

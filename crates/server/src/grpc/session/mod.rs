@@ -19,7 +19,6 @@ mod released_tokens;
 mod replies;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
@@ -30,12 +29,13 @@ use leasehold_api::pb::lease::v1::session_request::Command as Request;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire, proof_to_wire};
 use leasehold_core::{Answer, Outcome};
-use leasehold_host::{Context, STREAM_BYTES};
+use leasehold_host::Context;
 use leasehold_limits::table::BURST_ITEMS;
-use leasehold_limits::{PoolPermit, QuotaPermit};
+use leasehold_limits::{PoolPermit, Quota, QuotaPermit};
 use leasehold_net::Runtime;
 use leasehold_types::{
-    BadField, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision, Standing,
+    BadField, ClaimAnswer, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision,
+    Standing,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,8 +43,8 @@ use tonic::{Status, Streaming};
 
 use crate::hub::{Follower, Following, is_end};
 use crate::leadership::Cluster;
-use crate::pipeline::{Call, LeaseCommand, Pipeline, claims_in, encode};
-use attempts::{Attempts, Completion, Encode, released_by};
+use crate::pipeline::{Call, LeaseCommand, Pipeline, encode};
+use attempts::{Attempt, Attempts, Completion, Encode, released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
 use replies::Replies;
@@ -66,26 +66,26 @@ impl Call for Inbound {
     async fn serve(
         self,
         pipeline: &Arc<Pipeline>,
-        context: Context,
+        mut context: Context,
     ) -> Result<Self::Response, Problem> {
         if pipeline.node.cluster_id().is_none() {
             return Err(Fault::NoLeader { leader_address: None }.into());
         }
-        context.call.add_overhead(STREAM_BYTES)?;
+        // A node never changes its cluster, so one check is enough for all requests.
+        context.expected_cluster = None;
         let (replies, stream) = replies::replies(context.call.clone());
         let (follower, following) = Follower::new();
         let session = Session {
-            permit: pipeline.sessions.take(context.source()),
-            subscriptions: Vec::new(),
+            permit: pipeline.admission.permit_session(&context)?,
+            subscriptions: Subscriptions::default(),
             overhead: 0,
             pipeline: pipeline.clone(),
             context,
             is_reading: true,
             backoff: Backoff::default(),
-            attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.limits),
+            attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.admission.limits),
             follower,
             following,
-            followed: HashMap::new(),
             released_tokens: ReleasedTokens::default(),
             cluster: pipeline.cluster.clone(),
         };
@@ -110,15 +110,20 @@ struct Session {
     attempts: Attempts,
     follower: Follower,
     following: Following,
-    /// The claims whose events the client gets.
-    followed: HashMap<RequestId, Followed>,
+    subscriptions: Subscriptions,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
     permit: PoolPermit,
-    /// The permits for `followed`. The session keeps them, because the map does not shrink.
-    subscriptions: Vec<QuotaPermit>,
     /// The bytes of `attempts` and `released_tokens` that the port has counted.
     overhead: usize,
+}
+
+/// The claims whose events the client gets.
+#[derive(Default)]
+struct Subscriptions {
+    claims: HashMap<RequestId, Followed>,
+    /// The session keeps them, because the map does not shrink.
+    permits: Vec<QuotaPermit>,
 }
 
 /// A claim whose events the client gets.
@@ -129,6 +134,31 @@ struct Followed {
     is_known: bool,
     /// The resource, as long as the claim waits.
     waits_for: Option<ResourceName>,
+}
+
+impl Subscriptions {
+    /// Remembers a live claim. Returns true if it is new, so that the hub must learn of it.
+    fn add(
+        &mut self,
+        context: &Context,
+        quota: &Quota,
+        claim: &ClaimAnswer,
+        is_known: bool,
+    ) -> bool {
+        let (before, room) = (self.claims.len(), (self.permits.len() + 1) * SUBSCRIPTIONS_TOGETHER);
+        if before >= room && !self.claims.contains_key(&claim.request) {
+            match context.take(quota, SUBSCRIPTIONS_TOGETHER) {
+                Ok(permit) => self.permits.push(permit),
+                // Events are only hints. The answer to the next renewal has the claim's state.
+                Err(_) => return false,
+            }
+        }
+        let followed = self.claims.entry(claim.request).or_default();
+        let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
+        followed.is_known |= is_known;
+        followed.waits_for = is_waiting.then(|| claim.resource.clone());
+        self.claims.len() > before
+    }
 }
 
 impl Session {
@@ -171,13 +201,13 @@ impl Session {
                 () = self.pipeline.stopping.cancelled(), if self.is_reading => self.is_reading = false,
                 () = replies.closed() => return Ok(()),
             }
-            self.permit.set_holder(!self.followed.is_empty());
+            self.permit.set_holder(!self.subscriptions.claims.is_empty());
             if self.has_done_enough(items) {
                 tokio::task::yield_now().await;
             }
         }
         end?;
-        Ok(self.pipeline.refuse_when_stopping()?)
+        Ok(self.pipeline.admission.refuse_when_stopping()?)
     }
 
     /// Whether the session must let other tasks run after `items`. It does so earlier while its
@@ -263,28 +293,24 @@ impl Session {
         request: C,
         encode: Encode,
     ) -> Result<(), Problem> {
-        let Self { pipeline, context, .. } = self;
-        let rpc = const { &<C as LeaseCommand>::RPC };
-        let count = |problem: Problem| {
-            pipeline.monitor.count(rpc, context.client(), Some(&problem));
-            problem
-        };
-        pipeline.prepare(context, &request).map_err(count)?;
-        let command = request.decode(pipeline, context).map_err(|it| count(it.into()))?;
-        let released = released_by(&command);
-        let begun = self.attempts.begin(
-            &pipeline.node,
-            context.source(),
-            number,
-            command,
-            encode,
-            (rpc, now),
-        );
-        begun.map_err(|fault| count(fault.into()))?;
-        if let Some(token) = released {
-            self.released_tokens.insert(token);
-        }
-        Ok(())
+        let Self { pipeline, context, attempts, released_tokens, .. } = self;
+        let rpc = const { &C::RPC };
+        let begun = pipeline.before_log(context, request).and_then(|command| {
+            let released = released_by(&command);
+            attempts.begin(
+                &pipeline.node,
+                context.source(),
+                number,
+                command,
+                encode,
+                (rpc, now),
+            )?;
+            if let Some(token) = released {
+                released_tokens.insert(token);
+            }
+            Ok(())
+        });
+        begun.inspect_err(|problem| pipeline.monitor.count(rpc, context.client(), Some(problem)))
     }
 
     /// Answers this request and others that are complete, up to [`TOGETHER`] items. Returns their
@@ -300,13 +326,11 @@ impl Session {
             }
             // The old follower's subscriptions must end, because the quota no longer counts them.
             (self.follower, self.following) = Follower::new();
-            self.followed.clear();
+            self.subscriptions.claims.clear();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
         let mut answers = Vec::new();
         let now = self.pipeline.node.runtime().now();
-        // Requests that were read together share one subtraction, because it is not cheap.
-        let mut last = (now, Duration::ZERO);
         while let Some((attempt, outcome)) = next {
             let claims = match &outcome {
                 Ok(Outcome { answer: Answer::Renewed(claims), .. }) => claims.len().max(1),
@@ -317,25 +341,9 @@ impl Session {
             if claims > 1 && self.context.call.is_bursting() {
                 replies.push_all(std::mem::take(&mut answers))?;
             }
-            if let Ok(outcome) = &outcome {
-                Pipeline::wait_to_finish(&self.context, outcome, self.attempts.claims).await?;
-            }
-            if let Some(token) = attempt.releases
-                && !matches!(outcome, Ok(Outcome { answer: Answer::Released { .. }, .. }))
-            {
-                // The release has failed, so the lease's end must still be pushed.
-                self.released_tokens.remove(token);
-            }
-            let answer = outcome.map_err(Problem::from).and_then(|mut outcome| {
-                self.follow(&mut outcome, attempt.by_token, &mut new_claims);
-                (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
-            });
-            let (monitor, (rpc, began)) = (&self.pipeline.monitor, attempt.counted);
-            monitor.count(rpc, self.context.client(), answer.as_ref().err());
-            if began != last.0 {
-                last = (began, now - began);
-            }
-            monitor.time(rpc, last.1);
+            let answer = self.answer(&attempt, outcome, &mut new_claims).await;
+            let (rpc, began) = attempt.counted;
+            self.pipeline.count(&self.context, rpc, answer.as_ref().err(), now - began);
             let message = Some(answer.unwrap_or_else(|problem| failed(&problem)));
             answers.push(pb::SessionResponse { attempt: attempt.number, message });
             next = if self.has_done_enough(items) { None } else { self.attempts.try_next() };
@@ -347,35 +355,34 @@ impl Session {
         Ok(items)
     }
 
-    /// Remembers the claims in an outcome. Adds those to `new` that need a subscription.
-    fn follow(
+    /// Makes the answer to a request. Adds the claims that need a subscription to `new_claims`.
+    async fn answer(
         &mut self,
-        outcome: &mut Outcome,
-        by_token: usize,
-        new: &mut Vec<(RequestId, Revision)>,
-    ) {
-        for (at, claim) in claims_in(&mut outcome.answer) {
-            let room = (self.subscriptions.len() + 1) * SUBSCRIPTIONS_TOGETHER;
-            if self.followed.len() >= room && !self.followed.contains_key(&claim.request) {
-                match self.context.take(&self.pipeline.subscriptions, SUBSCRIPTIONS_TOGETHER) {
-                    Ok(permit) => self.subscriptions.push(permit),
-                    // Events are only hints. The answer to the next renewal has the claim's state.
-                    Err(_) => continue,
-                }
-            }
-            let followed = self.followed.entry(claim.request).or_insert_with(|| {
-                new.push((claim.request, outcome.revision));
-                Followed::default()
-            });
-            let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
-            followed.is_known |= at >= by_token;
-            followed.waits_for = is_waiting.then(|| claim.resource.clone());
+        attempt: &Attempt,
+        outcome: Result<Outcome, Fault>,
+        new_claims: &mut Vec<(RequestId, Revision)>,
+    ) -> Result<Message, Problem> {
+        let Self { pipeline, context, attempts, subscriptions, released_tokens, .. } = self;
+        if let Some(token) = attempt.releases
+            && !matches!(outcome, Ok(Outcome { answer: Answer::Released { .. }, .. }))
+        {
+            // The release has failed, so the lease's end must still be pushed.
+            released_tokens.remove(token);
         }
+        let outcome @ Outcome { revision, .. } = outcome?;
+        let follow = |claim: &ClaimAnswer, is_known| {
+            if subscriptions.add(context, &pipeline.admission.subscriptions, claim, is_known) {
+                new_claims.push((claim.request, revision));
+            }
+        };
+        let outcome =
+            pipeline.after_log(context, outcome, attempt.by_token, attempts.claims, follow).await?;
+        (attempt.encode)(&outcome)
     }
 
     /// Ends the claims that wait for a resource that the client may not hold any more.
     fn withdraw_forbidden(&self) {
-        let claims = self.followed.iter();
+        let claims = self.subscriptions.claims.iter();
         let mut waiting: Vec<_> =
             claims.filter_map(|(request, it)| Some((*request, it.waits_for.as_ref()?))).collect();
         // The order of a hash map is random, and a simulation must be repeatable.
@@ -400,8 +407,10 @@ impl Session {
 
     fn on_event(&mut self, event: &Event, replies: &Replies) -> Result<(), Problem> {
         let is_known = match is_end(event) {
-            true => self.followed.remove(&event.request).map(|followed| followed.is_known),
-            false => self.followed.get_mut(&event.request).map(|followed| {
+            true => {
+                self.subscriptions.claims.remove(&event.request).map(|followed| followed.is_known)
+            }
+            false => self.subscriptions.claims.get_mut(&event.request).map(|followed| {
                 if matches!(event.kind, EventKind::Granted { .. }) {
                     followed.waits_for = None;
                 }

@@ -1,0 +1,174 @@
+//! Admission: whether this node takes a request, and when it is the request's turn.
+//!
+//! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
+//! another cluster, it lacks the right, the node is stopping, or the caller is above
+//! `requests_per_client_max`. Renewals, releases and cancels need no right and have no rate, so
+//! neither can cost a lease. Whatever stays open needs a *permit*: a watch or a waiting call without
+//! one is refused, and a new session evicts another one. Costly work waits for its *turn*.
+//!
+//! An admitted request can still have a bad field, or find a queue full: that of its session, of
+//! the proposer, or for a turn. The port limits connections, memory and the size of messages before.
+
+use leasehold_access::rpcs::Rpc;
+use leasehold_api::Problem;
+use leasehold_core::Answer;
+use leasehold_host::{Context, STREAM_BYTES};
+use leasehold_limits::table::READS_WAITING;
+use leasehold_limits::{
+    FairSemaphore, Limit, NodeLimits, Pool, PoolPermit, Quota, QuotaPermit, Rate,
+};
+use leasehold_raft::{Node, NodeStatus};
+use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault};
+use tokio_util::sync::CancellationToken;
+
+/// Reads that are processed at one time. With more, each of them would take longer.
+const READS_AT_ONCE: usize = 64;
+/// Large answers that are built at one time. A page of a list can take a megabyte of memory.
+const LARGE_ANSWERS_AT_ONCE: usize = 2;
+/// The memory of a waiting call, in addition to that of any call.
+const WAITING_BYTES: usize = 4 << 10;
+
+/// Which checks a call gets after those of its cluster and its right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Policy {
+    /// A stopping node refuses it, and it counts towards `requests_per_client_max`.
+    RateLimited,
+    /// A stopping node refuses it.
+    WhileRunning,
+    /// Even a node that is stopping, or was removed, answers.
+    Always,
+}
+
+/// The limits of a node for its clients, and what each caller uses of them.
+pub(crate) struct Admission {
+    node: Node,
+    stopping: CancellationToken,
+    pub(crate) limits: NodeLimits,
+    requests: Rate,
+    sessions: Pool,
+    watches: Quota,
+    waiting_calls: Quota,
+    /// A session without a permit goes on, but does not push the events of further claims.
+    pub(crate) subscriptions: Quota,
+    pub(crate) read_turns: FairSemaphore,
+    pub(crate) large_answer_turns: FairSemaphore,
+    pub(crate) watch_turns: FairSemaphore,
+}
+
+impl Admission {
+    pub(crate) fn new(node: Node, stopping: CancellationToken, limits: &NodeLimits) -> Self {
+        let per_client = limits.streams_per_client_max();
+        Self {
+            node,
+            stopping,
+            limits: limits.clone(),
+            requests: Rate::new(limits.requests_per_client_max()),
+            sessions: Pool::new(limits.sessions_max(), per_client),
+            watches: Quota::new(limits.watches_max(), per_client),
+            waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
+            subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
+            read_turns: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
+            large_answer_turns: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
+            // The quota of watches limits this queue.
+            watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
+        }
+    }
+
+    /// Admits a request for the resource or prefix `name`. This comes before the check of its
+    /// fields, so that a client without the right learns nothing from an error.
+    pub(crate) fn admit(
+        &self,
+        context: &Context,
+        rpc: &Rpc,
+        name: &str,
+        policy: Policy,
+    ) -> Result<(), Problem> {
+        if let Some(expected) = &context.expected_cluster {
+            self.refuse_other_cluster(expected)?;
+        }
+        context.authorize(rpc, name)?;
+        if policy != Policy::Always {
+            self.refuse_when_stopping()?;
+        }
+        if policy == Policy::RateLimited {
+            self.requests.count(context.caller(), || self.node.runtime().now())?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the node is shutting down, or was removed from its cluster.
+    pub(crate) fn refuse_when_stopping(&self) -> Result<(), Fault> {
+        if !self.stopping.is_cancelled() {
+            return Ok(());
+        }
+        if !self.node.was_removed() {
+            return Err(Fault::ShuttingDown);
+        }
+        let NodeStatus { node_id, members, .. } = self.node.status();
+        let others = members.iter().filter(|member| member.node_id() != node_id);
+        let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
+        Err(Fault::NodeRemoved { others: others.join(",") })
+    }
+
+    /// Fails if a client expects another cluster than this node's.
+    fn refuse_other_cluster(&self, expected: &str) -> Result<(), Fault> {
+        // Without a cluster, the node could join another one while the call waits for a leader.
+        let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
+        if own.as_str() == expected {
+            return Ok(());
+        }
+        Err(Fault::OtherCluster {
+            address: self.node.own().client_address.to_string(),
+            found: own.to_string(),
+            expected: expected.chars().take(CLUSTER_ID_BYTES_MAX).collect(),
+        })
+    }
+
+    /// At `sessions_max`, this evicts a session, because the new one may be a holder's.
+    pub(crate) fn permit_session(&self, context: &Context) -> Result<PoolPermit, Fault> {
+        context.call.add_overhead(STREAM_BYTES)?;
+        Ok(self.sessions.take(context.source()))
+    }
+
+    pub(crate) fn permit_watch(&self, context: &Context) -> Result<QuotaPermit, Fault> {
+        let permit = context.take(&self.watches, 1)?;
+        context.call.add_overhead(STREAM_BYTES)?;
+        Ok(permit)
+    }
+
+    pub(crate) fn permit_waiting(&self, context: &Context) -> Result<QuotaPermit, Fault> {
+        let permit = context.take(&self.waiting_calls, 1)?;
+        context.call.add_overhead(WAITING_BYTES)?;
+        Ok(permit)
+    }
+
+    /// Waits until this call may build a large answer. Its turn lasts until the answer begins.
+    pub(crate) async fn turn_for_large_answer(&self, context: &Context) -> Result<(), Fault> {
+        let turn = context.call.permit_to_answer(&self.large_answer_turns).await?;
+        context.call.keep_until_answered(turn);
+        Ok(())
+    }
+
+    /// Waits until this call may answer a command. Only a renewal of several claims waits, while
+    /// its address is bursting, because the log renews claims faster than a node can answer them.
+    /// `behind` is the number of claims in further renewals that wait with this one.
+    pub(crate) async fn turn_for_outcome(
+        context: &Context,
+        answer: &Answer,
+        behind: usize,
+    ) -> Result<(), Fault> {
+        let Answer::Renewed(items) = answer else { return Ok(()) };
+        if items.len() > 1 {
+            let bytes = (items.len() + behind) * size_of_val(&items[0]);
+            context.call.wait_out_burst(items.len(), bytes).await?;
+            context.call.add_work(items.len());
+        }
+        Ok(())
+    }
+
+    /// Each limit for permits, with the number that are taken.
+    pub(crate) fn usage(&self) -> [(Limit, usize); 4] {
+        let Self { watches, waiting_calls, subscriptions, sessions, .. } = self;
+        [watches.usage(), waiting_calls.usage(), subscriptions.usage(), sessions.usage()]
+    }
+}
