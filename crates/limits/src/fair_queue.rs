@@ -192,23 +192,6 @@ impl<T> FairQueue<T> {
         (self.used.bytes, self.callers.get(&caller).map_or(0, |own| own.used.bytes))
     }
 
-    /// Ends turns until the next job is ready. Returns false if it finds none. It tries only 64
-    /// connections of each caller, so that many connections cannot make it slow.
-    pub fn seek(&mut self, is_ready: impl Fn(&T) -> bool) -> bool {
-        for _ in 0..self.order.len() {
-            let caller = self.order[0];
-            for _ in 0..self.callers[&caller].order.len().min(64) {
-                if self.front().is_some_and(|job| is_ready(job)) {
-                    return true;
-                }
-                self.callers.entry(caller).or_default().order.rotate_left(1);
-            }
-            self.order.rotate_left(1);
-            self.served = 0;
-        }
-        false
-    }
-
     /// Counts `bytes` of the next job as served. Call this after splitting that part off the job.
     pub fn serve_part(&mut self, bytes: usize) {
         let Some((source, list)) = self.next_list() else { return };
@@ -498,20 +481,6 @@ mod tests {
         assert_eq!(queue.front().map(|(by, _)| *by), Some(small));
         assert_eq!(queue.take_next(), Some((small, 0)));
         assert_eq!(queue.used, Used { jobs: 1, bytes: 9 * TURN_BYTES });
-    }
-
-    #[test]
-    fn connections_whose_next_job_is_not_ready_lose_their_turns_and_keep_their_order() {
-        let mut queue = queue(20);
-        let (first, ready) = (source(1, 1), source(2, 3));
-        for source in [first, source(2, 2), ready] {
-            put(&mut queue, source, 2);
-        }
-        assert!(!queue.seek(|(_, number)| *number == 1));
-        for wanted in [ready, first] {
-            assert!(queue.seek(|(of, _)| *of == wanted));
-            assert_eq!(queue.take_next(), Some((wanted, 0)));
-        }
     }
 
     #[test]

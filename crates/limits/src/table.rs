@@ -156,8 +156,6 @@ limits! {
     STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
     /// For all queues together. Up to this limit, each stream may add one write to a full queue.
     STORE_BACKLOG_BYTES backlog_bytes_max = 128 * MIB, "bytes of queued requests", ALL;
-    /// Extra work is what a database writes beyond the size of the requests.
-    STORE_EXTRA_WORK extra_work_max = 20, "percent of the writer's time", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
     /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.
     STORE_BACKUPS backups_max = 4, "running backups", ALL;

@@ -356,13 +356,16 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "store-rewrites",
         does: "eight addresses append one byte to each of 15 values of 0.9 MB",
+        judged: Judged::Leader,
         least: &[("append requests", 16)],
+        did_harm: false,
         strike: |target| Box::pin(tenants::rewrites(target, 15, 900_000)),
         ..USUAL
     },
     Attack {
         name: "store-rewrites-pages",
         does: "the same with 1,000 values that fill a page each",
+        judged: Judged::Leader,
         least: &[("append requests", 8)],
         did_harm: false,
         is_variant: true,

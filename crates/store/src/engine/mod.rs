@@ -5,7 +5,6 @@
 //! Meanwhile the next group gathers, so a busier store shares each sync among more requests. The
 //! writer never waits for a group to fill.
 
-mod debts;
 mod group;
 pub(crate) mod health;
 #[cfg(feature = "postgres")]

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_limits::table::{STORE_BACKLOG_BYTES, STORE_QUEUE, STORE_QUEUE_BYTES};
@@ -20,7 +20,6 @@ use leasehold_types::{Fault, Source};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::debts::Debts;
 use super::health::Health;
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Page, Query, Request, WriteResult};
@@ -35,8 +34,6 @@ const GROUP_BYTES_LARGE: u64 = 1 << 20;
 /// A transaction that has reached this size takes no more requests, because even a small one can
 /// rewrite long values.
 pub(super) const GROUP_BYTES_MAX: u64 = 4 << 20;
-/// How often the writer looks again while all jobs wait for the debts of their callers.
-const DEBT_INTERVAL: Duration = Duration::from_millis(10);
 /// A caller with fewer queued bytes is not refused because of the backlog of others.
 const BACKLOG_BYTES_MIN: usize = 1 << 20;
 
@@ -124,14 +121,13 @@ struct State {
     queues: [FairQueue<Job>; 4],
     /// The indexes of the queues, from the least to the most recently served.
     order: [usize; 4],
-    debts: Debts,
     is_closed: bool,
 }
 
 /// Creates the queues, for `jobs_max` requests each.
 pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
     let queues = [(); 4].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
-    let state = State { queues, order: [0, 1, 2, 3], debts: Debts::default(), is_closed: false };
+    let state = State { queues, order: [0, 1, 2, 3], is_closed: false };
     let (state, pushed) = (Arc::new(Mutex::new(state)), Arc::new(Condvar::new()));
     let (wake, woken) = mpsc::channel(1);
     let sender = Sender {
@@ -260,34 +256,20 @@ pub(super) struct Receiver {
 impl Receiver {
     /// Waits for a queued request. Returns false when the queues are closed and empty.
     pub(super) async fn wait(&mut self) -> bool {
-        while self.is_idle() && self.woken.recv().await.is_some() {}
-        while self.state.lock().is_paused() {
-            let woken = tokio::time::timeout(DEBT_INTERVAL, self.woken.recv()).await;
-            self.state.lock().is_closed |= woken == Ok(None);
-        }
+        while self.state.lock().is_idle() && self.woken.recv().await.is_some() {}
         !self.state.lock().is_empty()
     }
 
     pub(super) fn blocking_wait(&mut self) -> bool {
-        while self.is_idle() && self.woken.blocking_recv().is_some() {}
-        let mut state = self.state.lock();
-        while state.is_paused() {
-            self.pushed.wait_for(&mut state, DEBT_INTERVAL);
-        }
-        !state.is_empty()
+        while self.state.lock().is_idle() && self.woken.blocking_recv().is_some() {}
+        !self.state.lock().is_empty()
     }
 
-    /// Blocks until a request can be served, or the queues are closed. Returns true if `time`
+    /// Blocks until a request is queued, or the queues are closed. Returns true if `time`
     /// passes first.
     pub(super) fn stays_idle(&self, time: Duration) -> bool {
-        let is_idle =
-            |state: &mut State| !state.is_closed && (state.is_empty() || state.is_paused());
+        let is_idle = |state: &mut State| state.is_idle();
         self.pushed.wait_while_for(&mut self.state.lock(), is_idle, time).timed_out()
-    }
-
-    fn is_idle(&self) -> bool {
-        let state = self.state.lock();
-        state.is_empty() && !state.is_closed
     }
 
     /// Takes the next job for a transaction that has this many requests and bytes so far.
@@ -311,12 +293,6 @@ impl Receiver {
         let queue = state.queue(job.is_large, job.stream.is_some());
         queue.give_back(job.source, job.request.bytes(), job);
     }
-
-    /// Charges a commit to its callers. `extra` has the bytes that the database wrote for each job
-    /// beyond its size.
-    pub(super) fn charge(&self, jobs: &[Job], extra: &[u64], took: Duration) {
-        self.state.lock().debts.charge(jobs, extra, took, Instant::now());
-    }
 }
 
 /// Fails all queued requests, so that no client waits for ever after the storage has failed.
@@ -338,26 +314,17 @@ impl State {
         self.queues.iter().all(FairQueue::is_empty)
     }
 
+    fn is_idle(&self) -> bool {
+        self.is_empty() && !self.is_closed
+    }
+
     fn queue(&mut self, is_large: bool, is_of_stream: bool) -> &mut FairQueue<Job> {
         &mut self.queues[2 * usize::from(is_large) + usize::from(is_of_stream)]
     }
 
-    /// Whether this queue has a job that need not wait for a debt. It is the next one then.
-    fn seek(&mut self, at: usize) -> bool {
-        if self.is_closed || self.debts.is_empty() {
-            return !self.queues[at].is_empty();
-        }
-        let now = Instant::now();
-        self.queues[at].seek(|job| self.debts.allows(job, now))
-    }
-
-    fn is_paused(&mut self) -> bool {
-        !self.is_empty() && !(0..4).any(|at| self.seek(at))
-    }
-
     fn pop(&mut self, only_small: bool) -> Option<Job> {
-        let turn =
-            self.order.into_iter().position(|at| (at < 2 || !only_small) && self.seek(at))?;
+        let has_job = |at: usize| (at < 2 || !only_small) && !self.queues[at].is_empty();
+        let turn = self.order.into_iter().position(has_job)?;
         self.order[turn..].rotate_left(1);
         self.queues[self.order[3]].take_next()
     }
@@ -382,28 +349,6 @@ mod tests {
 
     fn source(caller: u64, connection: u64) -> Source {
         Source { caller: leasehold_types::Caller::from_number(caller), connection }
-    }
-
-    #[test]
-    fn extra_work_beside_others_delays_only_the_costly_writes_of_its_caller_until_a_stop() {
-        let (sender, receiver) = channel(100, &Health::default());
-        let costly = || write("r", 1, 0, ["a", "b", "c"].map(|key| put(key, "")));
-        let serve = |source, request, extra| {
-            sender.call(source, request).expect("the queue is open");
-            let job = receiver.next(0, 0)?;
-            receiver.charge(&[job], &[extra], Duration::from_secs(3_600));
-            Some(())
-        };
-        serve(source(1, 1), costly(), 1 << 40).expect("it is the first");
-        serve(source(1, 2), costly(), 1 << 40).expect("the caller was alone");
-        serve(source(2, 5), request(false), 0).expect("it is simple");
-        serve(source(1, 2), costly(), 1 << 40).expect("its second connection was no other client");
-        assert!(serve(source(1, 3), costly(), 0).is_none());
-        serve(source(1, 4), request(false), 0).expect("it is simple");
-        serve(source(2, 5), costly(), 0).expect("this caller has no debt");
-        assert!(receiver.state.lock().is_paused());
-        assert!(sender.close().now_or_never().is_none());
-        assert_eq!(receiver.next(0, 0).map(|job| job.source), Some(source(1, 3)));
     }
 
     #[test]

@@ -87,12 +87,6 @@ impl Request {
         if let Self::Write(write) = self { &write.mutations } else { &[] }
     }
 
-    /// Whether the request cannot make a database write much more than its size.
-    pub(crate) fn is_simple(&self) -> bool {
-        let is_append = |it: &CheckedMutation| matches!(it.kind, MutationKind::Append(_));
-        self.mutations().len() <= 2 && !self.mutations().iter().any(is_append)
-    }
-
     /// Whether the request stores no bytes of values.
     pub(crate) fn adds_no_data(&self) -> bool {
         self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)

@@ -40,8 +40,6 @@ pub(super) struct StepResult {
     /// The outcome, or why the transaction left the request out.
     pub(super) outcome: Result<Outcome, Skip>,
     pub(super) page: Option<Page>,
-    /// The bytes that were written for the request beyond its size.
-    pub(super) extra_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -118,13 +116,11 @@ async fn attempt(
     let (mut group, mut skips) = lock(session, &requests).await?;
     let (mut results, mut queries) = (Vec::new(), Vec::new());
     for (request, query) in steps {
-        let mut extra_bytes = 0;
         let outcome = match skips.get(request.resource()) {
             Some(skip) => Err(*skip),
             None => match group.decide(request)? {
                 Decision::Answer(outcome) => Ok(outcome),
                 Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
-                    extra_bytes = group.growth(&effect).saturating_sub(request.bytes() as u64);
                     Ok(group.apply(request, effect))
                 }
                 // The later requests of this resource, too, so that they keep their order.
@@ -136,7 +132,7 @@ async fn attempt(
         if matches!(outcome, Ok(Ok(_))) && queries.len() < QUERIES_MAX {
             queries.extend(query.filter(|query| !queries.contains(query)));
         }
-        results.push(StepResult { outcome, page: None, extra_bytes });
+        results.push(StepResult { outcome, page: None });
     }
     let adopts = requests.iter().any(|request| matches!(request, Request::Adopt { .. }));
     if !write_metadata(session, &group, adopts).await.map_err(not_applied)? {

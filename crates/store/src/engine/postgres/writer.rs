@@ -102,16 +102,13 @@ impl Writer {
     async fn transact(&mut self, jobs: &[Job]) -> Result<Vec<StepResult>, TransactionError> {
         let connection = self.connector.connect(self.connection.take(), true).await?;
         let steps = jobs.iter().map(|job| (&job.request, job.read.as_ref().map(|it| &*it.0)));
-        let (steps, began) = (Vec::from_iter(steps), Instant::now());
+        let steps = Vec::from_iter(steps);
         let done =
             self.connector.watch(&connection, transact(&connection, &steps, SMALL_PAGE)).await;
         if !matches!(done, Err(TransactionError::Lost(_))) {
             self.connection = Some(connection);
         }
-        let results = done?;
-        let extra = Vec::from_iter(results.iter().map(|result| result.extra_bytes));
-        self.queue.charge(jobs, &extra, began.elapsed());
-        Ok(results)
+        done
     }
 
     fn finish(&mut self, mut job: Job, result: StepResult, began: Instant) {

@@ -105,7 +105,6 @@ impl StorageBackend for DatabaseFile {
         if IS_READING.get() {
             return self.file.write(self.start + offset, data);
         }
-        self.reserve.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.reserve.write(|| self.file.write(self.start + offset, data))
     }
 

@@ -50,8 +50,6 @@ pub(crate) struct Reserve {
     /// write fails instead.
     may_wait: AtomicBool,
     is_waiting: AtomicBool,
-    /// Counts the bytes that are written to the database's file.
-    pub(super) written: AtomicU64,
 }
 
 impl Reserve {

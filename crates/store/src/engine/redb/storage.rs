@@ -1,7 +1,6 @@
 //! The open database, with its write-ahead log, its commit marker and its reserve of disk space.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leasehold_disk::Location;
 use leasehold_types::with_causes;
@@ -84,8 +83,6 @@ impl Storage {
             compacted => compacted?,
         };
         self.may_shrink = false;
-        // No client pays for these writes.
-        self.reserve.written.store(0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -72,11 +72,6 @@ impl Wal {
         self.dirty_rows.insert(self.dirty_rows.hasher().hash_one(row));
     }
 
-    /// How many different rows have changed since the last checkpoint.
-    pub(super) fn dirty_rows(&self) -> usize {
-        self.dirty_rows.len()
-    }
-
     /// Whether the next commit fits into the log. If not, it must be a checkpoint.
     pub(super) fn has_room(&self, rows: &[u8]) -> bool {
         rows.len() <= RECORD_BYTES_MAX

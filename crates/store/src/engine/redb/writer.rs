@@ -1,12 +1,10 @@
 //! The writer: one thread that owns the open database. In a simulator it is an async task.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use leasehold_types::{Fault, StoreRefusal};
 
 use super::storage::Storage;
-use crate::engine::debts::FREE_COMMIT_BYTES;
 use crate::engine::health::SlowLog;
 use crate::engine::queue::Receiver;
 use crate::execution::Execution;
@@ -89,8 +87,7 @@ impl Writer {
     /// Applies queued requests in one transaction, and answers them. With `may_shrink`, a request
     /// that finds the disk full stays in the queue, and the result is true.
     fn commit_group(&mut self, may_shrink: bool) -> Result<bool, Fault> {
-        let logged_rows = self.storage.wal.dirty_rows() as u64;
-        let (mut jobs, mut sent, mut keys, began) = (Vec::new(), 0, 0, Instant::now());
+        let (mut jobs, mut sent, mut keys) = (Vec::new(), 0, 0);
         let mut needs_room = false;
         let committed = self.storage.transact(|txn| {
             let mut outcomes = Vec::new();
@@ -113,13 +110,6 @@ impl Writer {
         });
         match committed {
             Ok(outcomes) => {
-                let written = self.storage.reserve.written.swap(0, Ordering::Relaxed);
-                // Pages can be half empty, and each request also writes a high-water mark. A
-                // checkpoint writes the rows of the write-ahead log, too.
-                let rows = (keys + jobs.len() as u64 + logged_rows).max(1);
-                let of_row = written.saturating_sub(FREE_COMMIT_BYTES + 2 * sent) / rows;
-                let extra = jobs.iter().map(|job| of_row * job.request.mutations().len() as u64);
-                self.queue.charge(&jobs, &extra.collect::<Vec<_>>(), began.elapsed());
                 jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.answer(outcome));
                 Ok(needs_room)
             }
