@@ -154,7 +154,7 @@ impl Connector {
         let config = of_host(&self.config, at);
         let opened = match &self.tls {
             None => config.connect(NoTls).await.map(drive),
-            Some(tls) => config.connect(tls.clone()).await.map(drive),
+            Some(tls) => config.connect(tls.adapter()).await.map(drive),
         };
         opened.map_err(ConnectError::Connect)
     }

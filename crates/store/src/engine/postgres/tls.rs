@@ -2,22 +2,14 @@
 //! in psql.
 
 use std::error::Error as StdError;
-use std::io;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use leasehold_access::CertificateFields;
 use leasehold_net::{
     LoadError, Reloaded, certificates_from_pem, check_validity, keep_valid_ca, tls_provider,
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Socket;
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
-use tokio_rustls::TlsConnector;
+use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -59,6 +51,11 @@ impl Tls {
             keep_valid_ca(&old[0], &new[0])
         })
         .map(Self)
+    }
+
+    /// The driver's adapter for one connection, with the current CA.
+    pub(super) fn adapter(&self) -> MakeRustlsConnect {
+        MakeRustlsConnect::new(ClientConfig::clone(&self.0.get()))
     }
 }
 
@@ -146,70 +143,5 @@ fn names_host(name: &str, host: &ServerName<'_>) -> bool {
             host.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
         }
         _ => name.eq_ignore_ascii_case(&host.to_str()),
-    }
-}
-
-impl MakeTlsConnect<Socket> for Tls {
-    type Stream = TlsSocket;
-    type TlsConnect = Handshake;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<Handshake> {
-        Ok(Handshake { tls: self.0.get().into(), host: host.to_owned() })
-    }
-}
-
-pub(super) struct Handshake {
-    tls: TlsConnector,
-    host: String,
-}
-
-impl TlsConnect<Socket> for Handshake {
-    type Stream = TlsSocket;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TlsSocket>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        async move {
-            let host = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            self.tls.connect(host, socket).await.map(TlsSocket)
-        }
-        .boxed()
-    }
-}
-
-pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
-
-impl TlsStream for TlsSocket {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
-    }
-}
-
-impl AsyncRead for TlsSocket {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for TlsSocket {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
