@@ -64,6 +64,7 @@ def connections(folder):
     yield replicas.a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
     yield replicas.a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw, folder, primary
     yield replicas.a_store_accepts_the_certificates_that_psql_accepts, folder
+    yield replicas.a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option, folder
 
 
 def distance(folder):

@@ -12,6 +12,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
+from unittest import mock
 
 import grpc
 import psycopg
@@ -113,7 +114,7 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
         (primary.url(database="other"), "leasehold data install-sql"),
         (owned("postgres"), "is a superuser"),
         (primary.url().replace(f":{primary.port}", ":1"), "no server of postgres.url can be used"),
-        (primary.url() + "?sslmode=require", "postgres.ca"),
+        (primary.url() + "?sslmode=require", "sslmode=disable"),
         ("postgresql://[", "postgres.url"),
     ]:
         assert expected in (said := Replica(folder, url).refusal()), said
@@ -203,6 +204,35 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
             replica.kill()
         else:
             assert "invalid peer certificate" in replica.refusal(), make
+
+
+def a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(folder):
+    server = Server(folder, "hosted").create()
+    server.port, ca = free_port(), server.data / "server.crt"
+    for name in ("server", "other"):
+        request = f"req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost -keyout {name}.key -out {name}.crt"
+        run("openssl", *request.split(), user="postgres", cwd=server.data)
+    (server.data / "pg_hba.conf").write_text("local all all trust\nhostssl all app all scram-sha-256\nhostssl all postgres all trust\n")
+    server.start("listen_addresses=127.0.0.1", "ssl=on")
+    server.sql("create role app login password 's3cret'", "create database app owner app")
+    install(server.url("app", database="app"))
+    named, unnamed = (f"postgres://app:s3cret@{host}:{server.port}/app" for host in ("localhost", "127.0.0.1"))
+    for url, refusal in [
+        (f"{named}?sslmode=require&channel_binding=require&options=-c%20work_mem%3D8MB", None),
+        (f"{named}?sslrootcert=system&pgbouncer=true&target_session_attrs=primary&gssencmode=disable", None),
+        (f"jdbc:postgresql://localhost:{server.port}/app?user=app&password=s3cret&ssl=true", None),
+        (f"sslmode=verify-ca sslrootcert={ca} hostaddr=127.0.0.1 port={server.port} user=app password=s3cret", None),
+        (f"{named}?sslmode=verify-ca&sslrootcert={server.data}/other.crt", "`sslrootcert`"),
+        (f"{unnamed}?sslmode=require&sslrootcert={ca}", "`sslmode=verify-ca`"),
+        (f"{unnamed}?sslmode=verify-ca", "invalid peer certificate"),
+        (f"{named}?channel_binding=require&user=postgres", "`channel_binding=require`"),
+        (f"{named}?sslcert=client.pem", "`sslcert`"),
+    ]:
+        with mock.patch.dict(os.environ, SSL_CERT_FILE=str(ca)):
+            store = Replica(folder, url, "postgres.single = true")
+        assert refusal in store.refusal() if refusal else store.address(), (url, store.output())
+        assert "s3cret" not in store.output(), url
+        store.kill()
 
 
 def uses_every_path(replica, resource):

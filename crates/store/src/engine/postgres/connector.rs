@@ -12,7 +12,6 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_types::{BadField, with_causes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_postgres::config::Host;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Socket};
@@ -20,8 +19,8 @@ use tracing::{debug, warn};
 
 use super::connection::{Connection, READ_ONLY, Session, Statements, begin, number};
 use super::error::{ConnectError, TransactionError};
+use super::servers::{configure, uses_tcp};
 use super::tls::Tls;
-use super::url;
 use crate::engine::PostgresConfig;
 
 /// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and
@@ -35,9 +34,6 @@ const ROUND: Duration = Duration::from_secs(3);
 const OTHERS_MAX: Duration = Duration::from_millis(300);
 /// After this time without an answer, the store looks whether another server has taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// A connection that was silent for so long is probed, every second, and is closed after four
-/// probes without a reply.
-const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Limits on the probes for a pooler. The time limit spares a distant database most of them.
 const PROBES_MAX: usize = 20;
 const PROBING_MAX: Duration = Duration::from_millis(200);
@@ -47,7 +43,7 @@ const VERSION_MIN: i32 = 150_000;
 /// Makes connections to the configured database.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
-    config: Config,
+    servers: Arc<[Config]>,
     tls: Option<Tls>,
     single: bool,
     /// The id that the first connection has found. Later ones must match.
@@ -60,13 +56,14 @@ pub(super) struct Connector {
 
 impl Connector {
     pub(super) fn new(configured: &PostgresConfig) -> Result<Self, BadField> {
-        let (config, tls) = url::configure(configured)?;
-        if tls.is_none() && url::uses_tcp(&config) {
+        let (servers, tls) = configure(configured)?;
+        if tls.is_none() && servers.iter().any(uses_tcp) {
             warn!("connections to the database are not encrypted; for TLS, set `postgres.ca`");
         }
-        let is_checked = (0..config.get_hosts().len().max(1)).map(|_| false.into()).collect();
+        let is_checked = servers.iter().map(|_| false.into()).collect();
         let (database_id, timeline) = Default::default();
-        Ok(Self { config, tls, single: configured.single, database_id, timeline, is_checked })
+        let (servers, single) = (servers.into(), configured.single);
+        Ok(Self { servers, tls, single, database_id, timeline, is_checked })
     }
 
     /// Returns `idle` if it can still be used. Otherwise connects to the server that accepts
@@ -90,7 +87,7 @@ impl Connector {
     async fn connect_from(&self, least: u64) -> Result<Session, ConnectError> {
         let (began, for_writes) = (Instant::now(), least > 0);
         let newest = self.timeline.load(Ordering::SeqCst);
-        let (mut asked, mut open) = (FuturesUnordered::new(), vec![0; self.is_checked.len()]);
+        let (mut asked, mut open) = (FuturesUnordered::new(), vec![0; self.servers.len()]);
         let (mut best, mut failed) = (None::<Session>, None);
         for round in 1_u32.. {
             // Each unanswered attempt doubles the time until the next one to its server.
@@ -151,7 +148,7 @@ impl Connector {
 
     /// Opens a connection to one server. Also returns the counter of its warnings.
     async fn open(&self, at: usize) -> Result<(Client, Arc<AtomicU64>), ConnectError> {
-        let config = of_host(&self.config, at);
+        let config = &self.servers[at];
         let opened = match &self.tls {
             None => config.connect(NoTls).await.map(drive),
             Some(tls) => config.connect(tls.adapter()).await.map(drive),
@@ -290,45 +287,6 @@ async fn keeps_statements(client: &Client, other: &Client) -> Result<bool, Error
 /// The id of the server process that runs the next transaction.
 async fn session_of(client: &Client) -> Result<i32, Error> {
     Ok(client.query_typed_one("select pg_catalog.pg_backend_pid()", &[]).await?.get(0))
-}
-
-/// The same with only one of its servers. If several are given, a server that accepts a connection
-/// but does not answer would keep the library from trying the next one.
-fn of_host(all: &Config, at: usize) -> Config {
-    let mut one = Config::new();
-    one.ssl_mode(all.get_ssl_mode())
-        .ssl_negotiation(all.get_ssl_negotiation())
-        .channel_binding(all.get_channel_binding())
-        .keepalives_idle(KEEPALIVE)
-        .keepalives_interval(Duration::from_secs(1))
-        .keepalives_retries(4)
-        .tcp_user_timeout(2 * KEEPALIVE)
-        .application_name(all.get_application_name().unwrap_or("leasehold store"));
-    match all.get_hosts().get(at) {
-        Some(Host::Tcp(name)) => one.host(name),
-        Some(Host::Unix(folder)) => one.host_path(folder),
-        None => &mut one,
-    };
-    if let Some(address) = all.get_hostaddrs().get(at) {
-        one.hostaddr(*address);
-    }
-    // One port can be given for all servers.
-    if let Some(port) = all.get_ports().get(at).or(all.get_ports().first()) {
-        one.port(*port);
-    }
-    if let Some(user) = all.get_user() {
-        one.user(user);
-    }
-    if let Some(password) = all.get_password() {
-        one.password(password);
-    }
-    if let Some(database) = all.get_dbname() {
-        one.dbname(database);
-    }
-    if let Some(options) = all.get_options() {
-        one.options(options);
-    }
-    one
 }
 
 /// Starts a task that moves the messages of a connection, and counts its warnings.

@@ -33,8 +33,8 @@ pub(super) enum ConnectError {
     Replaced,
     #[error("the user in postgres.url lacks rights: {GRANTS} it needs")]
     Rights(#[source] Error),
-    #[error("no server of postgres.url can be used")]
-    Connect(#[source] Error),
+    #[error("no server of postgres.url can be used: {}", explain_connect(.0))]
+    Connect(Error),
     #[error("no server of postgres.url answers within {0:.1?}")]
     Silence(Duration),
     #[error(
@@ -93,6 +93,25 @@ fn is_from_pooler(error: &Error) -> bool {
         SqlState::PROTOCOL_VIOLATION => error.message().contains("pooling mode"),
         _ => false,
     })
+}
+
+/// Why a connection was not made, with the options that can be the cause. The driver tells these
+/// errors apart only by their texts.
+fn explain_connect(error: &Error) -> String {
+    let why = with_causes(error);
+    let advice = if why.contains("invalid peer certificate") {
+        "the store checks the certificate with every `sslmode`: put the CA of your provider into \
+         `postgres.ca` or `sslrootcert`, and use `sslmode=verify-ca` if the certificate has \
+         another name"
+    } else if why.contains("TLS handshake") {
+        "the server needs TLS 1.3, and `sslnegotiation=direct` needs PostgreSQL 17; for plain \
+         text, use `sslmode=disable`"
+    } else if why.contains("channel binding") {
+        "`channel_binding=require` needs a login with SCRAM, and an RSA or ECDSA certificate"
+    } else {
+        return why;
+    };
+    format!("{why}; {advice}")
 }
 
 /// The error of a statement with its causes, and what to do about it.

@@ -16,6 +16,7 @@ mod connection;
 mod connector;
 mod error;
 mod rows;
+mod servers;
 mod tls;
 mod transaction;
 mod url;
@@ -76,7 +77,7 @@ type Sizes = (Instant, u64, [u64; 4]);
 
 /// Checks the section `[postgres]`, without a connection.
 pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
-    url::configure(config).map(drop)
+    servers::configure(config).map(drop)
 }
 
 /// Connects, to see whether the database is fit for the store, and starts the writer.

@@ -1,5 +1,5 @@
 //! TLS for the database. The server's certificate is always checked, as with `sslmode=verify-full`
-//! in psql.
+//! or `verify-ca` in psql.
 
 use std::error::Error as StdError;
 use std::path::Path;
@@ -31,16 +31,17 @@ use tokio_rustls::rustls::{
 pub(super) struct Tls(Reloaded<ClientConfig>);
 
 impl Tls {
-    pub(super) fn load(ca: &Path) -> Result<Self, LoadError> {
-        let read = |contents: &[Vec<u8>]| -> Result<_, Box<dyn StdError + Send + Sync>> {
+    pub(super) fn load(ca: &Path, checks_name: bool) -> Result<Self, LoadError> {
+        let read = move |contents: &[Vec<u8>]| -> Result<_, Box<dyn StdError + Send + Sync>> {
             let (provider, trusted) = (tls_provider(), certificates_from_pem(&contents[0])?);
             let mut roots = RootCertStore::empty();
             trusted.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
             let algorithms = provider.signature_verification_algorithms;
+            let verifier = Verifier { trusted, roots, algorithms, checks_name };
             let mut config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Verifier { trusted, roots, algorithms }))
+                .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_no_client_auth();
             config.alpn_protocols = vec![b"postgresql".to_vec()];
             // A resumed session would not be checked against a new CA.
@@ -70,6 +71,8 @@ struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
+    /// Whether the certificate must name the host.
+    checks_name: bool,
 }
 
 impl Verifier {
@@ -101,7 +104,7 @@ impl ServerCertVerifier for Verifier {
                 all,
             )?;
         }
-        if !fields.common_name.is_some_and(|name| names_host(name, host)) {
+        if self.checks_name && !fields.common_name.is_some_and(|name| names_host(name, host)) {
             verify_server_name(&parsed.map_err(|_| CertificateError::NotValidForName)?, host)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -1,188 +1,130 @@
-//! Reads the setting `postgres.url`. No error quotes it, because it can have a password in it.
+//! Reads the setting `postgres.url` into options with the names of libpq. The driver's own parser
+//! refuses many options that hosted databases print.
+//!
+//! No error quotes a value, because after a typing error each one can be a part of the password.
 
-use std::net::IpAddr;
-use std::path::Path;
+use std::collections::BTreeMap;
 
-use leasehold_types::{BadField, with_causes};
-use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use leasehold_types::BadField;
+use percent_encoding::percent_decode_str;
 
-use super::tls::Tls;
-use crate::engine::PostgresConfig;
+/// Options that the store passes to the driver.
+pub(super) const OF_DRIVER: &str = "host hostaddr port user password dbname options application_name channel_binding \
+     sslnegotiation";
+/// Options, or single values of them, that change nothing. The store finds the primary, and has its
+/// own timeouts, connections and schema. The last two lines are for other drivers and for poolers.
+const IGNORED: &str = "connect_timeout tcp_user_timeout keepalives keepalives_idle keepalives_interval \
+     keepalives_count load_balance_hosts client_encoding fallback_application_name \
+     target_session_attrs=any target_session_attrs=primary target_session_attrs=read-write \
+     gssencmode=disable gssencmode=prefer sslcertmode=disable sslcertmode=allow sslsni=1 \
+     sslcompression ssl_min_protocol_version ssl_max_protocol_version=TLSv1.3 \
+     pgbouncer pool_mode supa schema connection_limit pool_timeout statement_cache_size \
+     uselibpqcompat currentSchema prepareThreshold connectTimeout targetServerType=primary";
+/// The other options of libpq. An error can always name them, because they are no secret.
+const UNSUPPORTED: &str = "sslcert sslkey sslpassword sslcertmode sslcrl sslcrldir sslsni ssl_max_protocol_version \
+     passfile service require_auth requirepeer gssencmode gsslib gssdelegation krbsrvname \
+     replication target_session_attrs min_protocol_version max_protocol_version";
 
-const FIELD: &str = "postgres.url";
-const ALLOWED: &str = "the database, such as \
-    \"postgresql://store:password@db-1,db-2/orders?sslrootcert=ca.pem\", with special characters \
-    percent-encoded (%40 for @); sslcert, sslkey, passfile and service are not supported";
+pub(super) type Options = BTreeMap<String, String>;
 
-/// Checks the section `[postgres]`, and reads the file of the CA.
-///
-/// With a CA, every connection is encrypted and checked. Without one, the URL must name only this
-/// machine, or say `sslmode=disable`. The store never falls back from one to the other, because an
-/// attacker could cause that.
-pub(super) fn configure(config: &PostgresConfig) -> Result<(Config, Option<Tls>), BadField> {
-    let bad_url = |got, allowed| BadField::new(FIELD, got, allowed);
-    let url = config.url.as_deref().ok_or_else(|| bad_url("nothing", ALLOWED))?;
-    let hidden = "a text that cannot be read (hidden, because it can contain a password)";
-    let (mut url, mode, root) = parse(url).ok_or_else(|| bad_url(hidden, ALLOWED))?;
-    let (ca, root) = (config.ca.as_deref(), root.as_deref().map(Path::new));
-    if root.is_some() && ca.is_some() && root != ca {
-        let allowed = "either `sslrootcert` or `postgres.ca`";
-        return Err(bad_url("another file than `postgres.ca`", allowed));
+pub(super) fn bad_url(got: impl Into<String>, allowed: &str) -> BadField {
+    BadField::new("postgres.url", got, allowed.to_owned())
+}
+
+pub(super) fn not_a_url(got: &str) -> BadField {
+    let allowed = "a URL such as \"postgresql://store:password@db-1,db-2/orders\", with special \
+                   characters percent-encoded (%40 for @)";
+    bad_url(got, allowed)
+}
+
+/// Parses a URL, or a list of `key=value`. Returns `sslmode`, `sslrootcert` and [`OF_DRIVER`].
+pub(super) fn parse(text: &str) -> Result<Options, BadField> {
+    let text = text.trim().trim_start_matches("jdbc:");
+    let url = text.strip_prefix("postgresql://").or(text.strip_prefix("postgres://"));
+    let pairs = url.map_or_else(|| split_list(text), split_url);
+    let pairs = pairs.filter(|pairs| !pairs.iter().any(may_show_password)).ok_or_else(|| {
+        not_a_url("a text that cannot be read (hidden, because it can contain a password)")
+    })?;
+    let (mut options, mut follows_password) = (Options::new(), false);
+    for (key, value) in &pairs {
+        let pair = format!("{key}={value}");
+        let is_in = |list: &str| list.split(' ').any(|item| item == key || item == pair);
+        match (key.as_str(), value.as_str()) {
+            (_, "") => {}
+            // The spellings of JDBC.
+            ("ssl", "true" | "require") => {
+                options.entry("sslmode".into()).or_insert("require".into());
+            }
+            ("channelBinding", _) => {
+                options.insert("channel_binding".into(), value.clone());
+            }
+            _ if is_in(OF_DRIVER) || is_in("sslmode sslrootcert") => {
+                options.insert(key.clone(), value.clone());
+            }
+            _ if is_in(IGNORED) => {}
+            _ if follows_password && !is_in(UNSUPPORTED) => {
+                return Err(not_a_url("an unknown option right after `password`"));
+            }
+            _ => {
+                let allowed = "a URL without it: the store does not support it, or not this value";
+                return Err(bad_url(format!("the option `{key}`"), allowed));
+            }
+        }
+        follows_password = key == "password";
     }
-    let no_ca = |why| {
-        let allowed = format!("the file with the CA of the server's certificate, because {why}");
-        Err(BadField::new("postgres.ca", "nothing", allowed))
-    };
-    let tls = match (mode.as_deref().unwrap_or("prefer"), ca.or(root)) {
-        ("disable", None) => None,
-        ("disable", Some(_)) => {
-            let allowed = "`sslmode=verify-full`, or no `postgres.ca` and no `sslrootcert`";
-            return Err(bad_url("sslmode=disable", allowed));
-        }
-        ("allow" | "prefer", None) if is_local(&url) => None,
-        ("allow" | "prefer", None) => {
-            return no_ca(
-                "the database is on another machine; for plain text, add `sslmode=disable` to \
-                 postgres.url",
-            );
-        }
-        ("require" | "verify-ca" | "verify-full", None) => {
-            return no_ca("postgres.url asks for TLS");
-        }
-        ("allow" | "prefer" | "require" | "verify-ca" | "verify-full", Some(file)) => {
-            Some(Tls::load(file).map_err(|error| {
-                BadField::new("postgres.ca", with_causes(&error), "the path of a PEM file")
-            })?)
-        }
-        _ => return Err(bad_url("an unknown sslmode", "verify-full or disable")),
-    };
-    url.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
-    Ok((url, tls))
+    Ok(options)
 }
 
-pub(super) fn uses_tcp(url: &Config) -> bool {
-    !url.get_hostaddrs().is_empty()
-        || url.get_hosts().iter().any(|host| matches!(host, Host::Tcp(_)))
+/// Whether a typing error seems to have moved a part of the password here. Errors of the database
+/// quote values, and ours quote keys.
+fn may_show_password((key, value): &(String, String)) -> bool {
+    let may_have_at = ["user", "options", "application_name", "sslrootcert"].contains(&&**key);
+    let is_odd = value.to_lowercase().contains("password=") || value.contains('@') && !may_have_at;
+    key != "password" && is_odd || key.contains(|c: char| !c.is_alphanumeric() && !"_-".contains(c))
 }
 
-fn is_local(url: &Config) -> bool {
-    let is_loopback = |address: &IpAddr| address.to_canonical().is_loopback();
-    let is_local = |host: &Host| match host {
-        Host::Tcp(name) => name == "localhost" || name.parse().is_ok_and(|ip| is_loopback(&ip)),
-        Host::Unix(_) => true,
-    };
-    url.get_hostaddrs().iter().all(is_loopback) && url.get_hosts().iter().all(is_local)
-}
-
-/// Parses a URL, or a list of `key=value`. Returns `sslmode` and `sslrootcert` apart, because the
-/// driver does not know all of them.
-fn parse(text: &str) -> Option<(Config, Option<String>, Option<String>)> {
-    let is_url = text.starts_with("postgresql://") || text.starts_with("postgres://");
-    let (head, options, separator, empty) = match is_url {
-        true => {
-            // A password can contain a question mark.
-            let host = text.find('@').unwrap_or(0);
-            let query = text[host..].find('?').map_or(text.len(), |at| host + at + 1);
-            (&text[..query], text[query..].split('&').collect(), "&", "postgresql://?")
-        }
-        false => ("", split_pairs(text), " ", ""),
-    };
-    // The driver decodes the value, under a key that it knows.
-    let decode = |value: &str| {
-        let config: Config = format!("{empty}dbname={value}").parse().ok()?;
-        config.get_dbname().map(str::to_owned)
-    };
-    let (mut mode, mut root, mut others) = (None, None, Vec::new());
-    for option in options {
-        match option.split_once('=').map(|(key, value)| (key.trim(), value)) {
-            Some(("sslmode", value)) => mode = Some(decode(value)?),
-            Some(("sslrootcert", value)) => root = Some(decode(value)?),
-            _ => others.push(option),
-        }
+/// Splits `user:password@host:port,host:port/dbname?key=value&key=value`. Each part is optional.
+fn split_url(url: &str) -> Option<Vec<(String, String)>> {
+    fn split(text: &str, at: char) -> (&str, &str) {
+        text.split_once(at).unwrap_or((text, ""))
     }
-    let config: Config = format!("{head}{}", others.join(separator)).parse().ok()?;
-    // After a typing error, the password can be a part of another value, which errors of the
-    // database would quote.
-    let places = format!("{:?}", (config.get_hosts(), config.get_dbname()));
-    let values = format!("{:?}", (&places, config.get_user(), config.get_options(), &root));
-    let has_host = !config.get_hosts().is_empty() || !config.get_hostaddrs().is_empty();
-    let is_valid = has_host && !places.contains('@') && !values.contains("password=");
-    is_valid.then_some((config, mode, root))
+    // A password can contain a question mark, and an option can contain an @.
+    let login = url.split_once('@').filter(|(login, _)| !split(login, '/').1.contains('?'));
+    let (login, rest) = login.unwrap_or(("", url));
+    let ((user, password), (path, query)) = (split(login, ':'), split(rest, '?'));
+    let (servers, dbname) = split(path, '/');
+    let servers = servers.split(',').map(|server| {
+        let with_port = server.rsplit_once(':').filter(|_| !server.ends_with(']'));
+        let (host, port) = with_port.unwrap_or((server, ""));
+        (host.trim_matches(['[', ']']), port)
+    });
+    let (hosts, ports): (Vec<_>, Vec<_>) = servers.unzip();
+    let (host, port) = (hosts.join(","), ports.join(","));
+    let keys = ["user", "password", "host", "port", "dbname"];
+    let head = keys.into_iter().zip([user, password, &host, &port, dbname]).map(Some);
+    let decode = |text| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
+    let pairs = head.chain(query.split_terminator('&').map(|option| option.split_once('=')));
+    pairs.map(|pair| decode(pair?.0).zip(decode(pair?.1))).collect()
 }
 
 /// Splits a list of `key=value`. A value ends at a space, or at its closing quote. A backslash
 /// escapes both.
-fn split_pairs(mut text: &str) -> Vec<&str> {
+fn split_list(mut text: &str) -> Option<Vec<(String, String)>> {
     let mut pairs = Vec::new();
-    while let Some((_, value)) = text.split_once('=') {
-        let value = value.trim_start();
-        let (is_quoted, mut is_escaped) = (value.starts_with('\''), false);
-        let last = value.char_indices().skip(is_quoted.into()).find(|&(_, next)| {
-            let ends = !is_escaped && if is_quoted { next == '\'' } else { next.is_whitespace() };
-            is_escaped = !is_escaped && next == '\\';
-            ends
-        });
-        let rest = last.map_or(0, |(at, last)| value.len() - at - last.len_utf8());
-        let (pair, rest) = text.split_at(text.len() - rest);
-        pairs.push(pair);
-        text = rest;
-    }
-    pairs.push(text);
-    pairs
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn section(url: &str) -> PostgresConfig {
-        PostgresConfig { url: Some(url.to_owned()), ..PostgresConfig::default() }
-    }
-
-    #[test]
-    fn both_forms_give_their_tls_options_and_keep_the_password() {
-        for text in [
-            "postgresql://u:a?sslmode=x'%20b@db/d?sslmode=verify-full&connect_timeout=1\
-             &sslrootcert=my%20ca",
-            r"host=db sslmode = verify-full password='a?sslmode=x\' b' sslrootcert=my\ ca",
-        ] {
-            let (config, mode, root) = parse(text).expect(text);
-            assert_eq!(config.get_password(), Some(&b"a?sslmode=x' b"[..]));
-            assert_eq!((mode.as_deref(), root.as_deref()), (Some("verify-full"), Some("my ca")));
+    while !text.is_empty() {
+        let (key, rest) = text.split_once('=')?;
+        let quoted = rest.trim_start().strip_prefix('\'');
+        let (mut rest, mut value) = (quoted.unwrap_or(rest.trim_start()).chars(), String::new());
+        loop {
+            match rest.next() {
+                Some('\\') => value.push(rest.next()?),
+                Some('\'') if quoted.is_some() => break,
+                next if quoted.is_none() && next.is_none_or(char::is_whitespace) => break,
+                next => value.push(next?),
+            }
         }
+        pairs.push((key.trim().to_owned(), value));
+        text = rest.as_str();
     }
-
-    #[test]
-    fn plain_text_needs_this_machine_or_a_word_in_the_url() {
-        for (url, is_allowed) in [
-            ("postgresql://localhost,127.0.0.2,[::1],%2Ftmp/d", true),
-            ("postgresql://db/d?sslmode=disable", true),
-            ("postgresql://db/d", false),
-            ("postgresql://localhost,db/d?sslmode=prefer", false),
-            ("host=localhost hostaddr=10.0.0.1", false),
-            ("host=localhost sslmode=require", false),
-            ("host=localhost sslmode=verify_full", false),
-            ("host=localhost sslmode=disable sslrootcert=ca.pem", false),
-        ] {
-            assert_eq!(configure(&section(url)).is_ok(), is_allowed, "{url}");
-        }
-    }
-
-    #[test]
-    fn a_password_in_the_wrong_place_is_refused_and_not_shown() {
-        for url in [
-            "postgresql://u:a@secret@localhost/d?sslmode=disable",
-            "postgresql://localhost/d&password=secret",
-            "postgresql://localhost/d?password=a&secret=b",
-            "postgresql://localhost/d?sslrootcert=ca.pem?password=secret",
-            "host=localhost user= password=secret",
-            "host=localhost password=a secret=b",
-        ] {
-            let refused = configure(&section(url)).expect_err(url);
-            assert!(!format!("{refused:?}").contains("secret"), "{refused}");
-        }
-        let config = configure(&section("postgresql://u:secret@localhost/d"));
-        assert!(!format!("{:?}", config.expect("is valid")).contains("secret"));
-    }
+    Some(pairs)
 }
