@@ -1,12 +1,11 @@
 //! The encoding of log entries, and of commands that are forwarded to the leader.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use leasehold_types::{Acquire, Caller, LeaseTime, Renew};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::Field;
+use crate::bytes::layout::{Field, enum_layout, struct_layout};
 use crate::command::{Applied, Author, Command};
 use crate::settings::SettingsChange;
 use crate::state::LeaseState;
@@ -36,7 +35,7 @@ impl Batch {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         let (version, at) = (reader.version, reader.field()?);
-        let batch = Self { version, at, commands: reader.fields("commands")? };
+        let batch = Self { version, at, commands: reader.field()? };
         reader.finish().map(|()| batch)
     }
 
@@ -45,7 +44,7 @@ impl Batch {
     pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         reader.field::<LeaseTime>()?;
-        let commands = reader.length("commands", Command::BYTES_MIN)?;
+        let commands = reader.length("list", Command::BYTES_MIN)?;
         (0..commands).try_for_each(|_| reader.field::<Command>().map(drop))?;
         reader.finish()
     }
@@ -70,119 +69,25 @@ pub fn encode_commands(version: DataVersion, commands: &[Command]) -> Vec<u8> {
 /// Reads commands that were forwarded to the leader, and the version in which they are written.
 pub fn decode_commands(bytes: &[u8]) -> Result<(DataVersion, Vec<Command>), DecodeError> {
     let mut reader = Reader::new(Document::Commands, bytes)?;
-    let (version, commands) = (reader.version, reader.fields("commands")?);
+    let (version, commands) = (reader.version, reader.field()?);
     reader.finish().map(|()| (version, commands))
 }
 
-/// Kinds of commands. The numbers are part of the format: append, never renumber.
-mod kind {
-    pub(super) const ACQUIRE: u8 = 1;
-    pub(super) const RENEW: u8 = 2;
-    pub(super) const RELEASE: u8 = 3;
-    pub(super) const CANCEL: u8 = 4;
-    pub(super) const PULSE: u8 = 5;
-    pub(super) const CONFIGURE: u8 = 6;
-    pub(super) const SET_NOTE: u8 = 7;
-    pub(super) const RELEASE_REST: u8 = 8;
-    pub(super) const WITHDRAW: u8 = 9;
-}
+enum_layout!(Command, "command" {
+    1 => Acquire(acquire),
+    2 => Renew(renew),
+    3 => Release { resource, token, caller, work_stopped },
+    4 => Cancel { request, caller, connection, work_stopped },
+    5 => Pulse,
+    6 => Configure(change),
+    7 => SetNote { request, note, sequence, author },
+    8 => ReleaseRest { resource, token, work_stopped, up_to },
+    9 => Withdraw { request },
+});
 
-impl Field for Command {
-    fn write(&self, writer: &mut Writer) {
-        match self {
-            Self::Acquire(acquire) => {
-                writer.byte(kind::ACQUIRE);
-                writer.field(acquire);
-            }
-            Self::Renew(Renew { tokens, requests, caller }) => {
-                writer.byte(kind::RENEW);
-                writer.fields(tokens);
-                writer.fields(requests);
-                writer.field(caller);
-            }
-            Self::Release { resource, token, caller, work_stopped } => {
-                writer.byte(kind::RELEASE);
-                writer.field(resource);
-                writer.field(token);
-                writer.field(caller);
-                writer.flag(*work_stopped);
-            }
-            Self::Withdraw { request } => {
-                writer.byte(kind::WITHDRAW);
-                writer.field(request);
-            }
-            Self::Cancel { request, caller, connection, work_stopped } => {
-                writer.byte(kind::CANCEL);
-                writer.field(request);
-                writer.field(caller);
-                writer.field(connection);
-                writer.flag(*work_stopped);
-            }
-            Self::SetNote { request, note, sequence, author } => {
-                writer.byte(kind::SET_NOTE);
-                writer.field(request);
-                writer.field(note);
-                writer.number(*sequence);
-                writer.field(author);
-            }
-            Self::ReleaseRest { resource, token, work_stopped, up_to } => {
-                writer.byte(kind::RELEASE_REST);
-                writer.field(resource);
-                writer.field(token);
-                writer.flag(*work_stopped);
-                writer.field(up_to);
-            }
-            Self::Pulse => writer.byte(kind::PULSE),
-            Self::Configure(change) => {
-                writer.byte(kind::CONFIGURE);
-                writer.field(&change.from);
-                writer.field(&change.to);
-            }
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("command")? {
-            kind::ACQUIRE => Self::Acquire(reader.field()?),
-            kind::RENEW => Self::Renew(Renew {
-                tokens: reader.fields("tokens")?,
-                requests: reader.fields("request ids")?,
-                caller: reader.field()?,
-            }),
-            kind::RELEASE => Self::Release {
-                resource: reader.field()?,
-                token: reader.field()?,
-                caller: reader.field()?,
-                work_stopped: reader.flag("work_stopped")?,
-            },
-            kind::WITHDRAW => Self::Withdraw { request: reader.field()? },
-            kind::CANCEL => Self::Cancel {
-                request: reader.field()?,
-                caller: reader.field()?,
-                connection: reader.field()?,
-                work_stopped: reader.flag("work_stopped")?,
-            },
-            kind::SET_NOTE => Self::SetNote {
-                request: reader.field()?,
-                note: reader.field()?,
-                sequence: reader.number("sequence")?,
-                author: reader.field()?,
-            },
-            kind::RELEASE_REST => Self::ReleaseRest {
-                resource: reader.field()?,
-                token: reader.field()?,
-                work_stopped: reader.flag("work_stopped")?,
-                up_to: reader.field()?,
-            },
-            kind::PULSE => Self::Pulse,
-            kind::CONFIGURE => {
-                let (from, to) = (reader.field()?, reader.field()?);
-                Self::Configure(Box::new(SettingsChange { from, to }))
-            }
-            other => return Err(bad("command", other)),
-        })
-    }
-}
+struct_layout!(Renew { tokens, requests, caller });
+struct_layout!(SettingsChange { from, to });
+struct_layout!(Author { caller, may_hold });
 
 impl Field for Acquire {
     #[inline(always)]
@@ -208,17 +113,5 @@ impl Field for Acquire {
         let principal = if caller.is_principal() { reader.field()? } else { Default::default() };
         let (connection, terms) = (reader.field()?, reader.field()?);
         Ok(Self { resource, holder, request, ttl, wait, terms, caller, principal, connection })
-    }
-}
-
-impl Field for Author {
-    fn write(&self, writer: &mut Writer) {
-        writer.field(&self.caller);
-        writer.list(self.may_hold.iter(), |writer, resources| writer.text(resources));
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let resources = |reader: &mut Reader<'_>| reader.text("resources").map(Into::into);
-        Ok(Self { caller: reader.field()?, may_hold: reader.list("rules", 1, resources)? })
     }
 }

@@ -12,8 +12,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use leasehold_types::Holder;
-
 use crate::version::DataVersion;
 
 /// Why bytes are not a valid document.
@@ -155,13 +153,11 @@ pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     /// The version in which the document was written.
     pub(crate) version: DataVersion,
-    /// The commands of one client come in a row, so they can share one copy of its name.
-    pub(crate) last_holder: Option<Holder>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(document: Document, bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut reader = Self { rest: bytes, version: DataVersion::NEWEST, last_holder: None };
+        let mut reader = Self { rest: bytes, version: DataVersion::NEWEST };
         let (kind, version) = (reader.byte("the document's kind")?, reader.byte("the version")?);
         reader.version = DataVersion::shared_with(version.into());
         match (kind, version) == (document as u8, reader.version.number()) {
@@ -273,7 +269,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn read(bytes: &[u8]) -> Result<u64, DecodeError> {
-        let mut reader = Reader { rest: bytes, version: DataVersion::NEWEST, last_holder: None };
+        let mut reader = Reader { rest: bytes, version: DataVersion::NEWEST };
         let number = reader.number("n")?;
         reader.finish().map(|()| number)
     }
@@ -290,15 +286,11 @@ mod tests {
 
     #[test]
     fn a_length_is_believed_only_as_far_as_there_are_bytes() {
-        let mut reader = Reader {
-            rest: &[0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3],
-            version: DataVersion::NEWEST,
-            last_holder: None,
-        };
+        let mut reader =
+            Reader { rest: &[0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3], version: DataVersion::NEWEST };
         assert_eq!(reader.length("list", 1), Err(DecodeError::Truncated { what: "list" }));
         let three_of_two_bytes = &[3, 1, 2, 3, 4, 5];
-        let mut reader =
-            Reader { rest: three_of_two_bytes, version: DataVersion::NEWEST, last_holder: None };
+        let mut reader = Reader { rest: three_of_two_bytes, version: DataVersion::NEWEST };
         assert_eq!(reader.length("list", 2), Err(DecodeError::Truncated { what: "list" }));
     }
 

@@ -1,55 +1,69 @@
 //! The encoding of the types that client and server share.
 
-use alloc::vec::Vec;
+use alloc::string::String;
 
 use leasehold_types::{
-    Caller, ConnectionTag, EndReason, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime,
-    LeaseTtl, LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision, SlotCount, Terms,
-    WaitLimit,
+    BadField, Caller, ConnectionTag, EndReason, FencingToken, HoldTime, Holder, LeaseKind,
+    LeaseTime, LeaseTtl, LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision,
+    SlotCount, Terms, WaitLimit,
 };
 
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
+use crate::bytes::layout::{Field, enum_layout};
 
-/// A type that can be written to a document and read back.
-pub(crate) trait Field: Sized {
-    /// Length of the shortest encoding, in bytes. With it the reader refuses a list length that is
-    /// too large for the remaining input, before it allocates memory.
-    const BYTES_MIN: usize = 1;
-    fn write(&self, writer: &mut Writer);
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
-}
+/// Types that are one flag, number or text. Each row has that encoding, the name in errors, and the
+/// conversions to the encoding and back. A `checked` conversion can refuse what was read.
+macro_rules! scalar_layouts {
+    ($($type:ty: $encoding:ident $what:literal, $to:expr, $from:expr $(, $checked:ident)?;)+) => {$(
+        impl Field for $type {
+            fn write(&self, writer: &mut Writer) {
+                writer.$encoding($to(self));
+            }
 
-impl Field for ResourceName {
-    const BYTES_MIN: usize = 2;
-
-    fn write(&self, writer: &mut Writer) {
-        writer.text(self.as_str());
-    }
-
-    #[inline(always)]
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::new(reader.text("resource")?).map_err(|why| bad("resource", why.got))
-    }
-}
-
-impl Field for Holder {
-    fn write(&self, writer: &mut Writer) {
-        writer.text(self.as_str());
-    }
-
-    #[inline(always)]
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let length = reader.length("holder", 1)?;
-        let bytes = reader.bytes("holder", length)?;
-        if let Some(last) = reader.last_holder.as_ref().filter(|it| it.as_str().as_bytes() == bytes)
-        {
-            return Ok(last.clone());
+            #[inline(always)]
+            fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                let value = $from(reader.$encoding($what)?);
+                $(let value = $checked($what, value)?;)?
+                Ok(value)
+            }
         }
-        let text = core::str::from_utf8(bytes).map_err(|_| bad("holder", "not UTF-8"))?;
-        let holder = Self::new(text).map_err(|why| bad("holder", why.got))?;
-        Ok(reader.last_holder.insert(holder).clone())
-    }
+    )+};
 }
+
+fn checked<T>(what: &'static str, value: Result<T, BadField>) -> Result<T, DecodeError> {
+    value.map_err(|why| bad(what, why.got))
+}
+
+scalar_layouts! {
+    bool: flag "flag", Self::clone, Self::from;
+    u64: number "number", Self::clone, Self::from;
+    Caller: number "caller", |it: &Self| it.number(), Self::from_number;
+    Revision: number "revision", |it: &Self| it.0, Self;
+    LeaseTime: number "lease time", |it: &Self| it.0, Self;
+    LeaseTtl: number "ttl", |it: &Self| it.as_ms(), Self::from_ms, checked;
+    WaitLimit: number "wait", |it: &Self| it.as_ms(), Self::from_ms, checked;
+    LockDelay: number "lock_delay", |it: &Self| it.as_ms(), Self::from_ms, checked;
+    HoldTime: number "hold_at_least", |it: &Self| it.as_ms(), Self::from_ms, checked;
+    SlotCount: number "slots", |it: &Self| it.get().into(), Self::new, checked;
+    String: text "text", Self::as_str, Self::from;
+    ResourceName: text "resource", Self::as_str, Self::new, checked;
+    Holder: text "holder", Self::as_str, Self::new, checked;
+    PrincipalName: text "principal", Self::as_str, Self::new, checked;
+    Note: text "note", Self::as_str, Self::new, checked;
+}
+
+enum_layout!(LeaseKind, "kind" {
+    1 => Exclusive,
+    2 => Shared,
+    3 => Slot { of },
+});
+
+enum_layout!(EndReason, "end reason" {
+    1 => Released,
+    2 => Cancelled,
+    3 => Expired,
+    4 => WaitOver,
+});
 
 impl Field for RequestId {
     const BYTES_MIN: usize = 16;
@@ -60,18 +74,7 @@ impl Field for RequestId {
 
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let bytes = reader.bytes("request id", 16)?;
-        Self::from_slice(bytes).map_err(|why| bad("request id", why.got))
-    }
-}
-
-impl Field for Caller {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.number());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.number("caller").map(Self::from_number)
+        checked("request id", Self::from_slice(reader.bytes("request id", 16)?))
     }
 }
 
@@ -87,30 +90,6 @@ impl Field for ConnectionTag {
     }
 }
 
-impl Field for PrincipalName {
-    fn write(&self, writer: &mut Writer) {
-        writer.text(self.as_str());
-    }
-
-    #[inline(always)]
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::new(reader.text("principal")?).map_err(|why| bad("principal", why.got))
-    }
-}
-
-impl<F: Field> Field for Option<F> {
-    fn write(&self, writer: &mut Writer) {
-        writer.flag(self.is_some());
-        if let Some(field) = self {
-            writer.field(field);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.flag("optional value")?.then(|| reader.field()).transpose()
-    }
-}
-
 impl Field for FencingToken {
     fn write(&self, writer: &mut Writer) {
         writer.number(self.get());
@@ -119,104 +98,6 @@ impl Field for FencingToken {
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::new(reader.number("token")?).ok_or_else(|| bad("token", 0))
-    }
-}
-
-impl Field for Revision {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.number("revision").map(Self)
-    }
-}
-
-impl Field for LeaseTime {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.0);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.number("lease time").map(Self)
-    }
-}
-
-impl Field for LeaseTtl {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.as_ms());
-    }
-
-    #[inline(always)]
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::from_ms(reader.number("ttl")?).map_err(|why| bad("ttl", why.got))
-    }
-}
-
-impl Field for WaitLimit {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.as_ms());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::from_ms(reader.number("wait")?).map_err(|why| bad("wait", why.got))
-    }
-}
-
-impl Field for LockDelay {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.as_ms());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::from_ms(reader.number("lock_delay")?).map_err(|why| bad("lock_delay", why.got))
-    }
-}
-
-impl Field for HoldTime {
-    fn write(&self, writer: &mut Writer) {
-        writer.number(self.as_ms());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::from_ms(reader.number("hold_at_least")?).map_err(|why| bad("hold_at_least", why.got))
-    }
-}
-
-impl Field for Note {
-    fn write(&self, writer: &mut Writer) {
-        writer.text(self.as_str());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::new(reader.text("note")?).map_err(|why| bad("note", why.got))
-    }
-}
-
-/// The numbers are part of the format: append, never renumber.
-impl Field for LeaseKind {
-    fn write(&self, writer: &mut Writer) {
-        match self {
-            Self::Exclusive => writer.byte(1),
-            Self::Shared => writer.byte(2),
-            Self::Slot { of } => {
-                writer.byte(3);
-                writer.number(of.get().into());
-            }
-        }
-    }
-
-    #[inline(always)]
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("kind")? {
-            1 => Self::Exclusive,
-            2 => Self::Shared,
-            3 => {
-                let of = SlotCount::new(reader.number("slots")?);
-                Self::Slot { of: of.map_err(|why| bad("slots", why.got))? }
-            }
-            other => return Err(bad("kind", other)),
-        })
     }
 }
 
@@ -267,47 +148,5 @@ impl Field for Terms {
             true => Ok(terms),
             false => Err(bad("terms", "terms that have a shorter encoding")),
         }
-    }
-}
-
-/// The numbers are part of the format: append, never renumber.
-impl Field for EndReason {
-    fn write(&self, writer: &mut Writer) {
-        writer.byte(match self {
-            Self::Released => 1,
-            Self::Cancelled => 2,
-            Self::Expired => 3,
-            Self::WaitOver => 4,
-        });
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("end reason")? {
-            1 => Self::Released,
-            2 => Self::Cancelled,
-            3 => Self::Expired,
-            4 => Self::WaitOver,
-            other => return Err(bad("end reason", other)),
-        })
-    }
-}
-
-impl Writer {
-    pub(crate) fn field(&mut self, field: &impl Field) {
-        field.write(self);
-    }
-
-    pub(crate) fn fields<F: Field>(&mut self, fields: &[F]) {
-        self.list(fields.iter(), |writer, field| field.write(writer));
-    }
-}
-
-impl Reader<'_> {
-    pub(crate) fn field<F: Field>(&mut self) -> Result<F, DecodeError> {
-        F::read(self)
-    }
-
-    pub(crate) fn fields<F: Field>(&mut self, what: &'static str) -> Result<Vec<F>, DecodeError> {
-        self.list(what, F::BYTES_MIN, F::read)
     }
 }

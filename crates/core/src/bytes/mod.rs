@@ -3,6 +3,7 @@
 mod batch;
 mod codec;
 mod fields;
+mod layout;
 mod outcomes;
 mod snapshot;
 

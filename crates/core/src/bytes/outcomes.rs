@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use leasehold_types::{ClaimAnswer, LeaseKind, Refusal, Standing};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::{Field, read_slot, write_slot};
+use crate::bytes::fields::{read_slot, write_slot};
+use crate::bytes::layout::{Field, enum_layout, struct_layout};
 use crate::command::{Answer, Outcome};
 use crate::version::DataVersion;
 
@@ -20,91 +21,28 @@ pub fn encode_outcomes(version: DataVersion, outcomes: &[Outcome]) -> Vec<u8> {
 /// Reads the outcomes that the leader returned.
 pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     let mut reader = Reader::new(Document::Outcomes, bytes)?;
-    let outcomes = reader.fields("outcomes")?;
+    let outcomes = reader.field()?;
     reader.finish().map(|()| outcomes)
 }
 
-impl Field for Outcome {
-    const BYTES_MIN: usize = 3;
+struct_layout!(Outcome { revision, at, answer }, bytes_min: 3);
 
-    fn write(&self, writer: &mut Writer) {
-        let Self { revision, at, answer } = self;
-        writer.field(revision);
-        writer.field(at);
-        writer.field(answer);
-    }
+enum_layout!(Answer, "answer" {
+    1 => Claim(claim),
+    2 => Renewed(items),
+    3 => Released { was_held },
+    4 => Cancelled { ended },
+    5 => Pulsed,
+    6 => Refused(refusal),
+    7 => Configured { done },
+    8 => ReleasedPart { up_to },
+    9 => Forbidden(resource),
+});
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { revision: reader.field()?, at: reader.field()?, answer: reader.field()? })
-    }
-}
-
-/// The numbers are part of the format: append, never renumber.
-impl Field for Answer {
-    fn write(&self, writer: &mut Writer) {
-        match self {
-            Self::Claim(claim) => {
-                writer.byte(1);
-                writer.field(claim);
-            }
-            Self::Renewed(items) => {
-                writer.byte(2);
-                writer.fields(items);
-            }
-            Self::Released { was_held } => writer.bytes(&[3, u8::from(*was_held)]),
-            Self::Cancelled { ended } => {
-                writer.byte(4);
-                writer.field(ended);
-            }
-            Self::Pulsed => writer.byte(5),
-            Self::Refused(refusal) => {
-                writer.byte(6);
-                writer.field(refusal);
-            }
-            Self::Configured { done } => writer.bytes(&[7, u8::from(*done)]),
-            Self::ReleasedPart { up_to } => {
-                writer.byte(8);
-                writer.field(up_to);
-            }
-            Self::Forbidden(resource) => {
-                writer.byte(9);
-                writer.field(resource);
-            }
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("answer")? {
-            1 => Self::Claim(reader.field()?),
-            2 => Self::Renewed(reader.fields("renewed items")?),
-            3 => Self::Released { was_held: reader.flag("was_held")? },
-            4 => Self::Cancelled { ended: reader.field()? },
-            5 => Self::Pulsed,
-            6 => Self::Refused(reader.field()?),
-            7 => Self::Configured { done: reader.flag("configured")? },
-            8 => Self::ReleasedPart { up_to: reader.field()? },
-            9 => Self::Forbidden(reader.field()?),
-            other => return Err(bad("answer", other)),
-        })
-    }
-}
-
-impl Field for Result<ClaimAnswer, Refusal> {
-    fn write(&self, writer: &mut Writer) {
-        writer.flag(self.is_ok());
-        match self {
-            Ok(claim) => writer.field(claim),
-            Err(refusal) => writer.field(refusal),
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.flag("renewed item")? {
-            true => Ok(reader.field()?),
-            false => Err(reader.field()?),
-        })
-    }
-}
+enum_layout!(Result<ClaimAnswer, Refusal>, "renewed item" {
+    0 => Err(refusal),
+    1 => Ok(claim),
+});
 
 impl Field for ClaimAnswer {
     fn write(&self, writer: &mut Writer) {

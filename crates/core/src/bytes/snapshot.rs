@@ -4,12 +4,14 @@
 //! depend only on the applied log (I5), and not on the positions of the claims in memory, which a
 //! restart changes. Indexes and queues are not written, because they follow from the claims.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use leasehold_types::{Caller, LeaseKind, LeaseTime, PrincipalName};
+use leasehold_types::{Caller, LeaseKind, PrincipalName};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::{Field, read_slot, write_slot};
+use crate::bytes::fields::{read_slot, write_slot};
+use crate::bytes::layout::{Field, enum_layout, struct_layout};
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::Claims;
 use crate::index::ClaimSlab;
@@ -151,182 +153,62 @@ fn read_memory(reader: &mut Reader<'_>, settings: &Settings) -> Result<Memory, D
     Ok(memory)
 }
 
-impl Field for Settings {
+struct_layout!(
+    Settings {
+        claims_max, waiters_per_resource_max, claims_per_client_max, waiters_per_client_max,
+        ttl_min, ttl_max, ended_memory_ms, ended_memory_max, stamp_interval_ms, ends_per_entry,
+        lock_delay_max, claim_bytes_max
+    },
+    check: check_settings
+);
+
+fn check_settings(settings: &Settings) -> Result<(), DecodeError> {
+    settings.check().map_err(|why| bad("settings", why))
+}
+
+struct_layout!(
+    Counters { now, ends_left, revision, next_token, grace_period_end },
+    check: check_counters
+);
+
+fn check_counters(counters: &Counters) -> Result<(), DecodeError> {
+    if counters.now > NOW_MAX { Err(bad("lease time", counters.now)) } else { Ok(()) }
+}
+
+struct_layout!(
+    Claim {
+        resource, holder, request, caller, connection, age, ttl_asked, ttl, deadline, phase, extra
+    },
+    bytes_min: 27
+);
+
+enum_layout!(Phase, "phase" {
+    1 => Waiting { since, until },
+    2 => Held { token, since },
+    3 => InLockDelay { token, until },
+});
+
+impl Field for Box<Extra> {
     fn write(&self, writer: &mut Writer) {
-        writer.number(self.claims_max);
-        writer.number(self.waiters_per_resource_max);
-        writer.number(self.claims_per_client_max);
-        writer.number(self.waiters_per_client_max);
-        writer.field(&self.ttl_min);
-        writer.field(&self.ttl_max);
-        writer.number(self.ended_memory_ms);
-        writer.number(self.ended_memory_max);
-        writer.number(self.stamp_interval_ms);
-        writer.number(self.ends_per_entry);
-        writer.field(&self.lock_delay_max);
-        writer.number(self.claim_bytes_max);
+        let Extra { terms, slot, note_sequence } = &**self;
+        writer.field(terms);
+        write_slot(writer, *slot);
+        writer.field(note_sequence);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let settings = Self {
-            claims_max: reader.number("claims_max")?,
-            waiters_per_resource_max: reader.number("waiters_per_resource_max")?,
-            claims_per_client_max: reader.number("claims_per_client_max")?,
-            waiters_per_client_max: reader.number("waiters_per_client_max")?,
-            ttl_min: reader.field()?,
-            ttl_max: reader.field()?,
-            ended_memory_ms: reader.number("ended_memory_ms")?,
-            ended_memory_max: reader.number("ended_memory_max")?,
-            stamp_interval_ms: reader.number("stamp_interval_ms")?,
-            ends_per_entry: reader.number("ends_per_entry")?,
-            lock_delay_max: reader.field()?,
-            claim_bytes_max: reader.number("claim_bytes_max")?,
-        };
-        settings.check().map_err(|why| bad("settings", why)).map(|()| settings)
+        let (terms, slot, note_sequence) = (reader.field()?, read_slot(reader)?, reader.field()?);
+        Extra::of(&terms, slot, note_sequence).ok_or_else(|| bad("extra", "plain terms"))
     }
 }
 
-impl Field for Counters {
-    fn write(&self, writer: &mut Writer) {
-        writer.field(&self.now);
-        writer.flag(self.ends_left.is_some());
-        if let Some((due, age)) = &self.ends_left {
-            writer.field(due);
-            writer.field(age);
-        }
-        writer.field(&self.revision);
-        writer.field(&self.next_token);
-        writer.field(&self.grace_period_end);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let now: LeaseTime = reader.field()?;
-        if now > NOW_MAX {
-            return Err(bad("lease time", now));
-        }
-        Ok(Self {
-            now,
-            ends_left: match reader.flag("ends_left")? {
-                true => Some((reader.field()?, reader.field()?)),
-                false => None,
-            },
-            revision: reader.field()?,
-            next_token: reader.field()?,
-            grace_period_end: reader.field()?,
-        })
-    }
-}
-
-impl Field for Claim {
-    const BYTES_MIN: usize = 27;
-
-    fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, caller, connection, age, .. } = self;
-        let Self { ttl_asked, ttl, deadline, extra, phase, .. } = self;
-        writer.field(resource);
-        writer.field(holder);
-        writer.field(request);
-        writer.field(caller);
-        writer.field(connection);
-        writer.field(age);
-        writer.field(ttl_asked);
-        writer.field(ttl);
-        writer.field(deadline);
-        writer.field(phase);
-        writer.flag(extra.is_some());
-        if let Some(Extra { terms, slot, note_sequence }) = extra.as_deref() {
-            writer.field(terms);
-            write_slot(writer, *slot);
-            writer.number(*note_sequence);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            resource: reader.field()?,
-            holder: reader.field()?,
-            request: reader.field()?,
-            caller: reader.field()?,
-            connection: reader.field()?,
-            age: reader.field()?,
-            ttl_asked: reader.field()?,
-            ttl: reader.field()?,
-            deadline: reader.field()?,
-            phase: reader.field()?,
-            extra: match reader.flag("extra")? {
-                true => {
-                    let (terms, slot) = (reader.field()?, read_slot(reader)?);
-                    let extra = Extra::of(&terms, slot, reader.number("note_sequence")?);
-                    Some(extra.ok_or_else(|| bad("extra", "plain terms"))?)
-                }
-                false => None,
-            },
-        })
-    }
-}
-
-/// The numbers are part of the format: append, never renumber.
-impl Field for Phase {
-    fn write(&self, writer: &mut Writer) {
-        match self {
-            Self::Waiting { since, until } => {
-                writer.byte(1);
-                writer.field(since);
-                writer.field(until);
-            }
-            Self::Held { token, since } => {
-                writer.byte(2);
-                writer.field(token);
-                writer.field(since);
-            }
-            Self::InLockDelay { token, until } => {
-                writer.byte(3);
-                writer.field(token);
-                writer.field(until);
-            }
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("phase")? {
-            1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
-            2 => Self::Held { token: reader.field()?, since: reader.field()? },
-            3 => Self::InLockDelay { token: reader.field()?, until: reader.field()? },
-            other => return Err(bad("phase", other)),
-        })
-    }
-}
-
-impl Field for EndedId {
-    const BYTES_MIN: usize = 20;
-
-    fn write(&self, writer: &mut Writer) {
-        let Self { request, why, at, caller, connection, was_claim } = self;
-        writer.field(request);
-        writer.field(why);
-        writer.field(at);
-        writer.field(caller);
-        writer.field(connection);
-        writer.flag(*was_claim);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            request: reader.field()?,
-            why: reader.field()?,
-            at: reader.field()?,
-            caller: reader.field()?,
-            connection: reader.field()?,
-            was_claim: reader.flag("was_claim")?,
-        })
-    }
-}
+struct_layout!(EndedId { request, why, at, caller, connection, was_claim }, bytes_min: 20);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{Answer, Command};
-    use leasehold_types::Refusal;
+    use leasehold_types::{LeaseTime, Refusal};
 
     #[test]
     fn lease_time_may_stand_at_its_end_and_not_behind_it() {

@@ -239,6 +239,7 @@ fn every_outcome() -> Vec<Outcome> {
         Answer::Cancelled { ended: Some(Some(token(5))) },
         Answer::ReleasedPart { up_to: Revision(6) },
         Answer::Configured { done: true },
+        Answer::Forbidden(lock.clone()),
         Answer::Pulsed,
     ];
     answers.extend(refusals.into_iter().map(Answer::Refused));
@@ -278,6 +279,18 @@ fn busy_state() -> LeaseState {
     commands.extend([cancel("k1"), cancel("k5")]);
     state.apply_batch(&Batch { version: DataVersion::NEWEST, at: LeaseTime(10_900), commands });
     state
+}
+
+/// These documents are too long to write out, so the test compares their FNV-1a hashes.
+#[test]
+fn outcomes_and_claims_of_every_kind_keep_their_bytes() {
+    let hash = |bytes: &[u8]| {
+        let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
+    };
+    let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
+    let snapshot = busy_state().snapshot();
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 15467386265220365045]);
 }
 
 /// A small change to a document. The result may still be valid.

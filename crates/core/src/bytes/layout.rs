@@ -1,0 +1,131 @@
+//! [`Field`], and macros that implement both of its directions from one list.
+//!
+//! The lists are the format. They are not derived from the types, because the bytes must not change
+//! when the fields of a type are reordered. The compiler refuses a list that lacks a field or a
+//! variant. Irregular layouts implement [`Field`] by hand.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use crate::bytes::codec::{DecodeError, Reader, Writer};
+
+/// A type that can be written to a document and read back.
+pub(crate) trait Field: Sized {
+    /// Length of the shortest encoding, in bytes. With it the reader refuses a list length that is
+    /// too large for the remaining input, before it allocates memory.
+    const BYTES_MIN: usize = 1;
+    fn write(&self, writer: &mut Writer);
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+}
+
+/// A struct is its fields, in the order of the list. `check` can refuse a value that was read.
+macro_rules! struct_layout {
+    ($type:ty { $($field:ident),+ } $(, bytes_min: $min:literal)? $(, check: $check:path)?) => {
+        impl Field for $type {
+            $(const BYTES_MIN: usize = $min;)?
+
+            fn write(&self, writer: &mut Writer) {
+                $(writer.field(&self.$field);)+
+            }
+
+            fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                let value = Self { $($field: reader.field()?),+ };
+                $($check(&value)?;)?
+                Ok(value)
+            }
+        }
+    };
+}
+
+/// An enum is one byte for the variant, and then its fields. Errors call the enum `$what`. The
+/// numbers are part of the format: append, never renumber.
+macro_rules! enum_layout {
+    ($type:ty, $what:literal {
+        $($tag:literal => $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?,)+
+    }) => {
+        impl Field for $type {
+            fn write(&self, writer: &mut Writer) {
+                match self {
+                    $(Self::$variant $({ $($field),+ })? $(($inner))? => {
+                        writer.byte($tag);
+                        $($(writer.field($field);)+)?
+                        $(writer.field($inner);)?
+                    })+
+                }
+            }
+
+            fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                match reader.byte($what)? {
+                    $($tag => {
+                        $($(let $field = reader.field()?;)+)?
+                        $(let $inner = reader.field()?;)?
+                        Ok(Self::$variant $({ $($field),+ })? $(($inner))?)
+                    })+
+                    other => Err(bad($what, other)),
+                }
+            }
+        }
+    };
+}
+
+pub(crate) use {enum_layout, struct_layout};
+
+impl<F: Field> Field for Option<F> {
+    fn write(&self, writer: &mut Writer) {
+        writer.flag(self.is_some());
+        if let Some(field) = self {
+            writer.field(field);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.flag("optional value")?.then(|| reader.field()).transpose()
+    }
+}
+
+impl<F: Field> Field for Vec<F> {
+    fn write(&self, writer: &mut Writer) {
+        writer.fields(self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.list("list", F::BYTES_MIN, F::read)
+    }
+}
+
+impl<F: Field> Field for Box<F> {
+    fn write(&self, writer: &mut Writer) {
+        F::write(self, writer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.field().map(Self::new)
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn write(&self, writer: &mut Writer) {
+        writer.field(&self.0);
+        writer.field(&self.1);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok((reader.field()?, reader.field()?))
+    }
+}
+
+impl Writer {
+    pub(crate) fn field(&mut self, field: &impl Field) {
+        field.write(self);
+    }
+
+    pub(crate) fn fields<F: Field>(&mut self, fields: &[F]) {
+        self.list(fields.iter(), |writer, field| field.write(writer));
+    }
+}
+
+impl Reader<'_> {
+    pub(crate) fn field<F: Field>(&mut self) -> Result<F, DecodeError> {
+        F::read(self)
+    }
+}
