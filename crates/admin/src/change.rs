@@ -100,7 +100,7 @@ impl Admin {
             let (mut leader, request) =
                 (AdminService::new(channel), TransferLeaderRequest { to_node_id });
             if let Err(error) = self.answer(leader.transfer_leader(request)).await {
-                progress.pause(passing(error)?).await;
+                progress.wait(passing(error)?, self.now()).await?;
             }
             list = admin.membership(progress).await?;
         }

@@ -94,9 +94,9 @@ impl Admin {
                 }
                 Ok(answer) => match self.first_missing(add).await {
                     Some(missing) => missing,
-                    // A large snapshot can take longer than the timeout, and shows no progress.
                     None => {
-                        progress.pause(describe_progress(&answer)).await;
+                        let behind = answer.catching_up.iter().map(|it| it.entries_behind).sum();
+                        progress.wait_for_change(describe_progress(&answer), behind).await?;
                         continue;
                     }
                 },
