@@ -30,7 +30,7 @@ use crate::store::Store;
 /// within the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// How long a stopping store waits for open calls. Writes take only milliseconds.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Why the daemon did not start, or why it stopped.
 #[derive(Debug, thiserror::Error)]

@@ -71,6 +71,10 @@ def distance(folder):
     yield replicas.a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay, folder, *start_pair(folder)
 
 
+def shutdown(folder):
+    yield replicas.a_daemon_gives_up_a_shutdown_that_hangs, folder
+
+
 def stores(folder):
     (primary, standby), cluster, embedded = start_pair(folder), Cluster(folder), replicas.embedded(folder)
     os.environ.update(cluster.environment())
@@ -115,7 +119,7 @@ def failover(folder):
         yield replicas.nothing_acknowledged_is_lost_when_the_primary_dies, primary.url("postgres", standby), primary, standby, (first, second)
 
 
-GROUPS = {group.__name__: group for group in (applications, attacks, rust, connections, distance, stores, prunes, locks, failover)}
+GROUPS = {group.__name__: group for group in (applications, attacks, rust, connections, distance, shutdown, stores, prunes, locks, failover)}
 
 
 def run_here(group, folder):

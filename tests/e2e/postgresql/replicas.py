@@ -6,6 +6,7 @@ import os
 import random
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -263,6 +264,15 @@ def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, sta
             assert not answer.done(), "it has not waited for the standby"
         answer.result()
     primary.sql("alter role store reset all")
+
+
+def a_daemon_gives_up_a_shutdown_that_hangs(folder):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(TIMEOUT)
+        store = Replica(folder, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
+        with silent.accept()[0]:
+            store.terminate()
+            assert store.wait(TIMEOUT) == 1 and "the shutdown has not ended" in store.output(), store.output()
 
 
 def a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw(folder, primary):

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
-use leasehold_host::{ConfigError, ConfigSources, LogConfig, raise_open_files};
-use leasehold_types::with_causes;
+use leasehold_host::{ConfigError, ConfigSources, FlushOnDrop, LogConfig, raise_open_files};
+use leasehold_types::{exit_code, with_causes};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Failure};
@@ -21,6 +21,8 @@ use crate::signals;
 
 /// How long blocking tasks may still run after the daemon has ended.
 const LEFTOVERS_MAX: Duration = Duration::from_secs(1);
+/// How long a shutdown may take beyond its wait for open calls.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigArgs {
@@ -100,11 +102,17 @@ pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure>
 
 /// Runs `serve` on `threads` threads, and passes it a future that completes when the daemon must
 /// shut down: at one of the signals [`signals::stopping`], or with `with_stdin` at the end of
-/// standard input. A second signal ends the process at once.
+/// standard input. A second signal ends the process at once. `drain` is how long `serve` waits for
+/// open calls then.
 ///
 /// `serve` first polls this future when its data is open and its ports listen. So the future also
 /// reports the start.
-pub(crate) fn run<S, F>(threads: usize, with_stdin: bool, serve: S) -> Result<Exit, Failure>
+pub(crate) fn run<S, F>(
+    threads: usize,
+    drain: Duration,
+    with_stdin: bool,
+    serve: S,
+) -> Result<Exit, Failure>
 where
     S: FnOnce(BoxFuture<'static, ()>) -> F,
     F: Future<Output = Result<(), Failure>>,
@@ -126,6 +134,7 @@ where
             }
             Some(_) = parent_gone => {}
         }
+        exit_after(drain + SHUTDOWN_MAX);
         // This fails only if `serve` has just ended by itself.
         let _ = request_shutdown.send(());
         tokio::select! {
@@ -136,6 +145,20 @@ where
     // Dropping the runtime would wait for blocking tasks, which never end on a hanging disk.
     runtime.shutdown_timeout(LEFTOVERS_MAX);
     ended
+}
+
+/// Ends the process if it still runs after `limit`. Waits on its own thread, because a hanging disk
+/// can block the runtime.
+fn exit_after(limit: Duration) {
+    std::thread::spawn(move || {
+        std::thread::sleep(limit);
+        say(&format!(
+            "leasehold: the shutdown has not ended within {limit:?}, so the process exits now; \
+             nothing that was acknowledged is lost, but check whether the disk or the database hangs"
+        ));
+        drop(FlushOnDrop);
+        std::process::exit(exit_code::OTHER.into());
+    });
 }
 
 /// Sends the readiness notification of systemd. `systemctl start` waits for it, and so fails if the

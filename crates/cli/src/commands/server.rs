@@ -26,7 +26,7 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
     else {
         return Ok(Exit::Done);
     };
-    daemon::run(1, args.daemon.stop_with_stdin, |stop| async move {
+    daemon::run(1, config.timing.drain, args.daemon.stop_with_stdin, |stop| async move {
         leasehold_server::serve(config, stop).await.map_err(Failure::because)
     })
 }
