@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leasehold_admin::ServerKind;
 use leasehold_client::types::{ClaimAnswer, Fault, Note, Refusal, Standing, with_causes};
 use leasehold_client::{self as library, ClientConfig, Error, LeaseGuard, LeaseState};
 use leasehold_client::{TlsConnector, TlsFiles};
-use leasehold_admin::{ServerKind};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

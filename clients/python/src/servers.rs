@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_admin::Error::WrongService;
+use leasehold_admin::{Admin, ServerKind};
 use leasehold_client::types::Fault;
 use leasehold_client::{ClientConfig, Error};
-use leasehold_admin::{Admin, ServerKind};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

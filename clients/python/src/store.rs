@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use leasehold_admin::ServerKind;
 use leasehold_client::{self as library, StoreClient};
-use leasehold_admin::{ServerKind};
 use pyo3::prelude::*;
 
 use crate::call::Call;

@@ -8,6 +8,7 @@
 //! questions.
 
 mod bad_toml;
+mod certificate;
 mod principal;
 mod proof;
 mod right;
@@ -15,7 +16,8 @@ pub mod rpcs;
 mod rules;
 
 pub use bad_toml::{BadToml, from_table, from_toml};
-pub use principal::{BadCertificate, CertificateFields, Pattern, Principal};
+pub use certificate::CertificateFields;
+pub use principal::{BadCertificate, Pattern, Principal};
 pub use proof::{BadGrantKeys, Grant, GrantKeys};
 pub use right::{Right, Scope};
 pub use rules::{BadRules, BearerHash, Rule, Rules};

@@ -8,6 +8,8 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
+use crate::certificate::CertificateFields;
+
 /// The name that a client has proven, with its source: `uri:spiffe://corp/billing/w7`,
 /// `dns:worker-7` or `cn:worker` from a certificate, `bearer:ci` from a bearer token, or
 /// `anonymous`.
@@ -53,13 +55,8 @@ impl Principal {
             .map_err(|error| BadCertificate::Unreadable(error.to_string()))?;
         let uri = read.valid_uri_names().next().map(|name| format!("uri:{name}"));
         let dns = || read.valid_dns_names().next().map(|name| format!("dns:{name}"));
-        // The common name does not replace a URI or DNS name that is not valid, because many CAs
-        // check only the latter.
-        let common_name = || {
-            common_name(read.subject())
-                .filter(|_| !has_other_name(certificate))
-                .map(|name| format!("cn:{name}"))
-        };
+        let common_name =
+            || Some(format!("cn:{}", CertificateFields::read(certificate)?.common_name?));
         let name = uri.or_else(dns).or_else(common_name).ok_or(BadCertificate::Nameless)?;
         Ok(Self::new(&name)?)
     }
@@ -141,114 +138,6 @@ impl Pattern {
             None => principal.as_str() == self.0,
         }
     }
-}
-
-/// Whether the certificate has a URI or a DNS name, valid or not, among its alternative names.
-fn has_other_name(certificate: &[u8]) -> bool {
-    const ALTERNATIVE_NAMES: &[u8] = &[0x06, 0x03, 0x55, 0x1D, 0x11];
-    const BOOLEAN: u8 = 0x01;
-    const BYTES: u8 = 0x04;
-    const SEQUENCE: u8 = 0x30;
-    const URI_AND_DNS_NAME: [u8; 2] = [0x86, 0x82];
-    // The subject can contain the same bytes, so the function checks every place where they stand.
-    let windows = certificate.windows(ALTERNATIVE_NAMES.len()).enumerate();
-    windows.filter(|(_, bytes)| *bytes == ALTERNATIVE_NAMES).any(|(at, _)| {
-        let mut rest = &certificate[at + ALTERNATIVE_NAMES.len()..];
-        if let Some((BOOLEAN, _, after)) = element(rest) {
-            rest = after;
-        }
-        let Some((BYTES, names, _)) = element(rest) else { return false };
-        let Some((SEQUENCE, mut names, _)) = element(names) else { return false };
-        while let Some((kind, _, after)) = element(names) {
-            if URI_AND_DNS_NAME.contains(&kind) {
-                return true;
-            }
-            names = after;
-        }
-        false
-    })
-}
-
-/// The fields of an X.509 certificate of any version that rustls does not show. Nothing is
-/// verified.
-#[derive(Debug)]
-pub struct CertificateFields<'a> {
-    /// The start of its validity, as `YYYYMMDDhhmmssZ`.
-    pub not_before: String,
-    /// The end of its validity, in the same form.
-    pub not_after: String,
-    /// The common name, if the certificate has no URI and no DNS name.
-    pub common_name: Option<&'a str>,
-    /// The public key, as a `SubjectPublicKeyInfo` in DER.
-    pub key: &'a [u8],
-}
-
-impl<'a> CertificateFields<'a> {
-    /// Reads a certificate in DER. `None` if it is damaged.
-    pub fn read(certificate: &'a [u8]) -> Option<Self> {
-        const VERSION: u8 = 0xA0;
-        const SHORT_TIME: u8 = 0x17;
-        let mut fields = element(element(certificate)?.1)?.1;
-        // The version if there is one, the serial number, the algorithm and the issuer.
-        for _ in 0..3 + usize::from(fields.first() == Some(&VERSION)) {
-            fields = element(fields)?.2;
-        }
-        let (_, validity, fields) = element(fields)?;
-        let (_, subject, fields) = element(fields)?;
-        let time = |der| {
-            let (kind, time, _) = element(der)?;
-            let century = match (kind, time.first()?) {
-                (SHORT_TIME, b'0'..=b'4') => "20",
-                (SHORT_TIME, _) => "19",
-                _ => "",
-            };
-            Some(format!("{century}{}", std::str::from_utf8(time).ok()?))
-        };
-        Some(Self {
-            not_before: time(validity)?,
-            not_after: time(element(validity)?.2)?,
-            common_name: common_name(subject).filter(|_| !has_other_name(certificate)),
-            key: &fields[..fields.len() - element(fields)?.2.len()],
-        })
-    }
-}
-
-/// The first common name in a subject, which is a sequence of sets of (type, value) in DER.
-fn common_name(subject: &[u8]) -> Option<&str> {
-    const SET: u8 = 0x31;
-    const SEQUENCE: u8 = 0x30;
-    const OBJECT_ID: u8 = 0x06;
-    const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-    const TEXTS: [u8; 3] = [0x0C, 0x13, 0x16];
-    let mut names = subject;
-    while let Some((SET, mut set, rest)) = element(names) {
-        names = rest;
-        while let Some((SEQUENCE, pair, others)) = element(set) {
-            set = others;
-            if let Some((OBJECT_ID, COMMON_NAME, value)) = element(pair)
-                && let Some((kind, text, _)) = element(value)
-                && TEXTS.contains(&kind)
-            {
-                return std::str::from_utf8(text).ok();
-            }
-        }
-    }
-    None
-}
-
-/// The first element of some DER: its tag, its content, and what follows it.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&[tag, length], rest) = der.split_first_chunk()?;
-    let (length, rest) = match length {
-        0..=0x7F => (usize::from(length), rest),
-        0x81 => rest.split_first().map(|(length, rest)| (usize::from(*length), rest))?,
-        0x82 => rest
-            .split_first_chunk()
-            .map(|(length, rest)| (usize::from(u16::from_be_bytes(*length)), rest))?,
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((tag, content, rest))
 }
 
 #[cfg(test)]
@@ -338,11 +227,32 @@ mod tests {
 
     #[test]
     fn damaged_der_is_no_name_and_no_panic() {
-        let subject = [0x31, 9, 0x30, 7, 0x06, 3, 0x55, 4, 3, 0x0C, 0x00];
-        assert_eq!(common_name(&subject), Some(""));
-        for end in 0..subject.len() {
-            assert_eq!(common_name(&subject[..end]), None, "{end}");
+        let key = KeyPair::generate().expect("a key");
+        let whole = CertificateParams::default().self_signed(&key).expect("a certificate");
+        assert!(Principal::of_certificate(whole.der()).is_ok());
+        for end in 0..whole.der().len() {
+            let part = CertificateDer::from(&whole.der()[..end]);
+            assert!(Principal::of_certificate(&part).is_err(), "{end}");
+            assert!(CertificateFields::read(&part).is_none(), "{end}");
         }
-        assert_eq!(common_name(&[0x31, 0x84, 0xFF, 0xFF, 0xFF, 0xFF]), None);
+    }
+
+    #[test]
+    fn an_alternative_name_that_cannot_be_read_blocks_the_common_name() {
+        let key = KeyPair::generate().expect("a key");
+        // A DNS name and a URI that are not UTF-8, and a DNS name that is cut short.
+        for name in [[0x82, 1, 0xFF], [0x86, 1, 0xFF], [0x82, 9, b'w']] {
+            let names = [&[0x30, 3], &name[..]].concat();
+            let mut params = CertificateParams::default();
+            params
+                .custom_extensions
+                .push(rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
+            let certificate = params.self_signed(&key).expect("a certificate");
+            assert_eq!(
+                Principal::of_certificate(certificate.der()),
+                Err(BadCertificate::Nameless),
+                "{name:?}"
+            );
+        }
     }
 }

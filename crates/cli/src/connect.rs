@@ -72,7 +72,7 @@ impl Common {
         if !self.store.is_empty() {
             self.store_client("")?;
         }
-        Ok(self.cluster_admin()?.inspector(&self.store))
+        Ok(self.cluster_admin()?.inspector(&self.store, leasehold_host::certificate_dates))
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {

@@ -54,5 +54,5 @@ pub use protection::{Protection, check_files};
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};
 pub use task::{TaskFailure, supervise};
-pub use tls::ending::EndingCertificates;
+pub use tls::dates::{EndingCertificates, certificate_dates};
 pub use tls::server::TlsServer;

@@ -20,6 +20,7 @@ pub use reloaded::{LoadError, Reloaded};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::config::{
-    BadTls, LoadedTls, TlsFiles, certificates_from_pem, load_tls, provider as tls_provider,
+    BadTls, CertificatesInUse, LoadedTls, TlsFiles, certificates_from_pem, load_tls,
+    provider as tls_provider,
 };
-pub use tls::dates::{check_validity, dates_of, keep_valid_ca};
+pub use tls::dates::keep_valid_ca;

@@ -196,7 +196,13 @@ impl Page {
                 config.connector = Arc::new(connector.with_authorization(token.clone()));
             }
             let admin = Admin::new(config);
-            (token.cloned(), Arc::new(Viewer { inspector: admin.inspector(&self.stores), admin }))
+            (
+                token.cloned(),
+                Arc::new(Viewer {
+                    inspector: admin.inspector(&self.stores, leasehold_host::certificate_dates),
+                    admin,
+                }),
+            )
         });
         viewers.push_back((token, viewer.clone()));
         if viewers.len() > VIEWERS_MAX {

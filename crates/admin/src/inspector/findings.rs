@@ -89,6 +89,7 @@ fn end_of(certificate: &Certificate, now_ms: u64) -> String {
 impl<'a> Checks<'a> {
     pub(super) fn run(
         config: &ClientConfig,
+        own_certificates: &[Certificate],
         all: &'a [Asked<DiagnoseResponse>],
         servers: &[ServerHealth],
     ) -> Self {
@@ -99,7 +100,7 @@ impl<'a> Checks<'a> {
         for ((_, answer), server) in all.iter().zip(servers) {
             answer.iter().for_each(|answer| checks.server(answer, server));
         }
-        checks.certificates(HERE, &config.connector.certificates(), config.clock.time_of_day_ms());
+        checks.certificates(HERE, own_certificates, config.clock.time_of_day_ms());
         checks.configs();
         checks.limit_refusals();
         checks.client_certificates();
@@ -497,7 +498,7 @@ mod tests {
         };
         let all = [store("a", DiagnoseResponse::default()), store("b", bad)];
         let servers = [ServerHealth::default(), ServerHealth::default()];
-        let found = Checks::run(&ClientConfig::default(), &all, &servers).findings();
+        let found = Checks::run(&ClientConfig::default(), &[], &all, &servers).findings();
         let found = Vec::from_iter(found.iter().map(|it| (it.severity, it.check)));
         assert_eq!(found, [(Failure, "certificate"), (Warning, "store"), (Warning, "config")]);
     }

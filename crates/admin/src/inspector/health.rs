@@ -143,7 +143,8 @@ impl Inspector {
         let errors = all.iter().filter_map(|(_, answer)| answer.as_ref().err());
         let mut denials = errors.filter(|error| error.is_denial());
         let denial = denials.next().filter(|_| answers().next().is_none()).cloned();
-        let mut checks = Checks::run(&self.admin.config, all, &servers);
+        let certificates = (self.read_dates)(&self.admin.config.connector.certificates());
+        let mut checks = Checks::run(&self.admin.config, &certificates, all, &servers);
         more(&mut checks);
         let (findings, newest) = (checks.findings(), newest_status(all));
         let leaders = all.iter().filter_map(status_of).filter(|it| it.leader_id == it.node_id);

@@ -13,9 +13,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
-use leasehold_api::pb::admin::v1::{DiagnoseRequest, DiagnoseResponse};
+use leasehold_api::pb::admin::v1::{Certificate, DiagnoseRequest, DiagnoseResponse};
 use leasehold_api::pb::lease::v1::{NodeRole, StatusResponse};
-use leasehold_net::Channel;
+use leasehold_net::{CertificatesInUse, Channel};
 use parking_lot::Mutex;
 use tonic::{Code, Response, Status};
 
@@ -34,6 +34,7 @@ const ROUND_TRIPS_KEPT: usize = 5;
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 type Service = DiagnosticsServiceClient<Channel>;
+type ReadDates = fn(&CertificatesInUse) -> Vec<Certificate>;
 
 /// Shows the health and the history of a cluster and its stores. It keeps its connections, so it
 /// can be asked again and again. Use it inside a tokio runtime.
@@ -41,6 +42,7 @@ type Service = DiagnosticsServiceClient<Channel>;
 pub struct Inspector {
     admin: Admin,
     stores: Vec<String>,
+    read_dates: ReadDates,
     /// By their addresses.
     connections: Mutex<BTreeMap<String, Connection>>,
     /// The servers of the last round.
@@ -94,9 +96,12 @@ fn newest_status(all: &[Asked<DiagnoseResponse>]) -> Option<&StatusResponse> {
 
 impl Admin {
     /// An inspector for the cluster at the endpoints, and for the stores at these addresses.
-    pub fn inspector(&self, stores: &[String]) -> Inspector {
+    ///
+    /// `read_dates` parses this client's certificates. It is an argument, so that the Python
+    /// package builds no X.509 parser.
+    pub fn inspector(&self, stores: &[String], read_dates: ReadDates) -> Inspector {
         let (connections, known) = Default::default();
-        Inspector { admin: self.clone(), stores: stores.to_vec(), connections, known }
+        Inspector { admin: self.clone(), stores: stores.to_vec(), read_dates, connections, known }
     }
 }
 

@@ -1,5 +1,5 @@
 //! The server's side of TLS.
 
-pub(crate) mod ending;
+pub(crate) mod dates;
 pub(crate) mod handshake;
 pub(crate) mod server;

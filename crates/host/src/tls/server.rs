@@ -10,7 +10,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 
-use crate::tls::ending::EndingCertificates;
+use crate::tls::dates::{EndingCertificates, certificate_dates};
 
 const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
@@ -50,12 +50,13 @@ impl TlsServer {
     /// The certificates in use. `announced` is the host that the server's own one must name.
     pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
         let loaded = self.config.get();
-        let own = loaded.own.as_ref().and_then(|own| ParsedCertificate::try_from(own).ok());
+        let own = loaded.certificates.chain.as_ref().and_then(|(_, chain)| chain.first());
+        let own = own.and_then(|own| ParsedCertificate::try_from(own).ok());
         let is_named = |host: &&str| {
             let name = ServerName::try_from(*host).ok();
             own.as_ref().zip(name).is_some_and(|(own, name)| verify_server_name(own, &name).is_ok())
         };
-        let mut dates = loaded.dates.clone();
+        let mut dates = certificate_dates(&loaded.certificates);
         if let Some((first, host)) = dates.first_mut().zip(announced.filter(|it| !is_named(it))) {
             first.missing_name = host.to_owned();
         }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
-use leasehold_api::pb::admin::v1::Certificate;
 use leasehold_types::{Address, ClusterId};
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -23,7 +22,7 @@ use crate::dial::names;
 use crate::dial::tcp::Dial;
 use crate::reloaded::{LoadError, Reloaded};
 use crate::stream::ByteStream;
-use crate::tls::config::{TlsClient, TlsFiles};
+use crate::tls::config::{CertificatesInUse, TlsClient, TlsFiles};
 
 /// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which
 /// grows after each such failure. The look-up of a name does not count. The connection is pinged at
@@ -120,9 +119,9 @@ pub trait Connector: Debug + Send + Sync + 'static {
         false
     }
 
-    /// The dates of the certificate that this connector presents, and of the CA that it trusts.
-    fn certificates(&self) -> Vec<Certificate> {
-        Vec::new()
+    /// The certificates that this connector presents and trusts.
+    fn certificates(&self) -> CertificatesInUse {
+        CertificatesInUse::default()
     }
 }
 
@@ -255,7 +254,7 @@ impl Connector for TlsConnector {
         true
     }
 
-    fn certificates(&self) -> Vec<Certificate> {
-        self.tls.config.get().dates.clone()
+    fn certificates(&self) -> CertificatesInUse {
+        self.tls.config.get().certificates.clone()
     }
 }

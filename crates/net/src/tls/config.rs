@@ -8,7 +8,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leasehold_api::pb::admin::v1::Certificate;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -19,7 +18,7 @@ use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 use crate::reloaded::{LoadError, Reloaded};
-use crate::tls::dates::{dates_in, keep_valid_ca, keep_valid_chain};
+use crate::tls::dates::{keep_valid_ca, keep_valid_chain};
 
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,10 +58,17 @@ pub enum BadTls {
 pub struct LoadedTls<T> {
     /// The settings for rustls.
     pub config: Arc<T>,
-    /// The certificate that this side presents.
-    pub own: Option<CertificateDer<'static>>,
-    /// The dates of the side's own chain, if it has one, and then those of its CA.
-    pub dates: Vec<Certificate>,
+    /// The certificates in these settings.
+    pub certificates: CertificatesInUse,
+}
+
+/// The certificates of one side, with the paths of their files.
+#[derive(Clone, Debug, Default)]
+pub struct CertificatesInUse {
+    /// The chain that this side presents.
+    pub chain: Option<(PathBuf, Vec<CertificateDer<'static>>)>,
+    /// The CAs that this side trusts.
+    pub ca: Option<(PathBuf, Vec<CertificateDer<'static>>)>,
 }
 
 /// The client's side of TLS.
@@ -126,18 +132,17 @@ pub fn load_tls<T: Send + Sync + 'static>(
         return Err(LoadError::Invalid { path: path.clone(), source: source.into() });
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
-    let files: Vec<_> = [certificate, key, ca].into_iter().flatten().collect();
-    let paths = files.clone();
+    let files = [&certificate, &key, &ca].into_iter().flatten().cloned().collect();
     let read = move |contents: &[Vec<u8>]| {
         let pair = has_pair.then(|| pair_from_pem(&contents[0], &contents[1])).transpose()?;
-        let ca = contents.last().filter(|_| has_ca);
-        let own = pair.as_ref().and_then(|(chain, _)| chain.first().cloned());
-        // A chain ends with its first certificate to end, but one valid CA is enough.
-        let of_chain = has_pair.then(|| dates_in(&paths[0], &contents[0]).into_iter().next());
-        let of_ca = paths.last().zip(ca).and_then(|(path, pem)| dates_in(path, pem).pop());
-        let dates = of_chain.flatten().into_iter().chain(of_ca).collect();
-        let config = make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)?;
-        Ok::<_, BadTls>(LoadedTls { config: Arc::new(config), own, dates })
+        let trusted = contents.last().filter(|_| has_ca);
+        let trusted = trusted.map(|pem| certificates_from_pem(pem)).transpose()?;
+        let certificates = CertificatesInUse {
+            chain: certificate.clone().zip(pair.as_ref().map(|(chain, _)| chain.clone())),
+            ca: ca.clone().zip(trusted.clone()),
+        };
+        let config = Arc::new(make(pair, trusted.map(roots).transpose()?)?);
+        Ok::<_, BadTls>(LoadedTls { config, certificates })
     };
     Reloaded::load_guarded(files, read, move |old, new| {
         if has_pair {
@@ -162,9 +167,9 @@ pub fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     read.ok().filter(|all| !all.is_empty()).ok_or(BadTls::Pem { what: "a certificate" })
 }
 
-fn roots_from_pem(pem: &[u8]) -> Result<RootCertStore, BadTls> {
+fn roots(trusted: Vec<CertificateDer<'_>>) -> Result<RootCertStore, BadTls> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates_from_pem(pem)? {
+    for certificate in trusted {
         roots.add(certificate)?;
     }
     Ok(roots)

@@ -1,42 +1,37 @@
-//! Reads the dates of certificates, and keeps a valid certificate in use when its successor is
-//! expired or not yet valid.
+//! Keeps a valid certificate in use when its successor is expired or not yet valid.
 //!
 //! Files that are invalid themselves are always replaced, because the clock may be wrong.
 
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold_access::CertificateFields;
-use leasehold_api::pb::admin::v1::Certificate;
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
-use tokio_rustls::rustls::CertificateError;
-
-use super::config::certificates_from_pem;
-
-/// Checks that `now` is between the dates of a certificate.
-pub fn check_validity(
-    fields: &CertificateFields<'_>,
-    now: UnixTime,
-) -> Result<(), CertificateError> {
-    let now = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.as_secs()));
-    let now = now.to_string().replace(['-', 'T', ':'], "");
-    if now < fields.not_before {
-        return Err(CertificateError::NotValidYet);
-    }
-    if now > fields.not_after { Err(CertificateError::Expired) } else { Ok(()) }
-}
+use webpki::{EndEntityCert, Error, KeyUsage};
 
 /// For each certificate in a file, the error if it is not valid now. Damage is reported elsewhere.
 fn errors(pem: &[u8]) -> impl Iterator<Item = Option<String>> {
-    certificates_from_pem(pem).into_iter().flatten().map(|der: CertificateDer<'_>| {
-        let fields = CertificateFields::read(&der)?;
-        check_validity(&fields, UnixTime::now()).err()?;
-        Some(format!(
-            "a new certificate is expired or not yet valid: its dates are {} to {}; install one \
-             that is valid now, or correct the clock",
-            fields.not_before, fields.not_after
-        ))
-    })
+    CertificateDer::pem_slice_iter(pem).map_while(Result::ok).map(|der| date_error(&der))
+}
+
+/// Verifies the certificate without any CA. That always fails, but webpki checks the dates first.
+/// So the client needs no second parser.
+fn date_error(der: &CertificateDer<'_>) -> Option<String> {
+    let date = |time: UnixTime| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
+    };
+    let certificate = EndEntityCert::try_from(der).ok()?;
+    let (now, usage) = (UnixTime::now(), KeyUsage::client_auth());
+    let problem = match certificate.verify_for_usage(&[], &[], &[], now, usage, None, None).err()? {
+        Error::CertExpired { not_after, .. } => format!("expired at {}", date(not_after)),
+        Error::CertNotValidYet { not_before, .. } => {
+            format!("is not valid before {}", date(not_before))
+        }
+        Error::InvalidCertValidity => "ends before it begins".to_owned(),
+        _ => return None,
+    };
+    Some(format!(
+        "a new certificate {problem}; install one that is valid now, or correct the clock"
+    ))
 }
 
 /// Refuses a chain whose first invalid certificate comes earlier than in the old chain.
@@ -51,42 +46,21 @@ pub fn keep_valid_ca(old: &[u8], new: &[u8]) -> Result<(), String> {
     error(new).filter(|_| error(old).is_none()).map_or(Ok(()), Err)
 }
 
-/// The dates of a certificate, under the name `file`. `None` if it is damaged.
-pub fn dates_of(file: String, der: &CertificateDer<'_>) -> Option<Certificate> {
-    let unix_ms = |date: &str| {
-        let [year, month, day, hour, minute, second] =
-            [0..4, 4..6, 6..8, 8..10, 10..12, 12..14].map(|range| date.get(range).unwrap_or(""));
-        let time = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-        // Only a date before 1970 fails.
-        let time = humantime::parse_rfc3339(&time).unwrap_or(UNIX_EPOCH);
-        time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-    };
-    let CertificateFields { not_before, not_after, .. } = CertificateFields::read(der)?;
-    let (begin_ms, end_ms) = (unix_ms(&not_before), unix_ms(&not_after));
-    Some(Certificate { file, begin_ms, end_ms, ..Default::default() })
-}
-
-/// The dates of each certificate in a PEM file, from the first one to end to the last one.
-pub(crate) fn dates_in(file: &Path, pem: &[u8]) -> Vec<Certificate> {
-    let all = certificates_from_pem(pem).into_iter().flatten();
-    let mut dates: Vec<_> =
-        all.filter_map(|der| dates_of(file.display().to_string(), &der)).collect();
-    dates.sort_by_key(|it| it.end_ms);
-    dates
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// One certificate for each letter: valid, expired or future.
+    /// One certificate for each letter: valid, expired, future, or an expired CA.
     fn pem(letters: &str) -> Vec<u8> {
         let one = |letter| {
             let mut params = rcgen::CertificateParams::default();
             match letter {
-                'e' => params.not_after = rcgen::date_time_ymd(2020, 1, 1),
+                'e' | 'c' => params.not_after = rcgen::date_time_ymd(2020, 1, 1),
                 'f' => params.not_before = rcgen::date_time_ymd(4000, 1, 1),
                 _ => {}
+            }
+            if letter == 'c' {
+                params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             }
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
         };
@@ -98,6 +72,7 @@ mod tests {
         for (old, new, as_chain, as_ca) in [
             ("v", "vv", true, true),
             ("v", "e", false, false),
+            ("v", "c", false, false),
             ("v", "f", false, false),
             ("v", "ve", false, true),
             ("ve", "ve", true, true),
@@ -109,5 +84,7 @@ mod tests {
             assert_eq!(keep_valid_chain(&old, &new).is_ok(), as_chain, "{story:?}");
             assert_eq!(keep_valid_ca(&old, &new).is_ok(), as_ca, "{story:?}");
         }
+        let refusal = keep_valid_chain(&pem("v"), &pem("e")).unwrap_err();
+        assert!(refusal.contains("expired at 2020-01-01T00:00:00Z"), "{refusal}");
     }
 }

@@ -6,9 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use leasehold_access::CertificateFields;
-use leasehold_net::{
-    LoadError, Reloaded, certificates_from_pem, check_validity, keep_valid_ca, tls_provider,
-};
+use leasehold_net::{LoadError, Reloaded, certificates_from_pem, keep_valid_ca, tls_provider};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -93,7 +91,12 @@ impl ServerCertVerifier for Verifier {
         let fields = CertificateFields::read(certificate).ok_or(CertificateError::BadEncoding)?;
         let parsed = ParsedCertificate::try_from(certificate);
         if self.is_trusted(certificate) {
-            check_validity(&fields, now)?;
+            let now_ms = now.as_secs() * 1_000;
+            if now_ms < fields.begin_ms {
+                return Err(CertificateError::NotValidYet.into());
+            } else if now_ms > fields.end_ms {
+                return Err(CertificateError::Expired.into());
+            }
         } else {
             let (parsed, all) = (parsed.as_ref().map_err(Error::clone)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(
@@ -104,7 +107,7 @@ impl ServerCertVerifier for Verifier {
                 all,
             )?;
         }
-        if self.checks_name && !fields.common_name.is_some_and(|name| names_host(name, host)) {
+        if self.checks_name && !fields.common_name.is_some_and(|name| names_host(&name, host)) {
             verify_server_name(&parsed.map_err(|_| CertificateError::NotValidForName)?, host)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -1,13 +1,30 @@
-//! Remembers the certificates of clients that expire soon.
+//! The dates of certificates, for the warnings before they expire.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use leasehold_access::Principal;
+use leasehold_access::{CertificateFields, Principal};
 use leasehold_api::pb::admin::v1::Certificate;
-use leasehold_net::dates_of;
+use leasehold_net::CertificatesInUse;
 use parking_lot::Mutex;
 use rustls_pki_types::{CertificateDer, UnixTime};
+
+/// The dates of a side's own chain, if it has one, and then those of its CA.
+pub fn certificate_dates(in_use: &CertificatesInUse) -> Vec<Certificate> {
+    let dates = |(file, all): &(PathBuf, Vec<_>)| -> Vec<_> {
+        all.iter().filter_map(|der| dates_of(file.display().to_string(), der)).collect()
+    };
+    // A chain ends with its first certificate to end, but one valid CA is enough.
+    let of_chain = in_use.chain.iter().flat_map(dates).min_by_key(|it| it.end_ms);
+    let of_ca = in_use.ca.iter().flat_map(dates).max_by_key(|it| it.end_ms);
+    of_chain.into_iter().chain(of_ca).collect()
+}
+
+fn dates_of(file: String, der: &CertificateDer<'_>) -> Option<Certificate> {
+    let CertificateFields { begin_ms, end_ms, .. } = CertificateFields::read(der)?;
+    Some(Certificate { file, begin_ms, end_ms, ..Default::default() })
+}
 
 /// The clients whose last connection had a certificate in the last fifth of its life. Clones share
 /// the list.
