@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use tokio::task::JoinSet;
 
 use crate::error::{Failure, to_python};
-use crate::process::{Local, Process};
+use crate::process::{Local, Process, announce_exit};
 
 /// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
 type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
@@ -62,6 +62,16 @@ impl Call {
     {
         Self::new(as_task(future))
     }
+}
+
+/// Completes all deferred work. `None` if this process has no runtime.
+#[pyfunction]
+pub(crate) fn finish() -> Option<Call> {
+    let done = announce_exit()?;
+    Some(Call::new(async move {
+        done.await;
+        Ok(())
+    }))
 }
 
 /// Runs a future as a task, because its timeouts must not pass while Python waits for the GIL. The

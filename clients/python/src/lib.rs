@@ -14,11 +14,11 @@ mod store;
 #[pyo3::pymodule]
 mod _native {
     #[pymodule_export]
-    use crate::call::{Call, Inbox};
+    use crate::call::{Call, Inbox, finish};
     #[pymodule_export]
     use crate::client::{Client, Lease, Observer, suspend};
     #[pymodule_export]
-    use crate::process::{count_fork, finish, this_process};
+    use crate::process::{count_fork, this_process};
     #[pymodule_export]
     use crate::store::Store;
 }

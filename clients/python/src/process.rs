@@ -10,7 +10,6 @@ use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
-use crate::call::Call;
 use crate::error::inherited;
 
 static FORKS: AtomicU32 = AtomicU32::new(0);
@@ -87,7 +86,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Runs `work` when the result is dropped, or at the exit. [`finish`] waits for it.
+    /// Runs `work` when the result is dropped, or at the exit. [`announce_exit`] waits for it.
     pub(crate) fn defer(&self, work: impl Future<Output = ()> + Send + 'static) -> Deferred {
         let ((deferred, dropped), mut exit) = (oneshot::channel(), self.exit.subscribe());
         self.runtime.spawn(async move {
@@ -105,13 +104,9 @@ impl Process {
 /// See [`Process::defer`].
 pub(crate) type Deferred = oneshot::Sender<Infallible>;
 
-/// Completes all deferred work. `None` if this process has no runtime.
-#[pyfunction]
-pub(crate) fn finish() -> Option<Call> {
+/// Starts all deferred work. The future waits for its end. `None` if this process has no runtime.
+pub(crate) fn announce_exit() -> Option<impl Future<Output = ()>> {
     let exit = PROCESS.lock().as_ref()?.own()?.exit.clone();
     exit.send_replace(());
-    Some(Call::new(async move {
-        exit.closed().await;
-        Ok(())
-    }))
+    Some(async move { exit.closed().await })
 }

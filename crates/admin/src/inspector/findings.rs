@@ -10,8 +10,8 @@ use leasehold_client::{ClientConfig, StoreStatus};
 use leasehold_types::exit_code;
 use serde::Serialize;
 
-use super::health::{Estimate, ServerHealth};
 use super::history::utc;
+use super::measurements::{Estimate, ServerHealth};
 use super::{Asked, Target, newest_status, status_of};
 use crate::diagnosis::Verdict;
 use crate::error::Error;

@@ -6,6 +6,7 @@
 pub(crate) mod findings;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod measurements;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
