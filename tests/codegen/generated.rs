@@ -33,6 +33,8 @@ fn generate(root: &Path, out: &Path) {
     peer.file.retain(|file| file.package().starts_with("leasehold.peer"));
     fs::write(out.join("descriptors.bin"), public.encode_to_vec()).expect("it is ours");
     let public_code = tonic_prost_build::configure().codec_path("crate::PlainCodec").out_dir(out);
+    // The client library builds no servers.
+    let public_code = public_code.server_mod_attribute(".", r#"#[cfg(feature = "server")]"#);
     // The command and the page show these messages as JSON.
     let shown = ["Gap", "LeaderSpan", "ResourceSummary", "StaleRefusal"];
     let public_code = shown.iter().fold(public_code, |code, message| {

@@ -1,7 +1,5 @@
 //! Checks whether one server takes requests.
 
-use leasehold_api::pb::lease::v1::lease_service_server;
-use leasehold_api::pb::store::v1::store_service_server;
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -31,8 +29,8 @@ impl Admin {
     async fn check_server(&self, address: &str) -> Result<ServerKind, Error> {
         let channel = self.channel(address)?;
         for (kind, service) in [
-            (ServerKind::Node, lease_service_server::SERVICE_NAME),
-            (ServerKind::Store, store_service_server::SERVICE_NAME),
+            (ServerKind::Node, "leasehold.lease.v1.LeaseService"),
+            (ServerKind::Store, "leasehold.store.v1.StoreService"),
         ] {
             let request = HealthCheckRequest { service: service.to_owned() };
             let status = match HealthClient::new(channel.clone()).check(request).await {

@@ -11,6 +11,7 @@
 
 mod claim;
 mod codec;
+#[cfg(feature = "admin")]
 mod diagnostics;
 mod duration;
 mod failure;
@@ -41,6 +42,7 @@ pub use problem::Problem;
     reason = "generated; documented in the proto files"
 )]
 pub mod pb {
+    #[cfg(feature = "admin")]
     pub mod admin {
         pub mod v1 {
             include!("generated/leasehold.admin.v1.rs");
@@ -56,6 +58,7 @@ pub mod pb {
             include!("generated/leasehold.store.v1.rs");
         }
     }
+    #[cfg(any(test, feature = "server"))]
     pub mod peer {
         pub mod v1 {
             include!("generated/leasehold.peer.v1.rs");
@@ -64,4 +67,5 @@ pub mod pb {
 }
 
 /// The descriptors of the public packages, for gRPC reflection.
+#[cfg(feature = "server")]
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");

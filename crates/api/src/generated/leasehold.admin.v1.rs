@@ -551,6 +551,7 @@ pub mod admin_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod admin_service_server {
     #![allow(
         unused_variables,
@@ -1650,6 +1651,7 @@ pub mod diagnostics_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod diagnostics_service_server {
     #![allow(
         unused_variables,

@@ -251,6 +251,7 @@ pub mod cluster_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod cluster_service_server {
     #![allow(
         unused_variables,
@@ -1425,6 +1426,7 @@ pub mod lease_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod lease_service_server {
     #![allow(
         unused_variables,

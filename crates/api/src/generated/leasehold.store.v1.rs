@@ -602,6 +602,7 @@ pub mod store_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod store_service_server {
     #![allow(
         unused_variables,
@@ -1211,6 +1212,7 @@ pub mod store_admin_service_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "server")]
 pub mod store_admin_service_server {
     #![allow(
         unused_variables,

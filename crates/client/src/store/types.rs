@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::mutation::Operation;
-use serde::Serialize;
 
 /// A change to one key: put, delete or append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +78,8 @@ pub struct ReadResult {
 }
 
 /// The status of a store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct StoreStatus {
     /// The version of the program.
     pub version: String,
@@ -104,10 +104,10 @@ pub struct StoreStatus {
     /// Whether the store accepts connections without TLS.
     pub accepts_plain_text: bool,
     /// How many marks were reset since the store was created.
-    #[serde(skip)]
+    #[cfg_attr(feature = "serde", serde(skip))]
     pub mark_resets: u64,
     /// Identifies the database. Stores with the same one can be used together.
-    #[serde(skip)]
+    #[cfg_attr(feature = "serde", serde(skip))]
     pub database_id: u64,
 }
 
