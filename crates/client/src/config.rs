@@ -32,13 +32,16 @@ pub struct ClientConfig {
     /// still used. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of clock readings. Default: the machine's clocks.
+    #[doc(hidden)]
     pub clock: Arc<dyn Clock>,
     /// Source of request ids and retry jitter. Default: the operating system's random generator.
+    #[doc(hidden)]
     pub random: Arc<dyn Random>,
     /// How connections are made. Default: over TCP without TLS. For TLS, use a
     /// [`TlsConnector`](crate::TlsConnector).
     pub connector: Arc<dyn Connector>,
     /// Where background tasks and timers run. Default: on tokio.
+    #[doc(hidden)]
     pub runtime: Arc<dyn Runtime>,
 }
 
@@ -61,7 +64,7 @@ impl Default for ClientConfig {
     }
 }
 
-/// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder` and `clock`.
+/// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder`.
 ///
 /// * `endpoints` are stores with the same database. Only stores whose data is in PostgreSQL can
 ///   share one.

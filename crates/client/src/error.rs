@@ -10,6 +10,7 @@ use leasehold_types::{
 
 /// Why a call failed. A refusal is a definite no, and a fault is no definite answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// A field has a value that is not allowed. Nothing was changed.
     #[error(transparent)]
@@ -50,7 +51,7 @@ impl Error {
         self.reason_and_exit_code().0
     }
 
-    /// The status with which a command exits after this error, see [`exit_code`].
+    /// The status with which a command exits after this error, as `leasehold --help` lists them.
     pub fn exit_code(&self) -> u8 {
         self.reason_and_exit_code().1
     }
@@ -91,6 +92,7 @@ impl Error {
     }
 }
 
+#[doc(hidden)]
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
         match problem {
@@ -105,6 +107,7 @@ impl From<Problem> for Error {
     }
 }
 
+#[doc(hidden)]
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         Problem::from(&status).into()
@@ -113,6 +116,7 @@ impl From<tonic::Status> for Error {
 
 /// Why a lease is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
 pub enum LostReason {
     /// No renewal succeeded before the validity ran out. The client also releases the lease in the
     /// background, because the cluster may still have it.

@@ -150,8 +150,16 @@ pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
 pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
 
-/// Types shared by client, cluster and store: names, tokens, refusals and faults.
-pub use leasehold_types as types;
+/// The values in results and errors: names, tokens, refusals, faults and clock readings.
+pub mod types {
+    pub use leasehold_clock::{Clock, MachineClock, Reading};
+    pub use leasehold_types::{
+        AccessRefusal, Address, BadField, ClaimAnswer, ClusterId, EndReason, Fault, FencingToken,
+        GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl, LimitReached, Note,
+        PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount, Standing,
+        StoreRefusal, WatchRefusal, with_causes,
+    };
+}
 
 /// Compiles the Rust examples of the documents.
 #[cfg(doctest)]

@@ -28,6 +28,7 @@ pub struct Reloaded<T> {
 
 /// Files that make no valid value.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LoadError {
     /// A file cannot be read.
     #[error("{} cannot be read", .path.display())]

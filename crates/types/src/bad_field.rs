@@ -64,6 +64,7 @@ impl BadField {
     }
 
     /// Its fields as text.
+    #[doc(hidden)]
     pub fn facts(&self) -> Facts {
         let Self { field, got, allowed } = self.clone();
         Facts::from([("field", field.into()), ("got", got), ("allowed", allowed.into())])
@@ -71,6 +72,7 @@ impl BadField {
 
     /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if
     /// a fact is missing.
+    #[doc(hidden)]
     pub fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
         (reason == Self::REASON).then_some(())?;
         Some(Self::new(find("field")?, find("got")?, find("allowed")?))

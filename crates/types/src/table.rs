@@ -86,6 +86,7 @@ macro_rules! table {
     ) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+        #[non_exhaustive]
         pub enum $name {
             $($(#[$meta])* $variant $({ $($(#[$about_field])* $field: $type,)* })?,)*
         }
@@ -116,6 +117,7 @@ macro_rules! table {
             }
 
             /// Its fields as text.
+            #[doc(hidden)]
             pub fn facts(&self) -> $crate::table::Facts {
                 let mut facts = $crate::table::Facts::new();
                 match self {
@@ -128,6 +130,7 @@ macro_rules! table {
 
             /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason
             /// is unknown, or if a fact is missing or invalid.
+            #[doc(hidden)]
             pub fn from_facts(reason: &str, find: &$crate::table::FindFact<'_>) -> Option<Self> {
                 Some(match reason {
                     $($reason => Self::$variant $({

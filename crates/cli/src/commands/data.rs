@@ -242,7 +242,7 @@ struct Stored {
 }
 
 impl From<Entry> for Stored {
-    fn from(Entry { key, value, version, token }: Entry) -> Self {
+    fn from(Entry { key, value, version, token, .. }: Entry) -> Self {
         let value = match String::from_utf8(value.to_vec()) {
             Ok(text) => Value::Text(text),
             Err(not_text) => Value::Bytes(not_text.into_bytes()),
@@ -479,7 +479,7 @@ impl Store<'_> {
             None => mutation,
         });
         let client = self.client()?;
-        let WriteResult { mark, revision } = client
+        let WriteResult { mark, revision, .. } = client
             .write_with(resource, token, write.sequence, mutations.into_iter().collect())
             .await?;
         let wrote = Wrote { resource, token: mark.token, sequence: mark.sequence, revision };
@@ -491,8 +491,9 @@ impl Store<'_> {
         let client = self.client()?;
         let got = client.get(&args.resource, &args.key, token).await?;
         let default = || {
-            let value = args.default.clone()?.into();
-            Some(Entry { key: args.key.clone(), value, version: 0, token: 0 })
+            let mut entry = Entry::default();
+            (entry.key, entry.value) = (args.key.clone(), args.default.clone()?.into());
+            Some(entry)
         };
         let Some(entry) = got.entry.or_else(default) else {
             let message = format!("{} has no key {:?}", args.resource, args.key);

@@ -58,6 +58,7 @@ impl From<WatchEvent> for EventLine {
             WatchEventKind::Released { token } if happened.is_forced => ("forced", token, None),
             WatchEventKind::Released { token } => ("released", token, None),
             WatchEventKind::Expired { token } => ("expired", token, None),
+            _ => ("other", None, None),
         };
         Self {
             time: rfc3339(happened.time_ms),

@@ -451,11 +451,9 @@ impl Session {
                 self.leader_elsewhere = Some(leader.clone());
                 self.follow(now);
             }
-            // This answer can be older than the node's last message about the leader.
-            Fault::NoLeader { leader_address: None }
-            | Fault::Unreachable { .. }
-            | Fault::Database { .. }
-            | Fault::OutcomeUnknown { .. } => {}
+            // `NoLeader` without an address can be older than the node's last message about the
+            // leader.
+            _ => {}
         }
         self.faults_in_a_row += 1;
         if self.faults_in_a_row >= FAULTS_IN_A_ROW_MAX && self.dial.is_none() {

@@ -20,6 +20,7 @@ use crate::transport::pages::{PAGE_SIZE, next_page};
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReleaseResult {
     /// False when the lease had ended before.
     pub was_held: bool,
@@ -29,6 +30,7 @@ pub struct ReleaseResult {
 
 /// The result of a cancel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CancelResult {
     /// False if the claim had already ended, or if the cluster does not know its request id.
     pub was_live: bool,
@@ -40,6 +42,7 @@ pub struct CancelResult {
 
 /// The state of one resource when it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ResourceStatus {
     /// The name of the resource.
     pub resource: ResourceName,
@@ -70,6 +73,7 @@ pub struct ResourceStatus {
 
 /// A lease when it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LeaseStatus {
     /// The lease, with the time that it had left.
     pub lease: ClaimAnswer,
@@ -81,6 +85,7 @@ pub struct LeaseStatus {
 
 /// A waiting claim when it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WaitingStatus {
     /// The claim, with its place in the queue.
     pub claim: ClaimAnswer,
@@ -92,6 +97,7 @@ pub struct WaitingStatus {
 
 /// The resources whose names start with a prefix and that have live claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Listing {
     /// The resources, in byte order of their names.
     pub resources: Vec<ResourceStatus>,

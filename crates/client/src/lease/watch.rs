@@ -21,6 +21,7 @@ use crate::transport::identity::Purpose;
 
 /// A change of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WatchEvent {
     /// The revision of the event. No other event has the same one.
     pub revision: Revision,
@@ -46,6 +47,7 @@ pub struct WatchEvent {
 
 /// What happened to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum WatchEventKind {
     /// The claim was granted, so it is now a lease.
     Granted {

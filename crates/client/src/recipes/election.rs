@@ -92,6 +92,7 @@ impl Deref for Leadership {
 
 /// The leader of an election, as an observer sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Leader {
     /// The token of its lease. A later leader has a larger one.
     pub token: FencingToken,

@@ -38,6 +38,7 @@ impl Mutation {
 
 /// A high-water mark: the highest (token, sequence) that a store has seen for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Mark {
     /// The largest token seen; 0 if none was seen.
     pub token: u64,
@@ -47,6 +48,7 @@ pub struct Mark {
 
 /// The result of an accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WriteResult {
     /// The mark of the resource after the write.
     pub mark: Mark,
@@ -56,7 +58,8 @@ pub struct WriteResult {
 }
 
 /// A stored value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Entry {
     /// The key.
     pub key: String,
@@ -70,6 +73,7 @@ pub struct Entry {
 
 /// The answer to a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReadResult {
     /// The entry. `None` if the key does not exist.
     pub entry: Option<Entry>,
@@ -80,6 +84,7 @@ pub struct ReadResult {
 /// The status of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
 pub struct StoreStatus {
     /// The version of the program.
     pub version: String,
@@ -119,6 +124,7 @@ impl StoreStatus {
     }
 }
 
+#[doc(hidden)]
 impl From<Option<pb::Mark>> for Mark {
     fn from(raw: Option<pb::Mark>) -> Self {
         let pb::Mark { token, sequence } = raw.unwrap_or_default();
@@ -126,18 +132,21 @@ impl From<Option<pb::Mark>> for Mark {
     }
 }
 
+#[doc(hidden)]
 impl From<pb::WriteResponse> for WriteResult {
     fn from(raw: pb::WriteResponse) -> Self {
         Self { mark: raw.mark.into(), revision: raw.revision }
     }
 }
 
+#[doc(hidden)]
 impl From<pb::Entry> for Entry {
     fn from(pb::Entry { key, value, version, token }: pb::Entry) -> Self {
         Self { key, value, version, token }
     }
 }
 
+#[doc(hidden)]
 impl From<pb::StatusResponse> for StoreStatus {
     fn from(raw: pb::StatusResponse) -> Self {
         Self {

@@ -89,15 +89,20 @@ pub type Connecting = BoxFuture<'static, Result<Channel, ChannelError>>;
 /// A byte stream being opened.
 pub type Opening = BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>>;
 
-/// Makes connections. The [`Endpoint`] has the address and the timeouts.
+/// Makes connections: a [`TcpConnector`] or a [`TlsConnector`].
+///
+/// Do not implement it outside Leasehold, because its hidden methods can change with any version.
 pub trait Connector: Debug + Send + Sync + 'static {
-    /// Connects now.
+    /// Connects now. The [`Endpoint`] has the address and the timeouts.
+    #[doc(hidden)]
     fn connect(&self, endpoint: Endpoint) -> Connecting;
 
     /// Connects when first used, and again when the connection was lost.
+    #[doc(hidden)]
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel;
 
     /// Opens one byte stream. Only nodes need this, because they authenticate each connection.
+    #[doc(hidden)]
     fn open(&self, _: &Endpoint) -> Opening {
         ready(Err(std::io::ErrorKind::Unsupported.into())).boxed()
     }
@@ -110,6 +115,7 @@ pub trait Connector: Debug + Send + Sync + 'static {
     /// Waits without a time limit for the first look-up of a name, and is ready at once afterwards.
     /// The look-up goes on if the future is dropped. [`no_answer`](crate::no_answer) has the error
     /// text for that case.
+    #[doc(hidden)]
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         ready(vec![endpoint.clone()]).boxed()
     }
@@ -120,6 +126,7 @@ pub trait Connector: Debug + Send + Sync + 'static {
     }
 
     /// The certificates that this connector presents and trusts.
+    #[doc(hidden)]
     fn certificates(&self) -> CertificatesInUse {
         CertificatesInUse::default()
     }
@@ -205,6 +212,7 @@ impl TlsConnector {
 
     /// The same connector, which sends this header `Authorization` with every request.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_authorization(&self, mut header: HeaderValue) -> Self {
         header.set_sensitive(true);
         let (_, fixed) = tokio::sync::watch::channel(Arc::new(header));
@@ -215,6 +223,7 @@ impl TlsConnector {
     /// while TLS is switched on, because an attacker on the network could pretend that the other
     /// side does not speak it.
     #[must_use]
+    #[doc(hidden)]
     pub fn or_plain_text(mut self, plain_text: bool) -> Self {
         self.tls.plain_text = plain_text;
         self

@@ -77,6 +77,7 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
         WatchEventKind::NoteSet { .. } => (EventKind::NoteSet, None),
         WatchEventKind::Released { token } => (EventKind::Released, *token),
         WatchEventKind::Expired { token } => (EventKind::Expired, *token),
+        _ => panic!("histories cannot record {kind:?}"),
     }
 }
 

@@ -272,10 +272,7 @@ fn refusal(refusal: &Refusal) -> String {
         Refusal::LockDelayTooLong { lock_delay_max_ms, .. } => {
             format!("{reason} {lock_delay_max_ms}")
         }
-        Refusal::Held { .. }
-        | Refusal::WrongResource { .. }
-        | Refusal::WaitOver
-        | Refusal::Exhausted => reason.into(),
+        _ => reason.into(),
     }
 }
 

@@ -180,8 +180,10 @@ impl Scene {
         read(&mut watch, &mut again, EventKind::Released, 3 * self.names.len()).await?;
         // A node corrects the time of an event when a later batch arrives with less delay.
         let is_same = |(again, first): (&WatchEvent, &WatchEvent)| {
+            let mut corrected = again.clone();
+            corrected.time_ms = first.time_ms;
             Duration::from_millis(again.time_ms.abs_diff(first.time_ms)) < SOON
-                && WatchEvent { time_ms: first.time_ms, ..again.clone() } == *first
+                && corrected == *first
         };
         match again.len() == events.len() && again.iter().zip(events).all(is_same) {
             true => Ok(()),
