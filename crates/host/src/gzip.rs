@@ -1,8 +1,8 @@
 //! Inflates gRPC requests that are compressed with gzip, before a service reads them.
 //!
-//! One kilobyte can inflate to a megabyte, and a megabyte of empty blocks takes seconds. tonic would
-//! do both without a pause, and a port counts only the bytes on the wire. So this module inflates
-//! in small steps, and charges the call for the memory and the work.
+//! One kilobyte can inflate to a megabyte, and a megabyte of empty blocks takes seconds. tonic
+//! would do both without a pause, and a port counts only the bytes on the wire. So this module
+//! inflates in small steps, and charges the call for the memory and the work.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! What each call does, whatever its transport. A call implements
-//! [`Call`](crate::pipeline::Call), and a command for the log implements
+//! [`Call`](crate::pipeline::Call), but a command for the log implements
 //! [`LeaseCommand`](crate::pipeline::LeaseCommand).
 
 pub(crate) mod acquire;
