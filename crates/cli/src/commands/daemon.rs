@@ -154,7 +154,7 @@ fn exit_after(limit: Duration) {
         std::thread::sleep(limit);
         say(&format!(
             "leasehold: the shutdown has not ended within {limit:?}, so the process exits now; \
-             nothing that was acknowledged is lost, but check whether the disk or the database hangs"
+             nothing that was acknowledged is lost, but check whether the disk or database hangs"
         ));
         drop(FlushOnDrop);
         std::process::exit(exit_code::OTHER.into());

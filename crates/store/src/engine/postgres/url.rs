@@ -9,21 +9,24 @@ use leasehold_types::BadField;
 use percent_encoding::percent_decode_str;
 
 /// Options that the store passes to the driver.
-pub(super) const OF_DRIVER: &str = "host hostaddr port user password dbname options application_name channel_binding \
-     sslnegotiation";
+pub(super) const OF_DRIVER: &str = "\
+    host hostaddr port user password dbname options application_name channel_binding \
+    sslnegotiation";
 /// Options, or single values of them, that change nothing. The store finds the primary, and has its
 /// own timeouts, connections and schema. The last two lines are for other drivers and for poolers.
-const IGNORED: &str = "connect_timeout tcp_user_timeout keepalives keepalives_idle keepalives_interval \
-     keepalives_count load_balance_hosts client_encoding fallback_application_name \
-     target_session_attrs=any target_session_attrs=primary target_session_attrs=read-write \
-     gssencmode=disable gssencmode=prefer sslcertmode=disable sslcertmode=allow sslsni=1 \
-     sslcompression ssl_min_protocol_version ssl_max_protocol_version=TLSv1.3 \
-     pgbouncer pool_mode supa schema connection_limit pool_timeout statement_cache_size \
-     uselibpqcompat currentSchema prepareThreshold connectTimeout targetServerType=primary";
+const IGNORED: &str = "\
+    connect_timeout tcp_user_timeout keepalives keepalives_idle keepalives_interval \
+    keepalives_count load_balance_hosts client_encoding fallback_application_name \
+    target_session_attrs=any target_session_attrs=primary target_session_attrs=read-write \
+    gssencmode=disable gssencmode=prefer sslcertmode=disable sslcertmode=allow sslsni=1 \
+    sslcompression ssl_min_protocol_version ssl_max_protocol_version=TLSv1.3 \
+    pgbouncer pool_mode supa schema connection_limit pool_timeout statement_cache_size \
+    uselibpqcompat currentSchema prepareThreshold connectTimeout targetServerType=primary";
 /// The other options of libpq. An error can always name them, because they are no secret.
-const UNSUPPORTED: &str = "sslcert sslkey sslpassword sslcertmode sslcrl sslcrldir sslsni ssl_max_protocol_version \
-     passfile service require_auth requirepeer gssencmode gsslib gssdelegation krbsrvname \
-     replication target_session_attrs min_protocol_version max_protocol_version";
+const UNSUPPORTED: &str = "\
+    sslcert sslkey sslpassword sslcertmode sslcrl sslcrldir sslsni ssl_max_protocol_version \
+    passfile service require_auth requirepeer gssencmode gsslib gssdelegation krbsrvname \
+    replication target_session_attrs min_protocol_version max_protocol_version";
 
 pub(super) type Options = BTreeMap<String, String>;
 
