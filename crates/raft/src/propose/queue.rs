@@ -413,7 +413,7 @@ mod tests {
     #[test]
     fn bytes_are_bounded_and_given_free_again() {
         let limits = NodeLimits { queue_bytes_max: 400, ..NodeLimits::default() };
-        let queue = Queue::new(limits.configured.clone());
+        let queue = Queue::new(limits);
         put(&queue, acquire(&"x".repeat(100))).expect("there is room");
         assert_eq!(
             put(&queue, acquire(&"y".repeat(100))),
