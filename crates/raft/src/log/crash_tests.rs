@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use leasehold_disk::{DiskId, Reached, StreamOptions};
 use leasehold_fake_disk::FakeDisk;
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft_rt::{AsyncRuntime, Oneshot};
-use openraft_rt_sim::SimRuntime;
 
 use super::memory::{MemoryLog, log_id};
 use super::recover::{OpenLog, RecoverError, recover};

@@ -66,7 +66,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
 
 #[cfg(test)]
 mod tests {
-    use openraft_rt_sim::SimRuntime;
+    use leasehold_sim_runtime::SimRuntime;
 
     use super::*;
 

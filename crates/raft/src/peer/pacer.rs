@@ -114,8 +114,8 @@ pub(super) fn in_turn(
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use leasehold_sim_runtime::SimRuntime as Sim;
     use leasehold_types::NodeId;
-    use openraft_rt_sim::SimRuntime as Sim;
 
     use super::*;
     use crate::library::types::{Entry, Leadership, LogId, Payload, Vote};

@@ -73,9 +73,9 @@ impl<RT: AsyncRuntime> Piggyback<RT> {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_sim_runtime::SimRuntime;
     use leasehold_types::NodeId;
     use openraft::Instant as _;
-    use openraft_rt_sim::SimRuntime;
 
     use super::*;
     use crate::library::types::{Entry, Leadership, Payload, Vote};

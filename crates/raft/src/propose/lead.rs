@@ -169,9 +169,9 @@ mod tests {
     use leasehold_core::{Renew, Settings};
     use leasehold_disk::{BootId, Identity};
     use leasehold_fake_disk::FakeDisk;
+    use leasehold_sim_runtime::{SimRuntime, virtual_now};
     use leasehold_types::{Caller, RequestId, Source};
     use openraft::errors::ClientWriteError;
-    use openraft_rt_sim::{SimInstant, SimRuntime};
 
     use super::*;
     use crate::config::execution::Execution;
@@ -198,8 +198,7 @@ mod tests {
 
     impl Clock for VirtualClock {
         fn read(&self) -> Reading {
-            let now = SimInstant::try_now().map(SimInstant::elapsed_since_start);
-            let now = now.unwrap_or_default();
+            let now = virtual_now();
             Reading { monotonic: now, raw: now, boot: now }
         }
     }

@@ -15,8 +15,8 @@ use leasehold_core::Command;
 use leasehold_disk::{BootId, Identity};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime};
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::{Caller, FencingToken, Renew, Source};
-use openraft_rt_sim::SimRuntime;
 
 pub(crate) struct World {
     pub(crate) net: Net,

@@ -16,8 +16,8 @@ use leasehold_raft::{
     AsyncRuntime, Change, Member, MembersChange, Node, NodeFailure, NodeStatus, SnapshotPolicy,
     Timing,
 };
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::{FencingToken, MembersRefusal, NodeId, Source};
-use openraft_rt_sim::SimRuntime;
 use tokio::time::timeout;
 
 pub(crate) fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {

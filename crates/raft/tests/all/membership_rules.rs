@@ -10,8 +10,8 @@ use crate::support::{Options, config, disk_id, init};
 use leasehold_api::Problem;
 use leasehold_core::Command;
 use leasehold_raft::{AsyncRuntime, CatchingUp, Member, MembersChange, NodeConfig, NodeFailure};
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::Source;
-use openraft_rt_sim::SimRuntime;
 
 /// The node on the first disk of this host. It need not run.
 fn member(host: u64) -> Member {

@@ -15,8 +15,8 @@ use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{
     AsyncRuntime, Execution, Node, NodeConfig, NodeStatus, Role, Runtime, Timing,
 };
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::Source;
-use openraft_rt_sim::SimRuntime;
 
 struct World {
     net: Net,

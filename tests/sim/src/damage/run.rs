@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use leasehold_raft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use leasehold_sim_runtime::SimRuntime;
 use parking_lot::Mutex;
 
 use super::cases::{Case, Sampling, Which, cases, planted};

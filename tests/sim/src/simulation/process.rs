@@ -20,8 +20,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_net::Runtime;
 use leasehold_raft::AsyncRuntime;
+use leasehold_sim_runtime::{SimInstant, SimRuntime, virtual_now};
 use openraft_rt::OptionalSend;
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use tokio::time::Instant;
 
 /// The id of a process, or [`WORLD`].
@@ -273,11 +273,11 @@ pub(crate) enum NoResult {
     Killed,
     /// The task panicked, or the runtime ended.
     #[error(transparent)]
-    Runtime(openraft_rt_sim::SimJoinError),
+    Runtime(tokio::task::JoinError),
 }
 
 /// Waits for the result of a task.
-pub(crate) struct Joined<T>(openraft_rt_sim::SimJoinHandle<Option<T>>);
+pub(crate) struct Joined<T>(tokio::task::JoinHandle<Option<T>>);
 
 impl<T> Future for Joined<T> {
     type Output = Result<T, NoResult>;
@@ -387,7 +387,7 @@ impl Runtime for SimProcesses {
 
 /// Time since the start of the run, without the errors of any machine's clocks.
 pub(crate) fn true_time() -> Duration {
-    SimInstant::try_now().map(SimInstant::elapsed_since_start).unwrap_or_default()
+    virtual_now()
 }
 
 /// Sleeps in true time, whichever process calls.

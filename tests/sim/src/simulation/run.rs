@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use leasehold_raft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use leasehold_sim_runtime::SimRuntime;
 
 use super::oracles::Violation;
 use super::panics;

@@ -13,7 +13,7 @@ use leasehold_client::internal::Random;
 use leasehold_core::Settings;
 use leasehold_raft::{AsyncRuntime, Change, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
-use openraft_rt_sim::SimRuntime;
+use leasehold_sim_runtime::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use leasehold_disk::DiskId;
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{AsyncRuntime, Change, Node, Role};
+use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::{ClusterId, NodeId};
-use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

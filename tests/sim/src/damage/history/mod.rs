@@ -13,7 +13,7 @@ mod clients;
 use std::collections::BTreeMap;
 
 use leasehold_raft::AsyncRuntime;
-use openraft_rt_sim::SimRuntime;
+use leasehold_sim_runtime::SimRuntime;
 
 use super::cluster::disk_id;
 use super::image::{FileKind, Image};

@@ -25,7 +25,7 @@ use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Connector;
 use leasehold_raft::{AsyncRuntime, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
-use openraft_rt_sim::SimRuntime;
+use leasehold_sim_runtime::SimRuntime;
 use tokio::sync::oneshot;
 use tonic::transport::Endpoint;
 

@@ -1,0 +1,141 @@
+//! Virtual time: when all tasks wait, the clock jumps to the next timer.
+//!
+//! Tokio's paused clock does the same, but rounds each timer up to a millisecond. Simulated messages
+//! and fsyncs take microseconds, so their races would disappear.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::ops::{Add, AddAssign, Sub, SubAssign};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+
+/// A run begins after a year, so that code can subtract durations from its first instants.
+const START: SimInstant = SimInstant(Duration::from_secs(365 * 24 * 3600));
+
+thread_local! {
+    static NOW: Cell<SimInstant> = const { Cell::new(START) };
+    static NEXT_TIMER_ID: Cell<u64> = const { Cell::new(0) };
+    /// The timers by deadline and id.
+    static TIMERS: RefCell<BTreeMap<(SimInstant, u64), Waker>> = RefCell::default();
+}
+
+/// The virtual time since the last run on this thread began.
+pub fn virtual_now() -> Duration {
+    NOW.get() - START
+}
+
+pub(crate) fn reset() {
+    NOW.set(START);
+    TIMERS.take();
+}
+
+/// Fires the next timer.
+pub(crate) fn advance() {
+    let next = TIMERS.with_borrow_mut(BTreeMap::pop_first);
+    let ((deadline, _), task) = next.expect("deadlock: all tasks wait, and no timer is set");
+    NOW.set(deadline);
+    task.wake();
+    // The timer's task may have ended. Then the runtime would park for ever without another task.
+    tokio::spawn(async {});
+}
+
+/// A point in virtual time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SimInstant(Duration);
+
+impl openraft_rt::Instant for SimInstant {
+    fn now() -> Self {
+        NOW.get()
+    }
+}
+
+impl Add<Duration> for SimInstant {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + duration)
+    }
+}
+
+impl Sub<Duration> for SimInstant {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0 - duration)
+    }
+}
+
+impl Sub for SimInstant {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl AddAssign<Duration> for SimInstant {
+    fn add_assign(&mut self, duration: Duration) {
+        self.0 += duration;
+    }
+}
+
+impl SubAssign<Duration> for SimInstant {
+    fn sub_assign(&mut self, duration: Duration) {
+        self.0 -= duration;
+    }
+}
+
+/// A timer. Timers with the same deadline fire in the order of their creation.
+#[derive(Debug)]
+pub struct Sleep {
+    deadline: SimInstant,
+    id: u64,
+}
+
+impl Sleep {
+    pub(crate) fn until(deadline: SimInstant) -> Self {
+        Self { deadline, id: NEXT_TIMER_ID.replace(NEXT_TIMER_ID.get() + 1) }
+    }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if self.deadline <= NOW.get() {
+            return Poll::Ready(());
+        }
+        let waker = context.waker().clone();
+        TIMERS.with_borrow_mut(|timers| timers.insert((self.deadline, self.id), waker));
+        Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        // Fails only at the end of the thread, when the timers are gone already.
+        let _ = TIMERS.try_with(|timers| timers.borrow_mut().remove(&(self.deadline, self.id)));
+    }
+}
+
+/// A future with a deadline.
+#[derive(Debug)]
+pub struct Timeout<F> {
+    pub(crate) future: Pin<Box<F>>,
+    pub(crate) deadline: Sleep,
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, ErrorKind>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.future.poll_unpin(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.deadline.poll_unpin(context).map(|()| Err(ErrorKind::TimedOut)),
+        }
+    }
+}
