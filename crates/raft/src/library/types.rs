@@ -14,7 +14,6 @@ use openraft::entry::EntryPayload;
 use openraft::impls::{InlineBatch, ProgressResponder};
 use openraft::vote::leader_id_std;
 use openraft_rt::AsyncRuntime;
-use parking_lot::Mutex;
 
 use super::supervisor::SupervisedRuntime;
 use crate::config::Member;
@@ -129,19 +128,14 @@ impl MemberRecord {
 
 /// The data of a log entry: an encoded [`leasehold_core::Batch`]. The leader encodes it once, and
 /// the same bytes go to the disk, to the peers and into `apply`.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct LogData {
     pub(crate) bytes: Bytes,
-    /// What a follower has decoded to check the entry, until the entry is applied. Clones share it.
-    decoded: Option<Arc<Mutex<Option<Batch>>>>,
 }
-
-/// A larger entry is decoded twice, because its commands can take seventy times its memory.
-const DECODED_BYTES_MAX: usize = 64 << 10;
 
 impl LogData {
     pub(crate) fn new(bytes: Bytes) -> Self {
-        Self { bytes, decoded: None }
+        Self { bytes }
     }
 
     /// Encodes a batch. The bytes are copied, because the log would keep spare capacity for long.
@@ -152,26 +146,14 @@ impl LogData {
     /// Checks that the bytes are a batch. They are copied, because a slice would keep the whole
     /// buffer of the connection in the log.
     pub(crate) fn checked(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let decoded = match bytes.len() <= DECODED_BYTES_MAX {
-            true => Some(Arc::new(Mutex::new(Some(Batch::decode(bytes)?)))),
-            false => Batch::check(bytes).map(|()| None)?,
-        };
-        Ok(Self { bytes: Bytes::copy_from_slice(bytes), decoded })
+        Batch::check(bytes)?;
+        Ok(Self::new(Bytes::copy_from_slice(bytes)))
     }
 
     pub(crate) fn decode(&self) -> Result<Batch, DecodeError> {
-        let decoded = self.decoded.as_ref().and_then(|it| it.lock().take());
-        decoded.map_or_else(|| Batch::decode(&self.bytes), Ok)
+        Batch::decode(&self.bytes)
     }
 }
-
-impl PartialEq for LogData {
-    fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
-    }
-}
-
-impl Eq for LogData {}
 
 impl fmt::Display for LogData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
