@@ -1,10 +1,12 @@
 //! Supervision of core tasks, which the process cannot run without.
 
-use std::any::Any;
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
+use std::panic::{self, AssertUnwindSafe};
+use std::{process, thread};
 
 use futures_util::FutureExt;
+
+use crate::stderr::FlushOnDrop;
 
 /// A core task has ended although the process was not asked to stop. The process must end too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,34 +25,65 @@ impl TaskFailure {
     pub fn returned(task: &'static str) -> Self {
         Self { task, how: "ended by itself".to_owned() }
     }
-
-    /// The failure of a task that panicked with `payload`.
-    pub fn panicked(task: &'static str, payload: &(dyn Any + Send)) -> Self {
-        let text = payload.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-        Self { task, how: format!("panicked: {}", text.unwrap_or("no message")) }
-    }
 }
 
 /// Runs a core task and returns how it ended.
 pub async fn supervise(task: &'static str, run: impl Future<Output = ()>) -> TaskFailure {
     match AssertUnwindSafe(run).catch_unwind().await {
         Ok(()) => TaskFailure::returned(task),
-        Err(payload) => TaskFailure::panicked(task, &*payload),
+        // The panic hook has logged the message.
+        Err(_) => TaskFailure { task, how: "panicked".to_owned() },
     }
+}
+
+/// From now on, a panic ends the process with exit code 1, except on threads with a `spared` name.
+///
+/// The consensus library does not watch all of its tasks. Without the exit, a node with a dead task
+/// could stay the leader and commit nothing.
+pub fn exit_on_panic(spared: &'static [&'static str]) {
+    let log = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        log(info);
+        if !thread::current().name().is_some_and(|name| spared.contains(&name)) {
+            tracing::error!("this is a bug: start the process again, and report it with the log");
+            drop(FlushOnDrop);
+            process::exit(1);
+        }
+    }));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::env;
+
     use super::*;
+    use crate::log::{LogConfig, LogFormat, start_log};
 
     #[tokio::test]
-    async fn a_failure_names_the_task_and_says_what_it_said() {
+    async fn a_failure_names_the_task_and_says_how_it_ended() {
         let ended = supervise("hub", async {}).await;
         assert!(ended.to_string().starts_with("the task \"hub\" ended by itself; "), "{ended}");
-        let panicked = supervise("hub", async { panic!("seven {}", 7) }).await;
-        assert_eq!(panicked.how, "panicked: seven 7");
-        let panicked = supervise("hub", async { panic!("plain") }).await;
-        assert_eq!(panicked.how, "panicked: plain");
+        assert_eq!(supervise("hub", async { panic!("a bug") }).await.how, "panicked");
+    }
+
+    #[test]
+    fn a_panic_is_logged_and_ends_the_process_unless_its_thread_is_spared() {
+        // The hook is global, so this test runs itself in a child process.
+        if let Ok(name) = env::var("PANICKING_THREAD") {
+            start_log(&LogConfig { format: LogFormat::Text, filter: "error".into() })
+                .expect("a log");
+            let _flush = FlushOnDrop;
+            exit_on_panic(&["clients"]);
+            let thread = thread::Builder::new().name(name).spawn(|| panic!("a planted bug"));
+            assert!(thread.expect("a thread").join().is_err());
+            return;
+        }
+        for (name, code) in [("clients", 0), ("consensus", 1)] {
+            let mut child = process::Command::new(env::current_exe().expect("the test program"));
+            let ended = child.arg("a_panic_is_logged").env("PANICKING_THREAD", name).output();
+            let ended = ended.expect("it starts");
+            assert_eq!(ended.status.code(), Some(code), "{ended:?}");
+            assert!(String::from_utf8_lossy(&ended.stderr).contains("a planted bug"), "{ended:?}");
+        }
     }
 }

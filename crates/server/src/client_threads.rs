@@ -10,6 +10,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 const NAME: &str = "leasehold-clients";
+/// The names of the threads that serve clients. A panic there ends only its task, so that one bad
+/// request cannot stop every node.
+pub const CLIENT_THREADS: &[&str] = &[NAME, leasehold_host::HTTP_THREAD];
 /// After this many tasks, a thread takes one from tokio's global queue. The tasks that carry the
 /// cluster's answers are in that queue, because another thread wakes them. With tokio's default,
 /// they would wait for seconds during a flood of client messages.

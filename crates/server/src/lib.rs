@@ -34,6 +34,7 @@ mod start;
 mod waiting;
 
 pub use backup::backup_of_stopped;
+pub use client_threads::CLIENT_THREADS;
 pub use config::{Config, TimingSection};
 pub use error::ServeError;
 pub use leasehold_host::{BadConfig, ConfigError, ConfigSources};

@@ -26,6 +26,7 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
     else {
         return Ok(Exit::Done);
     };
+    leasehold_host::exit_on_panic(leasehold_server::CLIENT_THREADS);
     daemon::run(1, config.timing.drain, args.daemon.stop_with_stdin, |stop| async move {
         leasehold_server::serve(config, stop).await.map_err(Failure::because)
     })

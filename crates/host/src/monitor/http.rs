@@ -20,6 +20,9 @@ use crate::port::listen_now;
 use crate::stderr::lines_lost;
 use crate::tls::server::TlsServer;
 
+/// The name of the thread that serves this port.
+pub const HTTP_THREAD: &str = "leasehold-http";
+
 /// `/livez` fails if a thread is stuck for this long.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 /// The pause before each scrape, and before each check of the readiness. These requests need no
@@ -49,7 +52,7 @@ pub(super) fn open(
         }
         Ok::<_, MonitorError>(())
     };
-    std::thread::Builder::new().name("leasehold-http".into()).spawn(move || {
+    std::thread::Builder::new().name(HTTP_THREAD.into()).spawn(move || {
         let runtime = runtime.enable_all().build().map_err(MonitorError::from);
         if let Err(error) = runtime.and_then(|runtime| runtime.block_on(serve(&report))) {
             drop(report.send(Err(error)));

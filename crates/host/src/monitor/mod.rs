@@ -4,7 +4,7 @@
 //! before the daemon has read its disk, so that probes are answered during a long start.
 
 pub(crate) mod config;
-mod http;
+pub(crate) mod http;
 mod requests;
 pub(crate) mod scrape;
 

@@ -1,6 +1,5 @@
 //! The types, messages and runtime that the consensus library, openraft, works with.
 
 pub(crate) mod adapter;
-pub(crate) mod supervisor;
 pub(crate) mod types;
 pub(crate) mod wire;

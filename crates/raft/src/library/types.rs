@@ -15,7 +15,6 @@ use openraft::impls::{InlineBatch, ProgressResponder};
 use openraft::vote::leader_id_std;
 use openraft_rt::AsyncRuntime;
 
-use super::supervisor::SupervisedRuntime;
 use crate::config::Member;
 use crate::secret::ClusterSecret;
 
@@ -59,7 +58,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = SupervisedRuntime<RT>;
+    type AsyncRuntime = RT;
     type Responder<T>
         = ProgressResponder<Self, T>
     where

@@ -15,7 +15,6 @@ use super::recover::recover;
 use super::store::LogStore;
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
-use crate::library::supervisor::Supervisor;
 use crate::library::types::{MemberRecord, Types};
 use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::{BadSnapshot, SnapshotFile};
@@ -30,9 +29,7 @@ fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {
     let recovered =
         recover(disk.clone(), StreamOptions::new(DiskId([7; 16]))).expect("an empty disk");
     let (identity, reached) = (ClusterIdentity::default(), Reached::default());
-    let supervisor = Supervisor::new(|failure| panic!("{failure}"));
-    let (store, _) =
-        LogStore::start(recovered, execution, identity, reached, &supervisor).expect("a writer");
+    let (store, _) = LogStore::start(recovered, execution, identity, reached).expect("a writer");
     let (progress, feed) = (watched(Progress::default()).0, broadcast::channel(16).0);
     let outputs = Outputs { progress, feed, identity: ClusterIdentity::default() };
     let machine =

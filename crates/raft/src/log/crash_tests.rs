@@ -17,7 +17,6 @@ use super::recover::{OpenLog, RecoverError, recover};
 use super::store::LogStore;
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
-use crate::library::supervisor::Supervisor;
 use crate::library::types::{Entry, LogData, LogId, Vote};
 
 /// Runs in virtual time. So the same records always form one group, even on a busy machine.
@@ -131,14 +130,9 @@ async fn run(disk: &FakeDisk) -> usize {
 async fn run_steps(disk: &FakeDisk, steps: &[Step]) -> usize {
     let Ok(recovered) = open(disk) else { return 0 };
     let execution = Execution::Tasks { sync: Duration::from_micros(1) };
-    let (mut store, ended) = Store::start(
-        recovered,
-        execution,
-        ClusterIdentity::default(),
-        Reached::default(),
-        &Supervisor::new(|failure| panic!("{failure}")),
-    )
-    .expect("a writer");
+    let (mut store, ended) =
+        Store::start(recovered, execution, ClusterIdentity::default(), Reached::default())
+            .expect("a writer");
     let mut durable = 0;
     for (place, step) in steps.iter().copied().enumerate() {
         match perform(&mut store, step).await {
@@ -314,7 +308,6 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
             execution,
             ClusterIdentity::default(),
             Reached::default(),
-            &Supervisor::new(|failure| panic!("{failure}")),
         )
         .expect("a writer");
         perform(&mut store, Step::Vote(1)).await.expect("the disk works");

@@ -19,7 +19,6 @@ use super::record::LogRecord;
 use super::recover::{Segments, Summary};
 use super::sync_timer::SyncTimer;
 use crate::config::execution::Execution;
-use crate::library::supervisor::{SupervisedRuntime, Supervisor};
 use crate::library::types::Types;
 
 /// Records to write, and where to report the result.
@@ -60,8 +59,6 @@ type StopReason = Arc<str>;
 const JOBS_MAX: usize = 1024;
 
 const GROUP_JOBS_MAX: usize = 256;
-
-const TASK: &str = "log writer";
 
 fn write_on_a_thread<RT: AsyncRuntime>(
     mut writer: Writer,
@@ -115,15 +112,13 @@ impl Writer {
         self,
         syncs: Arc<SyncTimer<RT::Instant>>,
         execution: Execution,
-        supervisor: &Supervisor,
     ) -> io::Result<(mpsc::Sender<Job<RT>>, oneshot::Receiver<()>)> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (ended, end) = oneshot::channel();
         match execution {
             Execution::Threads => {
-                let supervisor = supervisor.clone();
                 let run = move || {
-                    supervisor.run(TASK, || write_on_a_thread(self, queue, &syncs));
+                    write_on_a_thread(self, queue, &syncs);
                     drop(ended);
                 };
                 std::thread::Builder::new().name("leasehold-log".to_owned()).spawn(run)?;
@@ -133,7 +128,7 @@ impl Writer {
                     write_on_a_task(self, queue, &syncs, sync).await;
                     drop(ended);
                 };
-                drop(supervisor.start(TASK, || SupervisedRuntime::<RT>::spawn(run)));
+                drop(RT::spawn(run));
             }
         }
         Ok((jobs, end))

@@ -20,7 +20,6 @@ use super::recover::OpenLog;
 use super::sync_timer::SyncTimer;
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
-use crate::library::supervisor::Supervisor;
 use crate::library::types::{Entry, LogId, Types, Vote};
 
 /// Bytes of entries in one append message.
@@ -104,14 +103,13 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         execution: Execution,
         identity: ClusterIdentity,
         reached: Reached,
-        supervisor: &Supervisor,
     ) -> io::Result<(Self, oneshot::Receiver<()>)> {
         let OpenLog { memory, stream, segments, report: _ } = recovered;
         memory.range(..).try_for_each(|entry| learn_cluster(&identity, entry))?;
         let summary = memory.summary();
         let syncs = Arc::new(SyncTimer::new());
         let writer = Writer { stream, segments, summary, reached, stopped: None };
-        let (jobs, ended) = writer.start(syncs.clone(), execution, supervisor)?;
+        let (jobs, ended) = writer.start(syncs.clone(), execution)?;
         let reader = LogReader { memory: Arc::new(RwLock::new(memory)) };
         Ok((Self { reader, jobs, identity, committed: None, won: None, syncs }, ended))
     }

@@ -10,6 +10,7 @@ use leasehold_clock::Clock;
 use leasehold_disk::{
     ADVICE, Disk, Identity, PeerMemory, Reached, StreamOptions, remove_temporaries,
 };
+use leasehold_host::supervise;
 use leasehold_net::Tokio;
 use leasehold_types::BadField;
 use openraft::Config;
@@ -27,7 +28,6 @@ use crate::identity::ClusterIdentity;
 use crate::leadership::election::Elections;
 use crate::leadership::prober;
 use crate::library::adapter::Adapter;
-use crate::library::supervisor::Supervisor;
 use crate::log::recover::recover;
 use crate::log::store::LogStore;
 use crate::membership::Members;
@@ -49,7 +49,7 @@ use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::SnapshotFile;
 use crate::state_machine::{Outputs, StateMachine};
 use crate::status::Failure;
-use crate::watched::{Watched, watched};
+use crate::watched::watched;
 
 /// Why a node could not start.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -160,7 +160,6 @@ async fn start<RT: AsyncRuntime>(
     let (id, cluster, directory) =
         (own.node_id(), ClusterIdentity::default(), Directory::default());
     let ((stop, stopped), failure) = (watched(false), Failure::none());
-    let supervisor = supervisor(&failure, &stopped);
 
     // Recover the state and the log.
     remove_temporaries(&*disk).map_err(storage)?;
@@ -179,8 +178,7 @@ async fn start<RT: AsyncRuntime>(
     tracing::info!(report = ?recovered.report, "the log was recovered");
     let reached = Reached::new(recovered.stream.synced_group());
     identity.opened(&*disk, reached.get()).map_err(storage)?;
-    let store =
-        LogStore::start(recovered, execution, cluster.clone(), reached.clone(), &supervisor);
+    let store = LogStore::start(recovered, execution, cluster.clone(), reached.clone());
     let (store, log_ended): (LogStore<RT>, _) = store.map_err(storage)?;
     let (log, sealer) = (store.reader(), store.sealer());
 
@@ -235,13 +233,13 @@ async fn start<RT: AsyncRuntime>(
     let (observer, status) = Observer::new(replica.clone(), config.snapshots);
     let proposer = Proposer::new(replica.clone(), queue, clock.clone(), limits);
     let (barriers, waiting) = mpsc::channel(WAITERS_MAX);
-    supervisor.start("consensus", || replica.raft.run());
-    let proposer = supervisor.spawn::<RT>("proposer", proposer.run());
-    drop(supervisor.spawn::<RT>("barriers", read_points.serve(waiting)));
-    drop(supervisor.spawn::<RT>("observer", observer.run()));
-    drop(supervisor.spawn::<RT>("elections", elections.clone().run()));
-    drop(supervisor.spawn::<RT>("prober", prober::run(replica.clone())));
-    drop(supervisor.spawn::<RT>("members", members.clone().run()));
+    replica.raft.run();
+    let proposer = spawn(&replica, "proposer", proposer.run());
+    drop(spawn(&replica, "barriers", read_points.serve(waiting)));
+    drop(spawn(&replica, "observer", observer.run()));
+    drop(spawn(&replica, "elections", elections.clone().run()));
+    drop(spawn(&replica, "prober", prober::run(replica.clone())));
+    drop(spawn(&replica, "members", members.clone().run()));
     let inner = Inner {
         runtime,
         clock,
@@ -273,15 +271,19 @@ fn log_cluster(auth: &PeerAuth) {
     }
 }
 
-/// Creates the supervisor. It records the end of an essential task as the failure of the node,
-/// unless the node is stopping.
-fn supervisor(failure: &Failure, stopped: &Watched<bool>) -> Supervisor {
-    let (failure, stopped) = (failure.clone(), stopped.clone());
-    Supervisor::new(move |task| {
+/// Starts an essential task. If it ends before the node stops, the node fails.
+fn spawn<RT: AsyncRuntime>(
+    replica: &Replica<RT>,
+    name: &'static str,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> RT::JoinHandle<()> {
+    let (failure, stopped) = (replica.failure.clone(), replica.stop.clone());
+    let task = supervise(name, task).map(move |ended| {
         if !*stopped.borrow() {
-            failure.record(task.into());
+            failure.record(ended.into());
         }
-    })
+    });
+    RT::spawn(task.boxed())
 }
 
 /// The library refuses writes if no heartbeat was answered within this time, and it ignores answers

@@ -12,7 +12,6 @@ use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::MachineDisk;
 use leasehold_raft::NodeFailure;
 use leasehold_server::{Config, Listeners, Machine, ServeError, serve, serve_on, serve_with};
-use leasehold_types::with_causes;
 use tokio::net::TcpListener;
 use tonic::transport::Endpoint;
 
@@ -108,7 +107,7 @@ impl Clock for BrittleClock {
 }
 
 #[tokio::test]
-async fn a_core_task_that_dies_ends_the_node_which_says_who_and_why() {
+async fn a_core_task_that_dies_ends_the_node_with_an_error_that_names_the_task() {
     let mut died = BTreeSet::new();
     // The start itself takes two readings.
     for readings in 2..8 {
@@ -131,11 +130,6 @@ async fn a_core_task_that_dies_ends_the_node_which_says_who_and_why() {
         else {
             panic!("{error:?}")
         };
-        assert!(
-            with_causes(&error).contains("panicked: the clock is broken"),
-            "{}",
-            with_causes(&error)
-        );
         died.insert(failure.task);
     }
     // openraft's task applies the entries, and the proposer stamps them.
