@@ -1,4 +1,4 @@
-//! Records of the log. Writing a single record gives exactly the bytes that were read. A node
+//! Records of the log. A record that was read can be written and read again. A node
 //! recovers a whole log as a naive replay does, or refuses it if the replay finds a gap. The next
 //! start gives the same result.
 
@@ -6,6 +6,7 @@ use leasehold_disk::{DiskId, RecordRef, RecordStream, StreamOptions};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::fuzz::{self, RecoveredLog};
 use leasehold_raft::pb;
+use prost::Message;
 
 use crate::input::pieces;
 
@@ -32,14 +33,6 @@ fn one(body: &[u8]) {
     assert_eq!(read.kind, *kind);
     let again = fuzz::log_record(read.kind, read.payload.clone());
     assert_eq!(again.as_ref(), Ok(&read), "one spelling");
-    if !is_membership(*kind, payload) {
-        assert_eq!(read.payload[..], *payload);
-    }
-}
-
-/// A membership is a protobuf message, which has several encodings.
-fn is_membership(kind: u8, payload: &[u8]) -> bool {
-    kind == 2 && payload.get(16) == Some(&2)
 }
 
 fn whole_log(body: &[u8]) {
@@ -64,9 +57,9 @@ fn whole_log(body: &[u8]) {
     assert_eq!(fuzz::recover(disk.mount(), OPTIONS), found, "the same at the next start");
 }
 
-/// The parts of a record that a replay needs. The format fixes the positions of the numbers.
+/// The parts of a record that a replay needs.
 enum Read {
-    Vote([u8; 17]),
+    Vote(pb::Vote),
     Entry((u64, u64)),
     TruncatedAfter(Option<(u64, u64)>),
     Purged((u64, u64)),
@@ -76,20 +69,16 @@ enum Read {
 impl Read {
     fn new(kind: u8, payload: &[u8]) -> Option<Self> {
         fuzz::log_record(kind, payload.to_vec().into()).ok()?;
-        let id = |at: usize| Some((number(payload, at)?, number(payload, at + 8)?));
-        let optional = || if payload[0] == 0 { None } else { id(1) };
+        let id = |id: pb::LogId| (id.term, id.index);
+        let optional = || pb::Matched::decode(payload).ok().map(|it| it.log_id.map(id));
         match kind {
-            1 => payload.try_into().ok().map(Self::Vote),
-            2 => id(0).map(Self::Entry),
-            3 => Some(Self::TruncatedAfter(optional())),
-            4 => id(0).map(Self::Purged),
-            _ => Some(Self::Committed(optional())),
+            1 => pb::Vote::decode(payload).ok().map(Self::Vote),
+            2 => pb::Entry::decode(payload).ok()?.log_id.map(id).map(Self::Entry),
+            3 => optional().map(Self::TruncatedAfter),
+            4 => pb::LogId::decode(payload).ok().map(id).map(Self::Purged),
+            _ => optional().map(Self::Committed),
         }
     }
-}
-
-fn number(bytes: &[u8], at: usize) -> Option<u64> {
-    bytes.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
 }
 
 /// The parts of a log that are compared.
@@ -118,9 +107,7 @@ fn replay(records: &[Read]) -> Option<Shape> {
     let mut log = Shape::default();
     for record in records {
         match record {
-            Read::Vote(bytes) => {
-                log.vote = Some((number(bytes, 0)?, number(bytes, 8)?, bytes[16] == 1));
-            }
+            Read::Vote(vote) => log.vote = Some((vote.term, vote.node_id, vote.committed)),
             Read::Entry(id) => {
                 let follows =
                     log.entries.last().is_none_or(|last| last.1.checked_add(1) == Some(id.1));

@@ -137,14 +137,12 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     pb::Entry { log_id: Some(log_id_to_wire(entry.log_id)), payload }
 }
 
-/// Converts an entry, and refuses one that cannot be applied. Once stored, such an entry would stop
-/// this node now and at every restart.
 pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<Entry, BadMessage> {
     use pb::entry::Payload;
     let log_id = log_id_from_wire(present(entry.log_id, "entry.log_id")?)?;
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(Payload::Batch(bytes)) => EntryPayload::Normal(check_batch(&bytes)?),
+        Some(Payload::Batch(bytes)) => EntryPayload::Normal(LogData::new(bytes)),
         Some(Payload::Membership(members)) => {
             EntryPayload::Membership(membership_from_wire(members)?)
         }
@@ -152,6 +150,8 @@ pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<Entry, BadMessage> {
     Ok(Entry { log_id, payload })
 }
 
+/// Refuses a batch that cannot be applied. Once stored, it would stop this node now and at every
+/// restart.
 fn check_batch(bytes: &[u8]) -> Result<LogData, BadMessage> {
     LogData::checked(bytes).map_err(|error| match error {
         DecodeError::OtherDocument { .. } => {
@@ -175,8 +175,13 @@ pub(crate) fn append_from_wire<RT: AsyncRuntime>(
     request: pb::AppendRequest,
 ) -> Result<AppendRequest<RT>, BadMessage> {
     let prev_log_id = optional_log_id(request.previous)?;
-    let entries: Vec<Entry> =
+    let mut entries: Vec<Entry> =
         request.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
+    for entry in &mut entries {
+        if let EntryPayload::Normal(data) = &mut entry.payload {
+            *data = check_batch(&data.bytes)?;
+        }
+    }
     let first = prev_log_id.map_or(Some(0), |previous| previous.index.checked_add(1));
     let due = |at: u64| first.and_then(|first| first.checked_add(at));
     if !(0..).zip(&entries).all(|(at, entry)| due(at) == Some(entry.log_id.index)) {

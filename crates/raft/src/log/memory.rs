@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use openraft::LogIdOptionExt;
 use openraft::entry::{EntryPayload, RaftEntry};
 
-use crate::library::types::{Entry, Leadership, LogId, Vote};
+use crate::library::types::{Entry, LogId, Vote};
 
 /// The log. There is no gap between its entries, nor between the purged part and the first entry.
 #[derive(Debug, Default)]
@@ -147,8 +147,9 @@ pub(crate) fn weight(entry: &Entry) -> u64 {
     FRAME + payload
 }
 
+#[cfg(test)]
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(Leadership::new(term), index)
+    LogId::new(crate::library::types::Leadership::new(term), index)
 }
 
 #[cfg(test)]

@@ -5,15 +5,14 @@ use leasehold_core::Batch;
 use leasehold_disk::{DiskId, Record, RecordRef, RecordStream, StreamOptions, read_checked};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::fuzz::open_snapshot;
+use leasehold_raft::pb;
+use prost::Message;
 
 use crate::seeds::{Seeds, pieces};
 
 /// The disk id that the targets use.
 const TARGETS_DISK: DiskId = DiskId([5; 16]);
 const ENTRY: u8 = 2;
-const BATCH: u8 = 1;
-/// Length of the term, the index, and the kind of the payload at the beginning of an entry.
-const ENTRY_HEAD: usize = 17;
 
 pub(crate) fn record(disk: &FakeDisk, seeds: &Seeds) {
     let mount = disk.mount();
@@ -54,17 +53,18 @@ fn log(records: &[Record], seeds: &Seeds) {
     for part in with_kind.chunks(24) {
         seeds.take("log_records", 1, &pieces(part.iter().map(Vec::as_slice)));
     }
-    let batches: Vec<&[u8]> = records
-        .iter()
-        .filter(|record| record.kind == ENTRY && record.payload.get(16) == Some(&BATCH))
-        .map(|record| &record.payload[ENTRY_HEAD..])
-        .collect();
+    let batch_of = |record: &Record| match pb::Entry::decode(&record.payload[..]).ok()?.payload? {
+        pb::entry::Payload::Batch(batch) => Some(batch),
+        pb::entry::Payload::Membership(_) => None,
+    };
+    let batches: Vec<Bytes> =
+        records.iter().filter(|record| record.kind == ENTRY).filter_map(batch_of).collect();
     for batch in &batches {
         Batch::decode(batch).expect("a node wrote it");
         seeds.take_whole("core_codec", batch.to_vec());
     }
     for part in batches.chunks(16) {
-        seeds.take("apply", 0, &pieces(part.iter().copied()));
+        seeds.take("apply", 0, &pieces(part.iter().map(|batch| &batch[..])));
     }
 }
 

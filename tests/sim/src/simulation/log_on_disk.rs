@@ -1,11 +1,13 @@
 //! Reads from a node's disk which log entries would survive a power failure. The shipped code reads
-//! the records, but this file decodes them itself, so that it does not repeat a mistake of the log
+//! the records, but this file replays them itself, so that it does not repeat a mistake of the log
 //! store.
 
 use std::collections::BTreeMap;
 
 use leasehold_disk::{DiskId, OpenError, Record, RecordStream};
 use leasehold_fake_disk::FakeDisk;
+use leasehold_raft::pb;
+use prost::Message;
 
 use super::old_copy::options;
 
@@ -35,21 +37,20 @@ const ENTRY: u8 = 2;
 const TRUNCATED_AFTER: u8 = 3;
 const PURGED: u8 = 4;
 
+fn read<M: Message + Default>(payload: &bytes::Bytes) -> M {
+    M::decode(payload.clone()).expect("a node wrote it")
+}
+
 fn find(records: &[Record], index: u64) -> Kept {
     let (mut terms, mut purged) = (BTreeMap::new(), None);
     for Record { kind, payload, .. } in records {
-        let number = |at: usize| {
-            let bytes = payload.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
-            bytes.map(u64::from_le_bytes)
-        };
         match *kind {
-            ENTRY => _ = number(8).zip(number(0)).map(|(index, term)| terms.insert(index, term)),
-            // The first byte says whether any entry is left.
-            TRUNCATED_AFTER => match number(9) {
-                Some(last) => terms.retain(|index, _| *index <= last),
+            ENTRY => terms.extend(read::<pb::Entry>(payload).log_id.map(|id| (id.index, id.term))),
+            TRUNCATED_AFTER => match read::<pb::Matched>(payload).log_id {
+                Some(last) => terms.retain(|index, _| *index <= last.index),
                 None => terms.clear(),
             },
-            PURGED => purged = purged.max(number(8)),
+            PURGED => purged = purged.max(Some(read::<pb::LogId>(payload).index)),
             _ => {}
         }
     }
@@ -66,12 +67,12 @@ mod tests {
 
     use super::*;
 
-    fn id(term: u64, index: u64) -> Vec<u8> {
-        [term.to_le_bytes(), index.to_le_bytes()].concat()
+    fn id(term: u64, index: u64) -> pb::LogId {
+        pb::LogId { term, index }
     }
 
-    fn some(id: Vec<u8>) -> Vec<u8> {
-        [vec![1], id].concat()
+    fn entry(term: u64, index: u64) -> Vec<u8> {
+        pb::Entry { log_id: Some(id(term, index)), payload: None }.encode_to_vec()
     }
 
     #[test]
@@ -85,16 +86,16 @@ mod tests {
         };
         let kept = |index| kept(&disk, disk_id, index).expect("a disk that is well");
         for index in 1..=4 {
-            append(ENTRY, [id(7, index), vec![0]].concat());
+            append(ENTRY, entry(7, index));
         }
         assert_eq!([3, 4, 5].map(kept), [Kept::Entry(7), Kept::Entry(7), Kept::Nothing]);
-        append(TRUNCATED_AFTER, some(id(7, 3)));
-        append(ENTRY, [id(8, 4), vec![0]].concat());
+        append(TRUNCATED_AFTER, pb::Matched { log_id: Some(id(7, 3)) }.encode_to_vec());
+        append(ENTRY, entry(8, 4));
         assert_eq!([3, 4].map(kept), [Kept::Entry(7), Kept::Entry(8)]);
-        append(PURGED, id(7, 3));
+        append(PURGED, id(7, 3).encode_to_vec());
         assert_eq!([2, 3, 4].map(kept), [Kept::Purged, Kept::Purged, Kept::Entry(8)]);
         disk.fail_sync_at(1);
-        let record = RecordRef { kind: ENTRY, payload: &[id(8, 5), vec![0]].concat() };
+        let record = RecordRef { kind: ENTRY, payload: &entry(8, 5) };
         stream.append_group(&[record], Vec::new, false).expect_err("the sync fails");
         assert_eq!([4, 5].map(kept), [Kept::Entry(8), Kept::Nothing]);
     }
