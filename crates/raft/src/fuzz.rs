@@ -31,7 +31,8 @@ pub fn append_reply(message: pb::AppendReply) -> Result<pb::AppendReply, String>
 
 pub fn vote_request(message: pb::VoteRequest) -> Result<pb::VoteRequest, String> {
     let read = wire::vote_request_from_wire::<RT>(message).map_err(text)?;
-    Ok(wire::vote_request_to_wire::<RT>(&read))
+    let leadership_transfer = message.leadership_transfer;
+    Ok(pb::VoteRequest { leadership_transfer, ..wire::vote_request_to_wire::<RT>(&read) })
 }
 
 pub fn vote_reply(message: pb::VoteReply) -> Result<pb::VoteReply, String> {

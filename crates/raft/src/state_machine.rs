@@ -16,7 +16,6 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use leasehold_clock::Clock;
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
-use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -29,12 +28,12 @@ use self::snapshot::{LoadError, SnapshotFile};
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{
-    ClusterKey, Entry, EntryOutcomes, Leadership, LogData, LogId, MemberRecord, Membership,
-    SnapshotMeta, StoredMembership, Types,
+    ClusterKey, Entry, EntryOutcomes, Leadership, LogData, LogId, Membership, SnapshotMeta,
+    StoredMembership, Types,
 };
 use crate::watched::Publisher;
 
-pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, MemberRecord, Bytes>;
+pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, Bytes>;
 
 /// The lease state, and its position in the log.
 #[derive(Debug)]

@@ -92,8 +92,7 @@ pub enum Mutant {
     MajorityOfUnion,
     /// A change of members begins before the earlier one is committed.
     ChangeTooEarly,
-    /// A leader takes a joint change back, or gives it another goal, before it is complete. The
-    /// consensus library allows this.
+    /// A leader takes a joint change back, or gives it another goal, before it is complete.
     JointTakenBack,
     /// Votes and acknowledgements of nodes that are not voters count.
     RemovedCount,

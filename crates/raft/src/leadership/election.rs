@@ -213,11 +213,12 @@ impl<RT: AsyncRuntime> Elections<RT> {
     }
 
     /// Prepares a request for a vote for the consensus library. The library refuses it while its
-    /// own, endless trust in the leader lasts, unless the request is flagged as a transfer. So this
-    /// function sets the flag if this node has no leader.
-    pub(crate) fn admit_vote(&self, request: &mut VoteRequest<RT>) {
-        request.leadership_transfer |= !self.has_leader();
-        if request.leadership_transfer {
+    /// own, endless trust in the leader lasts, unless this leader has asked for the election. So
+    /// this function marks the request in that way, too, if this node has no leader.
+    pub(crate) fn admit_vote(&self, request: &mut VoteRequest<RT>, is_transfer: bool) {
+        if is_transfer || !self.has_leader() {
+            let own_vote = self.replica.leader_view.metrics.borrow_watched().vote;
+            request.leadership_transfer_from = Some(own_vote);
             self.expect_election();
         }
     }

@@ -34,17 +34,17 @@ pub(crate) type Leadership = leader_id_std::CommittedLeaderId<u64>;
 pub(crate) type LogId = openraft::LogId<Leadership>;
 /// A vote for a candidate, and whether a majority has granted it.
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<LogData, NodeId, MemberRecord>;
+pub(crate) type Payload = EntryPayload<LogData, Membership>;
 pub(crate) type Entry = openraft::Entry<Leadership, Payload>;
 /// The members of the cluster, and which of them vote.
 pub(crate) type Membership = openraft::Membership<NodeId, MemberRecord>;
 /// The members, and the id of the log entry that lists them.
-pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, NodeId, MemberRecord>;
+pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, Membership>;
 /// The last log entry that a snapshot covers, and the members at that point.
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leadership, NodeId, MemberRecord>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leadership, Membership>;
 pub(crate) type Metrics<RT> = openraft::metrics::RaftMetrics<Types<RT>>;
 pub(crate) type AppendRequest<RT> = openraft::raft::AppendEntriesRequest<Types<RT>>;
-pub(crate) type AppendResult<RT> = openraft::raft::StreamAppendResult<Types<RT>>;
+pub(crate) type AppendResult<RT> = openraft::raft::AppendResult<Types<RT>>;
 pub(crate) type VoteRequest<RT> = openraft::raft::VoteRequest<Types<RT>>;
 pub(crate) type VoteResponse<RT> = openraft::raft::VoteResponse<Types<RT>>;
 
@@ -56,6 +56,8 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, MemberRecord>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RT;

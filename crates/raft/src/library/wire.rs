@@ -10,7 +10,7 @@ use leasehold_disk::DiskId;
 use leasehold_types::{Address, ClusterId, Fault, Name, NodeId};
 use openraft::entry::EntryPayload;
 use openraft::raft::{
-    StreamAppendError, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    AppendError, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
 };
 use openraft_rt::AsyncRuntime;
 
@@ -199,8 +199,8 @@ pub(crate) fn append_reply_to_wire<RT: AsyncRuntime>(reply: AppendResult<RT>) ->
     use pb::append_reply::Outcome;
     let outcome = match reply {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.map(log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(log_id_to_wire(at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(log_id_to_wire(log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(&vote)),
     };
     pb::AppendReply { outcome: Some(outcome), reached: 0 }
 }
@@ -211,10 +211,10 @@ pub(crate) fn append_reply_from_wire<RT: AsyncRuntime>(
     use pb::append_reply::Outcome;
     Ok(match present(reply.outcome, "outcome")? {
         Outcome::Matched(matched) => Ok(optional_log_id(matched.log_id)?),
-        Outcome::Conflict(at) => Err(StreamAppendError::Conflict(log_id_from_wire(at)?)),
-        Outcome::HigherVote(vote) => {
-            Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?))
+        Outcome::Conflict(at) => {
+            Err(AppendError::Conflict { log_id: log_id_from_wire(at)?, hint: None })
         }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 
@@ -222,17 +222,16 @@ pub(crate) fn vote_request_to_wire<RT: AsyncRuntime>(request: &VoteRequest<RT>) 
     pb::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Leaves out `leadership_transfer`, because the voter decides what follows from it.
 pub(crate) fn vote_request_from_wire<RT: AsyncRuntime>(
     request: pb::VoteRequest,
 ) -> Result<VoteRequest<RT>, BadMessage> {
     let vote = vote_from_wire(request.vote)?;
-    let mut checked = VoteRequest::new(vote, optional_log_id(request.last_log_id)?);
-    checked.leadership_transfer = request.leadership_transfer;
-    Ok(checked)
+    Ok(VoteRequest::new(vote, optional_log_id(request.last_log_id)?))
 }
 
 pub(crate) fn vote_reply_to_wire<RT: AsyncRuntime>(reply: &VoteResponse<RT>) -> pb::VoteReply {

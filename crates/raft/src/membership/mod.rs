@@ -7,7 +7,8 @@
 //! 1. The new members get the log, but do not vote (learners).
 //! 2. When they have caught up, they become voters, and the removed members leave. Both is one
 //!    joint change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a majority of
-//!    the old members and one of the new.
+//!    the old members and one of the new. The consensus library skips this stage if all old and new
+//!    majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis, 4.1).
 //!
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
 //!
@@ -368,10 +369,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Takes the second step of a joint change. No other change may begin before, because the
-    /// library lets a leader take the first step back. If an earlier leader has already taken the
-    /// second step, and only some nodes know it, then two groups of nodes without a common member
-    /// can decide.
+    /// Takes the second step of a joint change.
     async fn complete(
         &self,
         metrics: &Metrics<RT>,

@@ -10,7 +10,6 @@ use leasehold_api::pb::peer::v1 as pb;
 use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 use openraft_rt::AsyncRuntime;
 
 use crate::leadership::election::Elections;
@@ -87,9 +86,9 @@ impl<RT: AsyncRuntime> Handler<RT> {
             PeerRequest::StreamAppend(requests) => {
                 PeerReply::StreamAppend(self.stream_append(from, requests))
             }
-            PeerRequest::Vote(request) => {
-                let mut request = wire::vote_request_from_wire(request)?;
-                self.elections.admit_vote(&mut request);
+            PeerRequest::Vote(message) => {
+                let mut request = wire::vote_request_from_wire(message)?;
+                self.elections.admit_vote(&mut request, message.leadership_transfer);
                 PeerReply::Vote(wire::vote_reply_to_wire(&raft.vote(request).await?))
             }
             PeerRequest::PreVote(request) => {
@@ -146,17 +145,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         peers.with_auth(|auth| auth.rollback.has_new_start(&known), hear).await?;
         peers.auth.rollback.hear_reach(&others);
         peers.save_if_due().await?;
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let result = match raft.append_entries(request).await? {
-            AppendEntriesResponse::Success => Ok(last),
-            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-            AppendEntriesResponse::Conflict => {
-                Err(StreamAppendError::Conflict(wire::present(previous, "previous")?))
-            }
-        };
-        Ok(wire::append_reply_to_wire::<RT>(result))
+        Ok(wire::append_reply_to_wire::<RT>(raft.append_entries(request).await?))
     }
 
     fn stream_append(

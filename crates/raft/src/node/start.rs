@@ -286,9 +286,9 @@ fn spawn<RT: AsyncRuntime>(
     RT::spawn(task.boxed())
 }
 
-/// The library refuses writes if no heartbeat was answered within this time, and it ignores answers
-/// that take longer than one heartbeat interval. So the time is endless: ten years. [`QuorumGate`]
-/// and [`Elections`] decide in its place.
+/// The library refuses writes if no majority has answered within this time, which cannot follow the
+/// measured latencies. So the time is endless: ten years. [`QuorumGate`] and [`Elections`] decide
+/// in its place.
 const LIBRARY_TRUST_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// The consensus library's configuration. All other values keep the library's defaults.
@@ -315,7 +315,7 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         // process.
         enable_leader_restore: Some(false),
         // The first retry waits one heartbeat interval, later ones up to `election_max`.
-        backoff: format!("{}ms ...{}ms", ms(*heartbeat), ms(*election_max)),
+        backoff: Some(format!("{}ms ...{}ms", ms(*heartbeat), ms(*election_max))),
         ..Config::default()
     };
     library.validate()

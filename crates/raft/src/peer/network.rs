@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,13 +15,12 @@ use leasehold_types::NodeId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
-    TransferLeaderResponse,
+    AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use openraft::{LogIdOptionExt, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::calls::Peers;
 use super::directory::Directory;
@@ -63,8 +62,8 @@ pub(crate) struct Shared<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
     fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
         let (target, shared) = (node.member.clone(), self.0.clone());
-        let (heartbeats, acknowledged) = Default::default();
-        Network { target, shared, pipelined, heartbeats, acknowledged }
+        let (edition, acknowledged) = Default::default();
+        Network { target, shared, pipelined, edition, acknowledged }
     }
 }
 
@@ -75,22 +74,21 @@ impl<RT: AsyncRuntime> Shared<RT> {
     async fn heartbeat(
         &self,
         target: &Member,
-        heartbeats: &Heartbeats,
-        request: AppendRequest<RT>,
+        received: &AtomicU64,
+        request: pb::AppendRequest,
     ) -> RpcResult<AppendResult<RT>, RT> {
         let (id, rollback) = (target.node_id(), &self.peers.auth.rollback);
-        let edition = heartbeats.edition.load(Ordering::Relaxed);
+        let edition = received.load(Ordering::Relaxed);
         let (edition, known) = rollback.starts(id, edition).unwrap_or((edition, Vec::new()));
         let others = rollback.reach(id);
-        let request = pb::AppendRequest { known, others, ..wire::append_to_wire(request) };
+        let request = pb::AppendRequest { known, others, ..request };
         let within = self.timing.quorum_timeout + self.latencies.allowance();
         let within = within.min(self.timing.answer_max);
         let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
         let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
-        heartbeats.edition.store(edition, Ordering::Relaxed);
-        match &reply {
-            Err(StreamAppendError::HigherVote(vote)) => drop(heartbeats.higher_vote.set(*vote)),
-            _ => self.gate.answered_heartbeat(id),
+        received.store(edition, Ordering::Relaxed);
+        if !matches!(reply, Err(AppendError::HigherVote(_))) {
+            self.gate.answered_heartbeat(id);
         }
         Ok(reply)
     }
@@ -140,18 +138,10 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     /// Whether all appends are sent on one stream. True for replication. Heartbeats are single
     /// calls.
     pipelined: bool,
-    heartbeats: Arc<Heartbeats>,
+    /// The edition of the members' starts that the peer received last. Only a newer one is sent.
+    edition: Arc<AtomicU64>,
     /// How many entries the peer has acknowledged.
     acknowledged: Arc<AtomicU64>,
-}
-
-#[derive(Debug, Default)]
-struct Heartbeats {
-    /// The edition of the members' starts that the peer received last. Only a newer one is sent.
-    edition: AtomicU64,
-    /// A later vote that the peer has reported. It answers the next heartbeat too, because the
-    /// library drops late answers.
-    higher_vote: OnceLock<Vote>,
 }
 
 impl<RT: AsyncRuntime> Network<RT> {
@@ -166,28 +156,34 @@ impl<RT: AsyncRuntime> Network<RT> {
     }
 
     /// Fails while the [`QuorumGate`] is closed.
-    fn pass_gate(&self) -> RpcResult<(), RT> {
-        if self.shared.gate.is_open() {
+    fn pass_gate(&self, vote: &Vote) -> RpcResult<(), RT> {
+        if self.shared.gate.is_open(vote.leader_id.term) {
             return Ok(());
         }
         Err(Unreachable::from_string("no majority answers: the leader pauses to allow an election")
             .into())
     }
 
+    /// Sends a heartbeat, and repeats it at each interval until one of the calls has ended. The
+    /// library waits for this result, so a follower with slow answers would miss its leader.
     async fn append_one(&self, request: AppendRequest<RT>) -> RpcResult<AppendResult<RT>, RT> {
-        if let Some(vote) = self.heartbeats.higher_vote.get() {
-            return Ok(Err(StreamAppendError::HigherVote(*vote)));
+        let (vote, request) = (request.vote, wire::append_to_wire(request));
+        let (report, mut results) = mpsc::unbounded_channel();
+        loop {
+            self.pass_gate(&vote)?;
+            let (shared, target, edition) =
+                (self.shared.clone(), self.target(), self.edition.clone());
+            let (request, report) = (request.clone(), report.clone());
+            // Each call runs to its end, because HTTP/2 closes a connection after many resets.
+            drop(RT::spawn(async move {
+                drop(report.send(shared.heartbeat(&target, &edition, request).await));
+            }));
+            if let Ok(Some(result)) =
+                RT::timeout(self.shared.timing.heartbeat, results.recv()).await
+            {
+                return result;
+            }
         }
-        self.pass_gate()?;
-        let (shared, target) = (self.shared.clone(), self.target());
-        let heartbeats = self.heartbeats.clone();
-        let (give, answer) = oneshot::channel();
-        // The call runs in its own task. The library stops waiting after one heartbeat interval,
-        // but the call must go on, because a late answer still shows that the peer is alive.
-        drop(RT::spawn(async move {
-            drop(give.send(shared.heartbeat(&target, &heartbeats, request).await));
-        }));
-        answer.await.map_err(|_| Unreachable::from_string("this node is stopping"))?
     }
 
     /// Sends appends on one stream. Three properties of the consensus library shape this function:
@@ -205,7 +201,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         mut requests: Messages<AppendRequest<RT>>,
     ) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<RT>, RT>>, RT> {
         let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-        self.pass_gate()?;
+        self.pass_gate(&first.vote)?;
         let sent = Arc::new(AtomicU64::new(0));
         let counter = sent.clone();
         let (session, over) = oneshot::channel::<()>();
@@ -301,16 +297,8 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
         &mut self,
         request: AppendRequest<RT>,
         _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types<RT>>, RT> {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        Ok(match self.append_one(request).await? {
-            Ok(matched) if matched.next_index() >= last.next_index() => {
-                AppendEntriesResponse::Success
-            }
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+    ) -> RpcResult<AppendResult<RT>, RT> {
+        self.append_one(request).await
     }
 
     fn stream_append<'s, S>(

@@ -30,7 +30,8 @@ const HELD_BACK: Duration = Duration::from_millis(1);
 pub(super) fn piggyback<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
 ) -> Messages<AppendRequest<RT>> {
-    let piggyback = Piggyback { requests, end: None, held: None };
+    // Fused, because a held append is sent after the end of the requests.
+    let piggyback = Piggyback { requests: requests.fuse(), end: None, held: None };
     stream::unfold(
         piggyback,
         |mut piggyback| async move { Some((piggyback.next().await?, piggyback)) },
@@ -39,7 +40,7 @@ pub(super) fn piggyback<RT: AsyncRuntime>(
 }
 
 struct Piggyback<RT: AsyncRuntime> {
-    requests: Messages<AppendRequest<RT>>,
+    requests: stream::Fuse<Messages<AppendRequest<RT>>>,
     /// Where the follower's log ends once the follower has accepted all appends sent so far.
     end: Option<LogId>,
     /// An append without entries that is held back, and the latest time to send it.
@@ -103,9 +104,11 @@ mod tests {
     fn let_through(requests: Vec<(u64, AppendRequest<Sim>)>) -> Vec<(u128, usize, u64)> {
         Sim::with_seed(1).block_on(async {
             let began = At::now();
-            let requests = stream::iter(requests).then(move |(micros, request)| async move {
+            // Like the library's stream, this one panics if it is polled after its end.
+            let requests = stream::unfold(requests.into_iter(), move |mut rest| async move {
+                let (micros, request) = rest.next()?;
                 Sim::sleep_until(began + Duration::from_micros(micros)).await;
-                request
+                Some((request, rest))
             });
             let told = |request: AppendRequest<Sim>| {
                 let committed = request.leader_commit.map_or(0, |at| at.index);

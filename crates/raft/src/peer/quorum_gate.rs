@@ -155,8 +155,10 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         self.leadership.lock().majority
     }
 
-    pub(crate) fn is_open(&self) -> bool {
-        self.leadership.lock().is_open
+    /// Whether the leader of `term` may send.
+    pub(crate) fn is_open(&self, term: u64) -> bool {
+        let leadership = self.leadership.lock();
+        term > leadership.term || term == leadership.term && leadership.is_open
     }
 
     /// How long a member has not answered this leader. Only the time in this term counts.

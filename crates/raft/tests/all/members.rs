@@ -366,7 +366,8 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
     let mut cluster = Cluster::start(Options { nodes: 5, ..Options::default() }).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let removed = [others[0]];
+    // The removal of a single voter has only one step.
+    let removed = [others[0], others[3]];
     cluster.settle().await;
     let mut change = Box::pin(step(&cluster, leader, &[], &removed));
     commit_the_test_entry(&cluster, &mut change, &others).await;
@@ -391,8 +392,8 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
         () = first_step => {}
     }
     cluster.kill(leader).await;
-    let four = ids((1..=5).filter(|id| !removed.contains(id)));
-    until(cluster.node(others[1]), "the second step", |status| status.voters == four).await;
+    let stay = ids((1..=5).filter(|id| !removed.contains(id)));
+    until(cluster.node(others[1]), "the second step", |status| status.voters == stay).await;
     stops_as_removed(cluster.node(others[0])).await;
     cluster.shutdown().await;
 }
@@ -443,18 +444,17 @@ async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
     }
     stay.iter().for_each(|node| cluster.net.pass_entries(*node));
     // The operator wants the old members back as soon as there is a new leader.
-    let three = |node: &&u64| cluster.node(**node).status().voters.len() == 3;
+    let leads = |node: &&u64| cluster.node(**node).status().role == leasehold_raft::Role::Leader;
     let new_leader = timeout(BOUND, async {
         loop {
-            for node in &stay {
-                let _ = step(&cluster, *node, &[], &[4]).await;
-            }
-            if let Some(new_leader) = stay.iter().find(three) {
+            if let Some(new_leader) = stay.iter().find(leads) {
                 return *new_leader;
             }
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
     let new_leader = new_leader.await.expect("there is a new leader");
+    assert_ne!(step(&cluster, new_leader, &[], &[4]).await, Ok(MembersChange::Done));
     // Now two nodes are on each side, and each side may believe that it is a majority.
     for node in &stay {
         cluster.net.cut(*node, 4);

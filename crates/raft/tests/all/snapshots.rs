@@ -160,6 +160,7 @@ async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
             let taken = |status: &NodeStatus| status.snapshot_index.is_some();
             until(cluster.node(follower), "a snapshot", taken).await;
         }
+        cluster.node(follower).barrier().await.expect("there is a leader");
         cluster.settle().await;
         let cluster_id = cluster.node(follower).cluster_id();
         let before = cluster.node(follower).query(LeaseState::snapshot).await.unwrap();
