@@ -14,7 +14,7 @@ use std::time::Duration;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::Command;
 use leasehold_types::{Fault, Source};
-use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::errors::RaftError;
 use openraft::{LinearizerOption, ReadPolicy};
 use openraft_rt::{AsyncRuntime, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -46,24 +46,16 @@ pub(crate) struct ReadPoints<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> ReadPoints<RT> {
     /// Gets a read point from this node. Fails if this node does not lead.
     pub(crate) async fn as_leader(&self) -> Result<LogId, Fault> {
-        let is_slow = self.replica.latencies.majority() >= self.replica.timing.heartbeat;
-        let wait = if is_slow { Duration::ZERO } else { self.replica.timing.election_max };
+        let wait = self.replica.timing.barrier_deadline + self.replica.latencies.allowance();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(wait);
         match self.replica.raft.get_read_linearizer(option).await {
             Ok(point) => Ok(*point.read_log_id().log_id()),
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                self.through_the_log().await
-            }
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-                Err(self.replica.no_leader())
-            }
+            Err(RaftError::APIError(_)) => Err(self.replica.no_leader()),
             Err(RaftError::Fatal(_)) => Err(Fault::ShuttingDown),
         }
     }
 
-    /// Gets a read point by committing a pulse, an entry without client commands. Needed with slow
-    /// links or disks, where the library cannot confirm the leadership: it ignores answers to
-    /// heartbeats that take longer than one heartbeat interval.
+    /// Gets a read point by committing a pulse, an entry without client commands.
     pub(crate) async fn through_the_log(&self) -> Result<LogId, Fault> {
         let (reply, proposal) = Proposal::promised();
         self.queue.submit(Command::Pulse, Source::NODE, Origin::Peer, Duration::ZERO, reply)?;

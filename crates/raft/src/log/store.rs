@@ -35,11 +35,6 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// Whether all entries after `last` are still in the log. False if some of them were purged.
-    pub(crate) fn reaches_back_to(&self, last: Option<&LogId>) -> bool {
-        last.map_or(0, |last| last.index + 1) >= self.memory.read().first_index()
-    }
-
     pub(crate) fn last(&self) -> Option<LogId> {
         self.memory.read().last()
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use openraft::raft::{
 use openraft::{LogIdOptionExt, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::calls::Peers;
 use super::directory::Directory;
@@ -186,16 +186,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         }
     }
 
-    /// Sends appends on one stream. Three properties of the consensus library shape this function:
-    ///
-    /// * The library opens one stream after another to the same peer, and all of them read their
-    ///   requests from one queue. So a stream must stop reading when its replies are dropped.
-    ///   Otherwise the old stream would take requests that belong to the next one.
-    /// * If the entries that the peer needs were purged, the library sends empty appends for ever.
-    ///   So this function returns an error, which makes the library send a snapshot instead.
-    /// * After an error, the library waits (backoff) only when it produces the next request. So
-    ///   this function must take one request before it may fail. Otherwise the library would retry
-    ///   without a pause.
+    /// Sends appends on one stream.
     async fn append_stream(
         &self,
         mut requests: Messages<AppendRequest<RT>>,
@@ -204,20 +195,9 @@ impl<RT: AsyncRuntime> Network<RT> {
         self.pass_gate(&first.vote)?;
         let sent = Arc::new(AtomicU64::new(0));
         let counter = sent.clone();
-        let (session, over) = oneshot::channel::<()>();
-        let requests = requests.take_until(over);
-        let shared = self.shared.clone();
-        let gone = Arc::new(AtomicBool::new(false));
-        let noticed = gone.clone();
         let requests = stream::once(future::ready(first)).chain(requests);
         let pacer = Arc::new(Pacer::new());
         let requests = pace::<RT>(piggyback::<RT>(requests.boxed()), pacer.clone());
-        let requests = requests.take_while(move |request| {
-            let there = !request.entries.is_empty()
-                || shared.log.reaches_back_to(request.prev_log_id.as_ref());
-            noticed.store(!there, Ordering::Relaxed);
-            future::ready(there)
-        });
         let peers = self.shared.peers.clone();
         let requests = requests.map(move |request| {
             counter.fetch_add(1, Ordering::Relaxed);
@@ -251,12 +231,6 @@ impl<RT: AsyncRuntime> Network<RT> {
             }
             shared.gate.answered_append(id);
             shared.record(id, Lane::Log, Ok(reply))
-        });
-        // If the entries were purged, this error follows the replies to all earlier requests.
-        let end = stream::once(async move { gone.load(Ordering::Relaxed) });
-        let end = end.filter(|gone| future::ready(*gone)).map(|_| Err(purged()));
-        let replies = replies.chain(end).inspect(move |_| {
-            let _lives_as_long = &session;
         });
         Ok(replies.boxed())
     }
@@ -349,10 +323,6 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
         let reply = self.call(Lane::Urgent, request).await?;
         wire::transfer_reply_from_wire(reply).map_err(bad_reply)
     }
-}
-
-fn purged<RT: AsyncRuntime>() -> RPCError<Types<RT>> {
-    Unreachable::from_string("the entries for this peer were purged; it needs a snapshot").into()
 }
 
 /// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus

@@ -8,9 +8,8 @@
 //! time, so that the leader can go on. The gate repeats this until a majority answers. It matters
 //! for liveness only, never for safety.
 //!
-//! Every answer of a peer counts, even if the library no longer waits for it, because a slow
-//! follower is still alive. But heartbeats alone prove nothing: a follower that lacks entries must
-//! also answer appends.
+//! Late answers count, because a slow follower is still alive. But heartbeats alone prove nothing: a
+//! follower that lacks entries must also answer appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
