@@ -11,12 +11,12 @@ use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::config::Member;
 use crate::config::timing::Timing;
-use crate::library::types::{MemberRecord, Metrics, Types};
+use crate::library::types::{MemberRecord, Metrics, Types, Vote, VoteRequest};
 use crate::log::store::LogReader;
 use crate::peer::calls::Peers;
 use crate::peer::directory::Directory;
 use crate::peer::latency::Latencies;
-use crate::peer::leader_view::LeaderWatch;
+use crate::peer::leader_view::{LeaderView, LeaderWatch};
 use crate::peer::quorum_gate::QuorumGate;
 use crate::peer::transport::{Lane, PeerFault, rpc};
 use crate::state_machine::StateMachine;
@@ -76,6 +76,31 @@ impl<RT: AsyncRuntime> Replica<RT> {
         let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_well(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
         logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
+    }
+
+    /// Starts to hand the leadership over, if this node leads.
+    ///
+    /// From then on, the consensus library refuses all requests, and cannot take that back. So this
+    /// node steps down if the successor has not taken over after [`Timing::hand_over`]. An ordinary
+    /// election follows, which this node may win.
+    pub(crate) fn hand_over(&self, successor: NodeId) {
+        let LeaderView::Leading { term } = self.leader_view.now() else { return };
+        let own_vote = Vote::new_committed(term, self.own().node_id());
+        let (raft, log, timeout) = (self.raft.clone(), self.log.clone(), self.timing.hand_over);
+        // The calls fail only if this node is stopping.
+        drop(RT::spawn(async move {
+            let _ = raft.trigger().transfer_leader(successor).await;
+            let mut metrics = raft.server_metrics();
+            if RT::timeout(timeout, metrics.wait_until(|now| now.vote != own_vote)).await.is_ok() {
+                return;
+            }
+            tracing::warn!(%successor, "no news from the successor: this leader steps down");
+            // A leader steps down by voting. A slow successor can still get this vote, after the
+            // usual comparison of the logs.
+            let mut request = VoteRequest::new(Vote::new(term + 1, successor), log.last());
+            request.leadership_transfer_from = Some(own_vote);
+            let _ = raft.vote(request).await;
+        }));
     }
 
     /// Asks a node which members it knows. A node of another cluster refuses the call.

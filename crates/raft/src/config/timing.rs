@@ -50,7 +50,7 @@ pub struct Timing {
     /// How long a linearizable read may wait until the leader is confirmed and this node has caught
     /// up.
     pub barrier_deadline: Duration,
-    /// How long a node that gives up leadership waits for another leader.
+    /// How long a leader that hands over waits for its successor. Then it steps down.
     pub hand_over: Duration,
     /// How long a member must be silent before the leader replaces it by a node on an empty disk
     /// that has the same name and address. Zero: never.

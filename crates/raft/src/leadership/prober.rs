@@ -28,7 +28,7 @@ const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 /// ones.
 pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
-    let (mut next_hand_over, mut next_warm_up) = (next_round, next_round);
+    let (mut handed_over_in, mut next_warm_up) = (None, next_round);
     loop {
         tokio::select! {
             biased;
@@ -46,16 +46,16 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>) {
         probes.extend(peers.into_iter().map(|peer| probe(&replica, peer).right_future()));
         let better = better_leader(&replica);
         rounds = if better.is_some() { rounds + 1 } else { 0 };
-        let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && next_round >= next_hand_over;
+        // Only once in a term, because a second successor would split the votes.
+        let term = Some(replica.metrics().current_term);
+        let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && handed_over_in != term;
         if let Some(successor) = better.filter(|_| is_due) {
-            // A second successor would split the votes while the first one still writes its own.
-            next_hand_over = next_round + replica.timing.hand_over + replica.latencies.allowance();
+            handed_over_in = term;
             tracing::warn!(
                 %successor,
                 "the majority cannot call this leader, or its disk hangs: it hands over"
             );
-            // Fails only if this node is stopping.
-            let _ = replica.raft.trigger().transfer_leader(successor).await;
+            replica.hand_over(successor);
         }
     }
 }

@@ -238,7 +238,7 @@ impl<RT: AsyncRuntime> Members<RT> {
                 let has_successor =
                     self.replica.successor(&metrics, |id| after.contains(&id)).is_some();
                 if has_successor || after.is_subset(&voters) {
-                    self.hand_over_to_one_of(&metrics, &after).await;
+                    self.hand_over_to_one_of(&metrics, &after);
                     return Err(self.no_leader());
                 }
                 // Only a voter can take over, so this leader stays until the new members vote.
@@ -362,10 +362,9 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Called on a leader that is to be removed. One of the members that stay completes the change,
     /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
     /// removes it.
-    async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
+    fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
         if let Some(successor) = self.replica.successor(metrics, |id| stay.contains(&id)) {
-            // Fails only if this node is stopping.
-            let _ = self.replica.raft.trigger().transfer_leader(successor).await;
+            self.replica.hand_over(successor);
         }
     }
 
@@ -376,7 +375,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         goal: &BTreeSet<NodeId>,
     ) -> Result<(), Problem> {
         if !goal.contains(&metrics.id) {
-            self.hand_over_to_one_of(metrics, goal).await;
+            self.hand_over_to_one_of(metrics, goal);
             return Err(self.no_leader());
         }
         self.propose(metrics, ChangeMembers::ReplaceAllVoters(goal.clone())).await

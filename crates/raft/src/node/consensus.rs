@@ -117,9 +117,7 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         let Some(successor) = successor else { return !leads() };
         tracing::info!(%successor, "handing leadership over");
         let term = self.replica.metrics().current_term;
-        if raft.trigger().transfer_leader(successor).await.is_err() {
-            return true;
-        }
+        self.replica.hand_over(successor);
         let mut metrics = raft.metrics();
         let elected = metrics.wait_until(|now| {
             let is_new_term = now.last_applied.is_some_and(|id| id.leader_id.term > term);
