@@ -114,6 +114,9 @@ pub struct IntroduceReply {
     /// The index of the last log entry that the receiver has applied.
     #[prost(uint64, tag = "6")]
     pub applied_index: u64,
+    /// How well the receiver could lead. A leader hands over to a voter with a higher priority.
+    #[prost(uint32, tag = "7")]
+    pub priority: u32,
 }
 /// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

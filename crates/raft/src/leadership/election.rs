@@ -19,16 +19,16 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leasehold_types::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use rand::RngExt;
 
 use crate::config::timing::Timing;
-use crate::library::types::{Membership, Vote, VoteRequest, VoteResponse};
+use crate::library::types::{Vote, VoteRequest, VoteResponse, is_majority};
 use crate::library::wire;
 use crate::peer::failure_detector::Silence;
+use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::quorum_gate::Majority;
 use crate::peer::transport::{Lane, rpc};
@@ -37,13 +37,6 @@ use crate::replica::Replica;
 /// An election takes this many latencies: the candidate and the voters each write a vote, and three
 /// messages travel.
 const LATENCIES_PER_ELECTION: u32 = 4;
-
-/// Whether the voters that fulfil `agrees` are a majority. While the members change, they must be
-/// one in both sets.
-pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
-    let sets = members.get_joint_config();
-    sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() > set.len() / 2)
-}
 
 pub(crate) struct Elections<RT: AsyncRuntime> {
     replica: Arc<Replica<RT>>,
@@ -123,10 +116,10 @@ impl<RT: AsyncRuntime> Elections<RT> {
     fn tick(&self) {
         let Replica { latencies, leader_view, quorum, timing, .. } = &*self.replica;
         let metrics = self.replica.metrics();
-        latencies.tick(&metrics.membership_config.voter_ids().collect());
+        latencies.tick(metrics.membership_config.membership());
         let latency = latencies.majority();
         leader_view.detector.tick(timing.trust(latency));
-        let answers = |id| latencies.can_call(metrics.id, id);
+        let answers = |id| latencies.answers(id);
         let is_heard = is_majority(metrics.membership_config.membership(), answers);
         quorum.tick(&metrics, latency, is_heard);
         self.candidacy.lock().since.tick(RT::Instant::now(), timing.heartbeat);
@@ -138,9 +131,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let (may_stand, is_alone) = self.may_stand();
         let latency = self.replica.latencies.majority().max(self.replica.latencies.own_sync());
         let election = self.replica.timing.election_min + latency * LATENCIES_PER_ELECTION;
-        // A node that the majority cannot call would have to hand over again, so the others go
-        // first.
-        let delay = if self.can_be_called() { delay } else { (delay + election) * 2 };
+        // A node with a lower priority would have to hand over again, so the others go first.
+        let is_first = self.replica.latencies.own_priority() == Priority::HIGH;
+        let delay = if is_first { delay } else { (delay + election) * 2 };
         let mut candidacy = self.candidacy.lock();
         let lasted = candidacy.since.lasted(RT::Instant::now(), self.replica.timing.heartbeat);
         let next = match candidacy.phase {
@@ -154,11 +147,6 @@ impl<RT: AsyncRuntime> Elections<RT> {
         candidacy.has_yielded &= may_stand && next != Phase::Voting;
         candidacy.enter(next);
         Some(next)
-    }
-
-    fn can_be_called(&self) -> bool {
-        let members = self.replica.leader_view.metrics.borrow_watched().membership_config.clone();
-        is_majority(members.membership(), |voter| !self.replica.latencies.misses_this_node(voter))
     }
 
     /// Whether this node may stand for election, and whether it is the only voter. A removed voter

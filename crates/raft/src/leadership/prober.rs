@@ -6,15 +6,14 @@
 //! to a member that is better connected. So does a leader whose disk hangs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_types::NodeId;
 use openraft_rt::{AsyncRuntime, Instant};
 
-use super::election::is_majority;
 use crate::config::Member;
+use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::transport::{Lane, PeerFault};
 use crate::replica::Replica;
@@ -94,9 +93,7 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
             return;
         }
     };
-    let unreachable = reply.unreachable_node_ids.into_iter().map(NodeId).collect();
-    let sync = Duration::from_micros(reply.sync_us);
-    replica.latencies.answered(id, sent.elapsed(), sync, unreachable, reply.applied_index);
+    replica.latencies.answered(id, sent.elapsed(), &reply);
     // A list that only lacks this node proves nothing, because the entry that adds this node may be
     // lost or still to come.
     let own = replica.own().node_id();
@@ -106,17 +103,11 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     }
 }
 
-/// A voter that should lead in place of this node. A leader needs a working disk, and connections
-/// in both directions to a majority. Without such a voter the leader stays, because it can still
-/// serve some clients.
+/// The voter with the highest priority above that of this leader. Without such a voter the leader
+/// stays, because it can still serve some clients.
 fn better_leader<RT: AsyncRuntime>(replica: &Replica<RT>) -> Option<NodeId> {
-    let metrics = replica.metrics();
-    let can_call = |from, to| replica.latencies.can_call(from, to);
-    let is_connected = |node| {
-        let voters = metrics.membership_config.membership();
-        is_majority(voters, |other| can_call(node, other) && can_call(other, node))
-    };
-    replica
-        .successor(&metrics, is_connected)
-        .filter(|_| !is_connected(metrics.id) || replica.latencies.disk_hangs(metrics.id))
+    let (metrics, latencies) = (replica.metrics(), &replica.latencies);
+    let mut higher =
+        [Priority::HIGH, Priority::LOW].into_iter().filter(|it| *it > latencies.own_priority());
+    higher.find_map(|least| replica.successor(&metrics, |id| latencies.priority(id) >= Some(least)))
 }

@@ -97,6 +97,13 @@ pub(crate) struct MemberRecord {
     pub(crate) leavers: Arc<[Member]>,
 }
 
+/// Whether the voters that fulfil `agrees` are a majority. While the members change, they must be
+/// one in both sets.
+pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
+    let sets = members.get_joint_config();
+    sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() > set.len() / 2)
+}
+
 /// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been
 /// removed.
 pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {

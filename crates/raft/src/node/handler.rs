@@ -120,6 +120,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
     fn introduce(&self) -> pb::IntroduceReply {
         let latencies = &self.replica.latencies;
+        latencies.probed();
         let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
         let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
         let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
@@ -132,6 +133,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
             unreachable_node_ids,
             removed_node_ids,
             applied_index,
+            priority: latencies.own_priority().0,
         }
     }
 

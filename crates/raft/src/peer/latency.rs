@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_api::pb::peer::v1 as pb;
 use leasehold_host::{Histogram, Timer};
 use leasehold_types::{Name, NodeId};
 use openraft_rt::{AsyncRuntime, Instant};
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use super::failure_detector::Silence;
 use crate::config::Member;
 use crate::config::timing::Timing;
+use crate::library::types::{Membership, is_majority};
 use crate::log::sync_timer::{Samples, SyncTimer};
 
 /// No larger latency counts, so that a disk that hangs does not make timeouts endless.
@@ -35,6 +37,20 @@ const LOGGED_FOR: Duration = Duration::from_secs(30);
 /// read before it, and each of them for a call to the leader, a commit, and the message that
 /// reports this commit.
 const LATENCIES_PER_REQUEST: u32 = 8;
+
+/// How well a node could lead. Each node rates itself, because the others may be unable to probe
+/// its peers. A voter whose disk hangs does not count towards a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Priority(pub(crate) u32);
+
+impl Priority {
+    /// Its disk hangs, it cannot call a majority, or no member can call it.
+    const NONE: Self = Self(0);
+    /// It can commit, but only a minority can forward requests to it.
+    pub(crate) const LOW: Self = Self(1);
+    /// It has connections in both directions to a majority.
+    pub(crate) const HIGH: Self = Self(2);
+}
 
 /// What a node has measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,8 +124,9 @@ struct Peer<I> {
     /// The applied index in its last two answers, the older one first.
     applied: Option<[u64; 2]>,
     sync: Duration,
-    /// The members that do not answer this peer. `None` before its first answer.
-    unreachable: Option<BTreeSet<NodeId>>,
+    /// Whether it has reported that it cannot call this node.
+    misses_this_node: bool,
+    priority: Priority,
     silence: Silence<I>,
     answers: bool,
     /// Why the last probe failed.
@@ -128,7 +145,19 @@ struct State<I> {
     peers: BTreeMap<NodeId, Peer<I>>,
     majority: Duration,
     slowest: Duration,
+    priority: Priority,
+    /// The time since the last probe that any member has sent to this node.
+    unprobed: Silence<I>,
     log: SlownessLog<I>,
+}
+
+impl<I> State<I> {
+    /// Whether this node and the `chosen` peers that answer and have a working disk are a majority.
+    /// A new member counts until a probe shows otherwise.
+    fn calls_majority(&self, members: &Membership, chosen: impl Fn(&Peer<I>) -> bool) -> bool {
+        let counts = |peer: &Peer<I>| peer.answers && peer.sync < LATENCY_MAX && chosen(peer);
+        is_majority(members, |id| self.peers.get(&id).is_none_or(counts))
+    }
 }
 
 /// The latencies of this node's disk and of its peers.
@@ -143,8 +172,14 @@ pub(crate) struct Latencies<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Latencies<RT> {
     pub(crate) fn new(own: NodeId, syncs: Arc<SyncTimer<RT::Instant>>, timing: Timing) -> Self {
-        let (majority, slowest) = (Duration::ZERO, Duration::ZERO);
-        let state = State { peers: BTreeMap::new(), majority, slowest, log: SlownessLog(None) };
+        let state = State {
+            peers: BTreeMap::new(),
+            majority: Duration::ZERO,
+            slowest: Duration::ZERO,
+            priority: Priority::HIGH,
+            unprobed: Silence::since(RT::Instant::now()),
+            log: SlownessLog(None),
+        };
         Self { own, syncs, commits: Histogram::short(), state: Mutex::new(state), timing }
     }
 
@@ -159,7 +194,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 all_round_trips: Histogram::short(),
                 applied: None,
                 sync: Duration::ZERO,
-                unreachable: None,
+                misses_this_node: false,
+                priority: Priority::NONE,
                 silence: Silence::since(RT::Instant::now()),
                 answers: true,
                 fault: None,
@@ -168,16 +204,14 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// Records the answer to a probe: the peer's sync time, the members that do not answer that
-    /// peer, and its applied index.
-    pub(crate) fn answered(
-        &self,
-        id: NodeId,
-        round_trip: Duration,
-        sync: Duration,
-        unreachable: BTreeSet<NodeId>,
-        applied_index: u64,
-    ) {
+    /// Records that a member's probe has reached this node.
+    pub(crate) fn probed(&self) {
+        self.state.lock().unprobed = Silence::since(RT::Instant::now());
+    }
+
+    /// Records the answer to a probe.
+    pub(crate) fn answered(&self, id: NodeId, round_trip: Duration, reply: &pb::IntroduceReply) {
+        let pb::IntroduceReply { applied_index, sync_us, priority, .. } = *reply;
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&id) else { return };
         let now = RT::Instant::now();
@@ -188,7 +222,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         peer.round_trips.push(round_trip);
         peer.all_round_trips.observe(round_trip);
         peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
-        (peer.sync, peer.unreachable) = (sync, Some(unreachable));
+        (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Priority(priority));
+        peer.misses_this_node = reply.unreachable_node_ids.contains(&self.own.0);
         (peer.silence, peer.answers, peer.fault) = (Silence::since(now), true, None);
     }
 
@@ -199,7 +234,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     }
 
     /// Counts the silence of the peers, computes the latencies anew, and logs what has changed.
-    pub(crate) fn tick(&self, voters: &BTreeSet<NodeId>) {
+    pub(crate) fn tick(&self, members: &Membership) {
+        let voters: BTreeSet<NodeId> = members.voter_ids().collect();
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let own = self.own_sync();
         let mut state = self.state.lock();
@@ -223,6 +259,14 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         of_voters.sort_unstable();
         state.majority = of_voters[(voters.len() / 2).min(of_voters.len() - 1)];
         state.slowest = slowest;
+        state.unprobed.tick(now, tick);
+        let is_probed =
+            state.unprobed.lasted(now, tick) < self.timing.quorum_timeout_at(state.majority);
+        state.priority = match own < LATENCY_MAX {
+            true if state.calls_majority(members, |peer| !peer.misses_this_node) => Priority::HIGH,
+            true if state.calls_majority(members, |_| true) && is_probed => Priority::LOW,
+            _ => Priority::NONE,
+        };
     }
 
     /// The longest of the last writes to this node's log.
@@ -264,20 +308,18 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// Whether `from` can call `to`, as far as this node knows.
-    pub(crate) fn can_call(&self, from: NodeId, to: NodeId) -> bool {
-        let state = self.state.lock();
-        let answering = |id| state.peers.get(&id).filter(|peer| peer.answers);
-        if from == self.own {
-            return to == from || answering(to).is_some();
-        }
-        let unreachable = answering(from).and_then(|peer| peer.unreachable.as_ref());
-        unreachable.is_some_and(|unreachable| !unreachable.contains(&to))
+    /// False if the probes have found this member silent.
+    pub(crate) fn answers(&self, id: NodeId) -> bool {
+        self.state.lock().peers.get(&id).is_none_or(|peer| peer.answers)
     }
 
-    /// Whether `from` has reported that it cannot call this node.
-    pub(crate) fn misses_this_node(&self, from: NodeId) -> bool {
-        self.can_call(from, from) && !self.can_call(from, self.own)
+    pub(crate) fn own_priority(&self) -> Priority {
+        self.state.lock().priority
+    }
+
+    /// The priority that a peer has reported. `None` if the peer does not answer.
+    pub(crate) fn priority(&self, id: NodeId) -> Option<Priority> {
+        self.state.lock().peers.get(&id).filter(|peer| peer.answers).map(|peer| peer.priority)
     }
 
     /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.

@@ -1,7 +1,9 @@
-//! Partial partitions, in virtual time: only some pairs of nodes can communicate. If one node
-//! reaches a majority, the cluster must have a stable leader. (In an outage at Cloudflare on 2
-//! November 2020, terms rose for hours, because the leader had lost its majority while another node
-//! had one.)
+//! Partial partitions, in virtual time: only some pairs of nodes can communicate.
+//!
+//! The cluster must have a stable leader if the nodes of a majority can all call each other. Of five
+//! nodes, one that reaches a majority is not always enough, because Raft does not elect it if its log
+//! is behind. (In an outage at Cloudflare on 2 November 2020, terms rose for hours, because the
+//! leader had lost its majority while another node had one.)
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +19,8 @@ use leasehold_raft::{
 };
 use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::Source;
+use rand::RngExt;
+use rand::seq::SliceRandom;
 
 struct World {
     net: Net,
@@ -169,6 +173,40 @@ fn five_nodes_of_which_one_hears_all_are_led_in_peace_whoever_else_hears_whom() 
                 pairs.extend(subset(set, &pairs_of(&nodes)));
                 world.connect_only(&pairs);
                 world.is_led_in_peace(hub, &format!("hub leads {hub_leads}/set {set}")).await;
+            }
+            world.shutdown().await;
+        });
+    }
+}
+
+#[test]
+fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
+    for seed in crate::sample(6..54, 12) {
+        SimRuntime::with_seed(seed).block_on(async move {
+            let mut random = SimRuntime::thread_rng();
+            let world = World::start(if random.random_bool(0.3) { 3 } else { 5 }).await;
+            let mut nodes = world.whole_again().await;
+            for round in 0..2 {
+                nodes.shuffle(&mut random);
+                let majority = &nodes[..=nodes.len() / 2];
+                world.net.heal();
+                let others = pairs_of(&nodes).into_iter().filter(|(_, b)| !majority.contains(b));
+                for (from, to) in others.flat_map(|(a, b)| [(a, b), (b, a)]) {
+                    match random.random_range(0..8) {
+                        0 => world.net.cut(from, to),
+                        1..5 => world.net.block_calls(from, to),
+                        _ => {}
+                    }
+                }
+                SimRuntime::sleep(Duration::from_secs(5)).await;
+                let name = format!("seed {seed}/round {round}");
+                let asks = majority.iter().map(|id| {
+                    let asked = world.nodes[id].propose(Source::NODE, acquire(&name, 60_000));
+                    Box::pin(async move { asked?.await.map(|_| *id) })
+                });
+                let served = futures_util::future::select_ok(asks).await;
+                let (hub, _) = served.unwrap_or_else(|fault| panic!("{name}: {fault}"));
+                world.is_led_in_peace(hub, &format!("{name}/again")).await;
             }
             world.shutdown().await;
         });

@@ -61,6 +61,11 @@ impl Net {
         self.cuts.send_if_modified(|cuts| cuts.insert((from, to)));
     }
 
+    /// Holds back the calls of `from` to `to`, as a firewall does. Calls of `to` are still answered.
+    pub fn block_calls(&self, from: u64, to: u64) {
+        self.cut(CALLER + from, to);
+    }
+
     /// Ends [`Net::cut`] for this path.
     pub fn mend(&self, from: u64, to: u64) {
         self.cuts.send_if_modified(|cuts| cuts.remove(&(from, to)));
@@ -99,6 +104,8 @@ impl Net {
 
 /// Stands for the sender of all log entries. No host has this number.
 const ENTRIES: u64 = 0;
+/// Added to the number of a host, it stands for the calls of this host.
+const CALLER: u64 = 1 << 32;
 
 struct Port<RT> {
     net: Net,
@@ -148,6 +155,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         if !self.delay.is_zero() {
             RT::sleep(self.delay).await;
         }
+        self.net.open(CALLER + self.from, self.to).await;
         self.net.open(from, to).await;
     }
 
