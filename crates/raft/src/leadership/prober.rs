@@ -13,6 +13,7 @@ use leasehold_types::NodeId;
 use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::config::Member;
+use crate::log::store::Sealer;
 use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::transport::{Lane, PeerFault};
@@ -25,7 +26,7 @@ const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 
 /// Runs until the node stops. A probe that is not answered in one interval goes on beside the next
 /// ones.
-pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>) {
+pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc<Sealer<RT>>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
     let (mut handed_over_in, mut next_warm_up) = (None, next_round);
     loop {
@@ -40,9 +41,10 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>) {
         replica.latencies.track(&peers);
         if RT::Instant::now() >= next_warm_up && !peers.is_empty() {
             next_warm_up = next_round + replica.timing.answer_max;
-            probes.extend(peers.iter().map(|peer| warm_up(&replica, peer.clone()).left_future()));
+            probes.extend(peers.iter().map(|peer| warm_up(&replica, peer.clone()).boxed()));
         }
-        probes.extend(peers.into_iter().map(|peer| probe(&replica, peer).right_future()));
+        probes.extend(peers.into_iter().map(|peer| probe(&replica, peer).boxed()));
+        probes.push(probe_disk(&replica, &sealer).boxed());
         let better = better_leader(&replica);
         rounds = if better.is_some() { rounds + 1 } else { 0 };
         // Only once in a term, because a second successor would split the votes.
@@ -65,6 +67,16 @@ async fn warm_up<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let call = |lane| replica.introduce_to(&peer, lane);
     // The probes report a peer that does not answer.
     let _ = tokio::join!(call(Lane::Log), call(Lane::Forward));
+}
+
+/// Measures an idle disk again after a slow write. A node without a leader writes nothing else, so
+/// its election would wait as if the disk were still slow.
+async fn probe_disk<RT: AsyncRuntime>(replica: &Replica<RT>, sealer: &Sealer<RT>) {
+    if replica.latencies.syncs.needs_probe(replica.timing.election_max)
+        && let Err(error) = sealer.seal().await
+    {
+        replica.failure.record(NodeFailure::Storage { why: error.to_string() });
+    }
 }
 
 async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {

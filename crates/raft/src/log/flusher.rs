@@ -68,8 +68,7 @@ fn write_on_a_thread<RT: AsyncRuntime>(
     let mut jobs = Vec::new();
     while queue.blocking_recv_many(&mut jobs, GROUP_JOBS_MAX) > 0 {
         syncs.begin();
-        writer.write(&mut jobs);
-        syncs.end();
+        writer.write(&mut jobs, syncs);
         if queue.is_empty() {
             writer.prepare();
         }
@@ -90,8 +89,7 @@ async fn write_on_a_task<RT: AsyncRuntime>(
         if jobs.iter().any(|job| job.seal) && jobs.iter().any(|job| !job.records.is_empty()) {
             RT::sleep(sync).await;
         }
-        writer.write(&mut jobs);
-        syncs.end();
+        writer.write(&mut jobs, syncs);
     }
 }
 
@@ -135,10 +133,11 @@ impl Writer {
     }
 
     /// Writes all jobs as one group, then reports the results in order.
-    fn write<RT: AsyncRuntime>(&mut self, jobs: &mut Vec<Job<RT>>) {
+    fn write<RT: AsyncRuntime>(&mut self, jobs: &mut Vec<Job<RT>>, syncs: &SyncTimer<RT::Instant>) {
         let records: Vec<&LogRecord> = jobs.iter().flat_map(|job| &job.records).collect();
         let seal = jobs.iter().any(|job| job.seal);
         let result = self.write_group(&records, seal);
+        syncs.end(!records.is_empty());
         for job in jobs.drain(..) {
             job.done.report(&result);
         }

@@ -53,7 +53,8 @@ impl LogReader {
     }
 }
 
-/// Writes one more group of records to the log's stream after a snapshot was installed.
+/// Writes one more group of records to the log's stream: to measure the disk, and after a snapshot
+/// was installed.
 ///
 /// Peers detect an old copy of this node's disk by the number of groups in the stream. A snapshot
 /// is a separate file and does not change this number. Without one more group, a copy from before

@@ -6,8 +6,8 @@ use leasehold_host::Timer;
 use openraft_rt::Instant;
 use parking_lot::{Mutex, MutexGuard};
 
-/// A disk that was idle for this long counts as quick again, because nothing else would end its
-/// slowness.
+/// The measurements are forgotten this long after the last records were written. So the probes of a
+/// slow disk end, and an idle node writes nothing.
 const SYNCS_KEPT: Duration = Duration::from_secs(20);
 
 /// The last three measurements.
@@ -35,28 +35,40 @@ pub(crate) struct SyncTimer<I> {
 #[derive(Debug)]
 struct Syncs<I> {
     samples: Samples,
-    /// When the last write began or ended.
-    since: I,
-    under_way: bool,
+    /// When the write began that is under way.
+    began: Option<I>,
+    /// When the last write with records ended.
+    written: I,
 }
 
 impl<I: Instant> SyncTimer<I> {
     pub(crate) fn new() -> Self {
-        let last = Syncs { samples: Samples::default(), since: I::now(), under_way: false };
+        let last = Syncs { samples: Samples::default(), began: None, written: I::now() };
         Self { last: Mutex::new(last), all: Timer::default() }
     }
 
     pub(crate) fn begin(&self) {
-        let mut syncs = self.syncs();
-        (syncs.since, syncs.under_way) = (I::now(), true);
+        self.syncs().began = Some(I::now());
     }
 
-    pub(crate) fn end(&self) {
+    /// A write without records is a probe of the disk. It replaces all earlier measurements.
+    pub(crate) fn end(&self, has_records: bool) {
         let mut syncs = self.syncs();
-        let took = syncs.since.elapsed();
-        syncs.samples.push(took);
+        let took = syncs.began.take().map(|began| began.elapsed()).unwrap_or_default();
         self.all.observe(took);
-        (syncs.since, syncs.under_way) = (I::now(), false);
+        if has_records {
+            syncs.samples.push(took);
+            syncs.written = I::now();
+        } else {
+            syncs.samples = Samples([took; 3]);
+        }
+    }
+
+    /// Whether a recent write took longer than `limit`, and the log has been idle for that long.
+    pub(crate) fn needs_probe(&self, limit: Duration) -> bool {
+        let syncs = self.syncs();
+        let is_idle = syncs.began.is_none() && syncs.written.elapsed() > limit;
+        is_idle && syncs.samples.median_and_max().1 > limit
     }
 
     /// The median and the maximum of the last writes. The maximum includes the write that is under
@@ -64,12 +76,12 @@ impl<I: Instant> SyncTimer<I> {
     pub(crate) fn median_and_max(&self) -> (Duration, Duration) {
         let syncs = self.syncs();
         let (median, max) = syncs.samples.median_and_max();
-        (median, if syncs.under_way { max.max(syncs.since.elapsed()) } else { max })
+        (median, syncs.began.map_or(max, |began| max.max(began.elapsed())))
     }
 
     fn syncs(&self) -> MutexGuard<'_, Syncs<I>> {
         let mut syncs = self.last.lock();
-        if !syncs.under_way && syncs.since.elapsed() > SYNCS_KEPT {
+        if syncs.began.is_none() && syncs.written.elapsed() > SYNCS_KEPT {
             syncs.samples = Samples::default();
         }
         syncs

@@ -36,7 +36,7 @@ pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) replica: Arc<Replica<RT>>,
     pub(crate) members: Arc<Members<RT>>,
     pub(crate) elections: Arc<Elections<RT>>,
-    pub(crate) sealer: Sealer<RT>,
+    pub(crate) sealer: Arc<Sealer<RT>>,
     pub(crate) snapshots: SnapshotFile,
 }
 

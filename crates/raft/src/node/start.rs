@@ -180,7 +180,7 @@ async fn start<RT: AsyncRuntime>(
     identity.opened(&*disk, reached.get()).map_err(storage)?;
     let store = LogStore::start(recovered, execution, cluster.clone(), reached.clone());
     let (store, log_ended): (LogStore<RT>, _) = store.map_err(storage)?;
-    let (log, sealer) = (store.reader(), store.sealer());
+    let (log, sealer) = (store.reader(), Arc::new(store.sealer()));
 
     // Connect the consensus library to the peers.
     let save_every = limits.groups_unsaved_max;
@@ -238,7 +238,7 @@ async fn start<RT: AsyncRuntime>(
     drop(spawn(&replica, "barriers", read_points.serve(waiting)));
     drop(spawn(&replica, "observer", observer.run()));
     drop(spawn(&replica, "elections", elections.clone().run()));
-    drop(spawn(&replica, "prober", prober::run(replica.clone())));
+    drop(spawn(&replica, "prober", prober::run(replica.clone(), sealer.clone())));
     drop(spawn(&replica, "members", members.clone().run()));
     let inner = Inner {
         runtime,

@@ -164,7 +164,7 @@ impl<I> State<I> {
 #[derive(Debug)]
 pub(crate) struct Latencies<RT: AsyncRuntime> {
     own: NodeId,
-    syncs: Arc<SyncTimer<RT::Instant>>,
+    pub(crate) syncs: Arc<SyncTimer<RT::Instant>>,
     pub(crate) commits: Histogram,
     state: Mutex<State<RT::Instant>>,
     timing: Timing,
