@@ -1,4 +1,4 @@
-//! Tests four directed slow worlds, and the reports of the simulator itself.
+//! Tests the directed slow worlds, and the reports of the simulator itself.
 //!
 //! The tests run the binary, because linking the library a second time would take minutes.
 
@@ -58,4 +58,19 @@ fn an_idle_cluster_serves_although_the_links_of_its_leader_are_slow() {
 #[test]
 fn a_leader_that_cannot_be_called_is_replaced_and_no_lease_is_lost() {
     holds("unreachable-leader", "drops by firewalls");
+}
+
+#[test]
+fn a_leader_that_cannot_be_called_is_replaced_although_it_cannot_probe_all_followers() {
+    holds("leader-calls-few", "drops by firewalls");
+}
+
+#[test]
+fn a_stall_of_all_disks_does_not_delay_the_failover_after_its_end() {
+    holds("stalled-disks", "slow syncs");
+}
+
+#[test]
+fn a_hand_over_to_a_successor_that_is_cut_off_is_given_up() {
+    holds("cut-off-successor", "leaders replaced");
 }

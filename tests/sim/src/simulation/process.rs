@@ -51,6 +51,8 @@ struct Table {
     /// Whether tasks sometimes wait for a processor.
     is_busy: bool,
     slow_syncs: u64,
+    /// No sync begins before this time.
+    disks_stall_until: Duration,
     last_pid: u64,
     last_task: u64,
     processes: BTreeMap<Pid, Process>,
@@ -99,6 +101,11 @@ pub(crate) fn set_sync(pid: Pid, usual: Duration, longer: Duration) {
     });
 }
 
+/// Stalls all disks until this [`true_time`].
+pub(crate) fn stall_disks(until: Duration) {
+    with_table(|table| table.disks_stall_until = until);
+}
+
 /// Number of syncs that took longer than usual.
 pub(crate) fn slow_syncs() -> u64 {
     with_table(|table| table.slow_syncs)
@@ -111,6 +118,7 @@ fn replace_sync(duration: Duration) -> Duration {
     with_table(|table| {
         let process = table.processes.get(&CURRENT.get());
         let (usual, longer) = process.map(|process| process.sync).unwrap_or_default();
+        let longer = longer + table.disks_stall_until.saturating_sub(true_time());
         table.slow_syncs += u64::from(!longer.is_zero());
         usual + longer
     })

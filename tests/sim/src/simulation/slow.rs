@@ -22,7 +22,7 @@ use super::delays::{Delays, Slowness};
 use super::healing::broken;
 use super::network::Place;
 use super::oracles::Violation;
-use super::process::{SimProcesses, true_time};
+use super::process::{self, SimProcesses, true_time};
 use super::random::SeededRandom;
 use super::seen::Seen;
 use super::world::World;
@@ -40,6 +40,12 @@ pub enum SlowWorld {
     SlowLeader,
     /// The leader can call, but cannot be called.
     UnreachableLeader,
+    /// The leader cannot be called, and can call only a bare majority.
+    LeaderCallsFew,
+    /// All disks stall for 6 s, and the leader dies meanwhile.
+    StalledDisks,
+    /// The leader hands over to a follower that has just been cut off.
+    CutOffSuccessor,
 }
 
 /// A fault of one node.
@@ -47,11 +53,15 @@ pub enum SlowWorld {
 enum Fault {
     Dies,
     CannotBeCalled,
+    /// It cannot be called, and can call only a bare majority.
+    CallsFew,
     CannotCall,
     HearsNoPeer,
     ReachesNoPeer,
     /// Only its clients cannot call it. A leader can still serve through its followers.
     HiddenFromClients,
+    /// It is cut off at the moment at which the leader hands over to it.
+    CutOffAsSuccessor,
 }
 
 #[derive(Debug, Default)]
@@ -177,9 +187,28 @@ impl Scene<'_> {
             SlowWorld::SlowDisks => (None, Some((Fault::Dies, true))),
             SlowWorld::SlowLeader => (Some([(self.leader().await?, links(ms(30)))].into()), None),
             SlowWorld::UnreachableLeader => (None, Some((Fault::CannotBeCalled, true))),
+            SlowWorld::LeaderCallsFew => (None, Some((Fault::CallsFew, true))),
+            SlowWorld::StalledDisks => return self.kill_leader_during_stall().await,
+            SlowWorld::CutOffSuccessor => (None, Some((Fault::CutOffAsSuccessor, false))),
         };
         let holds = kind != SlowWorld::SlowLeader;
         self.episode(Episode { slowness, holds, pause: ms(5_000), fault }).await
+    }
+
+    /// Checks that the failover takes no longer after a stall than on disks that were always quick.
+    async fn kill_leader_during_stall(&mut self) -> Result<(), Violation> {
+        // With a lease, the leader writes stamps, so all nodes notice the stall.
+        let _lease = self.acquire(self.holder.clone(), Duration::from_secs(30)).await?;
+        let end = true_time() + Duration::from_secs(6);
+        process::stall_disks(end);
+        let pause = self.world.ms(0..6_000);
+        self.world.live_until(true_time() + pause).await?;
+        let failover = self.strike(Fault::Dies, true).await?;
+        self.world.live_until(end).await?;
+        self.disturb(true);
+        self.world.live_until(end + MEMORY / 2).await?;
+        self.check_leaders(end, failover)?;
+        self.requests().await
     }
 
     async fn play_at_random(&mut self) -> Result<(), Violation> {
@@ -187,13 +216,20 @@ impl Scene<'_> {
         for number in 0..3 {
             let slowness = self.world.draw_slowness();
             let chance = &mut self.world.chance;
-            let faults =
-                [Dies, CannotBeCalled, CannotCall, HearsNoPeer, ReachesNoPeer, HiddenFromClients];
+            let faults = [
+                Dies,
+                CannotBeCalled,
+                CallsFew,
+                CannotCall,
+                HearsNoPeer,
+                ReachesNoPeer,
+                HiddenFromClients,
+            ];
             let episode = Episode {
                 slowness: (chance.u8(0..3) > 0).then_some(slowness),
                 holds: if number == 0 { chance.u8(0..3) == 0 } else { chance.u8(0..6) > 0 },
                 pause: Duration::from_millis(chance.u64(0..10_000) >> chance.u8(0..4)),
-                fault: faults.get(chance.usize(0..9)).map(|fault| (*fault, chance.u8(0..3) > 0)),
+                fault: faults.get(chance.usize(0..10)).map(|fault| (*fault, chance.u8(0..3) > 0)),
             };
             if chance.bool() {
                 self.asker = self.world.default_clients(ASKER);
@@ -279,7 +315,11 @@ impl Scene<'_> {
         let clients = [(HOLDER, node), (ASKER, node)];
         match fault {
             Fault::Dies => self.world.kill_node(id, false),
-            Fault::CannotBeCalled => {
+            Fault::CannotBeCalled | Fault::CallsFew => {
+                if fault == Fault::CallsFew {
+                    let minority = peers.clone().take(peers.len() / 2);
+                    network.bar(&minority.map(|peer| (node, peer)).collect::<Vec<_>>(), true);
+                }
                 network
                     .bar(&peers.map(|peer| (peer, node)).chain(clients).collect::<Vec<_>>(), true);
             }
@@ -289,13 +329,29 @@ impl Scene<'_> {
             Fault::HearsNoPeer => peers.for_each(|peer| network.cut(peer, node)),
             Fault::ReachesNoPeer => peers.for_each(|peer| network.cut(node, peer)),
             Fault::HiddenFromClients => network.bar(&clients, true),
+            Fault::CutOffAsSuccessor => {
+                for peer in peers {
+                    network.cut(peer, node);
+                    network.cut(node, peer);
+                }
+                self.hand_over(leader, id);
+            }
         }
         self.world.reporter.say(Seen::Fault(format!("node {id} {fault:?}; {leader:?} leads")));
         self.world.figures.count_many("bad followers", u64::from(!hits_leader));
-        let deposes = hits_leader && fault != Fault::HiddenFromClients;
+        let deposes =
+            hits_leader && fault != Fault::HiddenFromClients || fault == Fault::CutOffAsSuccessor;
         self.disturb(deposes);
         let is_quick = fault == Fault::Dies && self.bounds == Bounds::default();
         Ok(deposes.then(|| if is_quick { QUICK_FAILOVER } else { self.bounds.recovery() }))
+    }
+
+    fn hand_over(&self, leader: Place, to: u64) {
+        let successor = self.world.machines[&to].node.as_ref().map(|node| node.own().node_id());
+        let node = self.world.leader().expect("it has just been found");
+        process::spawn_in(self.world.pid_of(leader).expect("it runs"), async move {
+            node.hand_over_to(|id| Some(id) == successor).await;
+        });
     }
 
     /// Checks L12.

@@ -149,7 +149,7 @@ impl World {
         members.filter_map(|machine| machine.node.clone()).collect()
     }
 
-    fn leader(&self) -> Option<Node> {
+    pub(super) fn leader(&self) -> Option<Node> {
         self.nodes().into_iter().find(|node| {
             let status = node.status();
             status.role == Role::Leader && status.serving && status.has_quorum
