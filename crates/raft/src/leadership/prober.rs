@@ -105,7 +105,7 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
             return;
         }
     };
-    replica.latencies.answered(id, sent.elapsed(), &reply);
+    replica.latencies.answered(id, sent, &reply);
     // A list that only lacks this node proves nothing, because the entry that adds this node may be
     // lost or still to come.
     let own = replica.own().node_id();

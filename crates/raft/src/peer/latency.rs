@@ -117,8 +117,7 @@ impl<I: Instant> SlownessLog<I> {
 #[derive(Debug)]
 struct Peer<I> {
     name: Name,
-    /// Only their median counts, because a call that waited for the end of an outage says nothing
-    /// about the link.
+    /// Only their median counts, because a single lost packet says nothing about the link.
     round_trips: Samples,
     all_round_trips: Histogram,
     /// The applied index in its last two answers, the older one first.
@@ -129,6 +128,8 @@ struct Peer<I> {
     priority: Priority,
     silence: Silence<I>,
     answers: bool,
+    /// When its last outage ended.
+    answers_since: I,
     /// Why the last probe failed.
     fault: Option<String>,
     log: SlownessLog<I>,
@@ -198,6 +199,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 priority: Priority::NONE,
                 silence: Silence::since(RT::Instant::now()),
                 answers: true,
+                answers_since: RT::Instant::now(),
                 fault: None,
                 log: SlownessLog(None),
             });
@@ -210,16 +212,20 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     }
 
     /// Records the answer to a probe.
-    pub(crate) fn answered(&self, id: NodeId, round_trip: Duration, reply: &pb::IntroduceReply) {
+    pub(crate) fn answered(&self, id: NodeId, sent: RT::Instant, reply: &pb::IntroduceReply) {
         let pb::IntroduceReply { applied_index, sync_us, priority, .. } = *reply;
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&id) else { return };
-        let now = RT::Instant::now();
+        let (now, round_trip) = (RT::Instant::now(), sent.elapsed());
         if !peer.answers {
             let silence = peer.silence.lasted(now, self.timing.heartbeat);
             tracing::info!(peer = %peer.name, ?silence, "a peer answers again");
+            peer.answers_since = now;
         }
-        peer.round_trips.push(round_trip);
+        // A probe that has waited in an outage would delay the detection of the next outage.
+        if sent >= peer.answers_since {
+            peer.round_trips.push(round_trip);
+        }
         peer.all_round_trips.observe(round_trip);
         peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
         (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Priority(priority));

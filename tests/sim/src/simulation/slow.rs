@@ -60,7 +60,8 @@ enum Fault {
     ReachesNoPeer,
     /// Only its clients cannot call it. A leader can still serve through its followers.
     HiddenFromClients,
-    /// It is cut off at the moment at which the leader hands over to it.
+    /// It is cut off at the moment at which the leader hands over to it. The other followers cannot
+    /// call, so only the old leader can win an election.
     CutOffAsSuccessor,
 }
 
@@ -330,7 +331,9 @@ impl Scene<'_> {
             Fault::ReachesNoPeer => peers.for_each(|peer| network.cut(node, peer)),
             Fault::HiddenFromClients => network.bar(&clients, true),
             Fault::CutOffAsSuccessor => {
-                for peer in peers {
+                for peer in peers.clone() {
+                    let calls: Vec<_> = peers.clone().map(|other| (peer, other)).collect();
+                    network.bar(&calls, peer != leader);
                     network.cut(peer, node);
                     network.cut(node, peer);
                 }
