@@ -163,7 +163,9 @@ async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
         cluster.node(follower).barrier().await.expect("there is a leader");
         cluster.settle().await;
         let cluster_id = cluster.node(follower).cluster_id();
-        let before = cluster.node(follower).query(LeaseState::snapshot).await.unwrap();
+        // Without the lease time, because a pulse may still arrive before the kill.
+        let summary = |state: &LeaseState| state.freeze().summary(100);
+        let before = cluster.node(follower).query(summary).await.unwrap();
         cluster.kill(follower).await;
         let disk = cluster.disks[&follower].mount();
         let files = |disk: &Arc<dyn Disk>| -> Vec<_> {
@@ -172,7 +174,7 @@ async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
         };
         let untouched = files(&disk);
         let (id, state) = read_stopped(&disk).unwrap().expect("it belongs to a cluster");
-        assert_eq!((Some(id), state.snapshot()), (cluster_id, before));
+        assert_eq!((Some(id), summary(&state)), (cluster_id, before));
         assert_eq!(files(&disk), untouched);
         drop(disk);
         cluster.start_node(follower).await;
