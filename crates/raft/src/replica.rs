@@ -15,7 +15,7 @@ use crate::library::types::{MemberRecord, Metrics, Types, Vote, VoteRequest};
 use crate::log::store::LogReader;
 use crate::peer::calls::Peers;
 use crate::peer::directory::Directory;
-use crate::peer::latency::Latencies;
+use crate::peer::latency::{Latencies, Priority};
 use crate::peer::leader_view::{LeaderView, LeaderWatch};
 use crate::peer::quorum_gate::QuorumGate;
 use crate::peer::transport::{Lane, PeerFault, rpc};
@@ -63,7 +63,8 @@ impl<RT: AsyncRuntime> Replica<RT> {
         others.map(|(_, record)| self.member(record)).collect()
     }
 
-    /// The voter with the longest log, among those that answer this leader and that are `fit`.
+    /// The voter with the highest priority and then the longest log, among those that answer this
+    /// leader, could win an election, and are `fit`.
     pub(crate) fn successor(
         &self,
         metrics: &Metrics<RT>,
@@ -71,11 +72,13 @@ impl<RT: AsyncRuntime> Replica<RT> {
     ) -> Option<NodeId> {
         let reached = metrics.replication.as_ref()?;
         let trust = self.timing.election_max + self.latencies.allowance();
-        let is_well = |id| self.quorum.silence(id) < trust && !self.latencies.disk_hangs(id);
+        let priority = |id| self.latencies.priority(id);
+        let is_well = |id| self.quorum.silence(id) < trust && priority(id) != Some(Priority::UNFIT);
         let voters = metrics.membership_config.voter_ids();
         let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_well(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
-        logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
+        logs.max_by_key(|(log, id)| (priority(*id), *log, Reverse(self.quorum.silence(*id))))
+            .map(|(_, id)| id)
     }
 
     /// Starts to hand the leadership over, if this node leads.

@@ -14,7 +14,6 @@ use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::config::Member;
 use crate::log::store::Sealer;
-use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::transport::{Lane, PeerFault};
 use crate::replica::Replica;
@@ -118,8 +117,6 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
 /// The voter with the highest priority above that of this leader. Without such a voter the leader
 /// stays, because it can still serve some clients.
 fn better_leader<RT: AsyncRuntime>(replica: &Replica<RT>) -> Option<NodeId> {
-    let (metrics, latencies) = (replica.metrics(), &replica.latencies);
-    let mut higher =
-        [Priority::HIGH, Priority::LOW].into_iter().filter(|it| *it > latencies.own_priority());
-    higher.find_map(|least| replica.successor(&metrics, |id| latencies.priority(id) >= Some(least)))
+    let own = Some(replica.latencies.own_priority());
+    replica.successor(&replica.metrics(), |id| replica.latencies.priority(id) > own)
 }

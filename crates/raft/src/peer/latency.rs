@@ -45,9 +45,9 @@ pub(crate) struct Priority(pub(crate) u32);
 
 impl Priority {
     /// Its disk hangs, it cannot call a majority, or no member can call it.
-    const NONE: Self = Self(0);
+    pub(crate) const UNFIT: Self = Self(0);
     /// It can commit, but only a minority can forward requests to it.
-    pub(crate) const LOW: Self = Self(1);
+    const LOW: Self = Self(1);
     /// It has connections in both directions to a majority.
     pub(crate) const HIGH: Self = Self(2);
 }
@@ -125,7 +125,7 @@ struct Peer<I> {
     sync: Duration,
     /// Whether it has reported that it cannot call this node.
     misses_this_node: bool,
-    priority: Priority,
+    priority: Option<Priority>,
     silence: Silence<I>,
     answers: bool,
     /// When its last outage ended.
@@ -196,7 +196,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 applied: None,
                 sync: Duration::ZERO,
                 misses_this_node: false,
-                priority: Priority::NONE,
+                priority: None,
                 silence: Silence::since(RT::Instant::now()),
                 answers: true,
                 answers_since: RT::Instant::now(),
@@ -228,7 +228,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
         peer.all_round_trips.observe(round_trip);
         peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
-        (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Priority(priority));
+        (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Some(Priority(priority)));
         peer.misses_this_node = reply.unreachable_node_ids.contains(&self.own.0);
         (peer.silence, peer.answers, peer.fault) = (Silence::since(now), true, None);
     }
@@ -271,7 +271,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         state.priority = match own < LATENCY_MAX {
             true if state.calls_majority(members, |peer| !peer.misses_this_node) => Priority::HIGH,
             true if state.calls_majority(members, |_| true) && is_probed => Priority::LOW,
-            _ => Priority::NONE,
+            _ => Priority::UNFIT,
         };
     }
 
@@ -325,7 +325,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// The priority that a peer has reported. `None` if the peer does not answer.
     pub(crate) fn priority(&self, id: NodeId) -> Option<Priority> {
-        self.state.lock().peers.get(&id).filter(|peer| peer.answers).map(|peer| peer.priority)
+        self.state.lock().peers.get(&id).filter(|peer| peer.answers)?.priority
     }
 
     /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.

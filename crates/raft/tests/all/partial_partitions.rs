@@ -212,3 +212,19 @@ fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
         });
     }
 }
+
+#[test]
+fn a_leader_does_not_hand_over_to_a_voter_that_cannot_ask_for_votes() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::start(3).await;
+        let [leader, other, mute] = world.whole_again().await[..] else { panic!("three nodes") };
+        let term = world.leader().await.term;
+        world.net.block_calls(mute, leader);
+        world.net.block_calls(mute, other);
+        SimRuntime::sleep(Duration::from_secs(3)).await;
+        assert!(!world.nodes[&leader].hand_over_to(|id| id.0 == mute).await);
+        world.is_led_in_peace(leader, "later").await;
+        assert_eq!(world.leader().await.term, term);
+        world.shutdown().await;
+    });
+}
