@@ -259,7 +259,9 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 peer.log.observe(round_trip, format_args!("the round trip to {}", peer.name));
                 let latency = round_trip.saturating_add(peer.sync).min(LATENCY_MAX);
                 slowest = slowest.max(latency);
-                of_voters.extend(voters.contains(id).then_some(latency));
+                // No election waits for a disk that hangs, because the others may have a majority.
+                let counts = voters.contains(id) && peer.sync < LATENCY_MAX;
+                of_voters.extend(counts.then_some(latency));
             }
         }
         of_voters.sort_unstable();
