@@ -490,7 +490,8 @@ def close_ends_a_lease_and_a_waiter(world):
 
 @scenario(25, runs_alone=True, size=3)
 def ten_thousand_leases_survive_the_death_of_the_leader(world):
-    driver, ttl = world.start_driver(), 10_000
+    # With a ttl of 10 s, a driver with a race detector needs a whole CPU for the renewals.
+    driver, ttl = world.start_driver(), 20_000
     leases = acquire_many(driver, 10_000, ttl)
     kill_leader(world)
     world.stays_held(ttl, leases[0], leases[-1])
