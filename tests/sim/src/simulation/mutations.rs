@@ -189,7 +189,7 @@ impl Bug {
         };
         match &mut response.message {
             Some(Message::Pushed(event)) if self.mutation == Mutation::EventsNameAnotherClaim => {
-                event.request_id = vec![0; 16].into();
+                event.request_id = vec![7; 16].into();
             }
             Some(Message::Welcome(welcome)) if self.mutation == Mutation::LeaderIsNotNamed => {
                 (welcome.leader_id, welcome.leader_address) = (0, String::new());

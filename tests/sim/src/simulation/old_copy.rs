@@ -36,7 +36,7 @@ pub(crate) fn groups(disk: &FakeDisk, disk_id: DiskId) -> Result<u64, OpenError>
 /// Appends records without effect to the log, until it has as many groups as the peers expect.
 pub(crate) fn grow_to(disk: &FakeDisk, disk_id: DiskId, groups: u64) {
     /// The record says that no entry is known to be committed.
-    const NOTHING: RecordRef<'static> = RecordRef { kind: 5, payload: &[0] };
+    const NOTHING: RecordRef<'static> = RecordRef { kind: 5, payload: &[] };
     let opened = RecordStream::open(disk.mount(), options(disk_id));
     let (mut stream, _, _) = opened.expect("a disk that is well");
     while stream.synced_group() < groups {
