@@ -3,9 +3,9 @@
 //! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
 //! another cluster, it lacks the right, the node is stopping, or the caller is above
 //! `requests_per_client_max`. Renewals, releases and cancels need no right and have no rate, so
-//! that a holder can always keep or end its lease. Whatever stays open needs a *permit*: a watch or
-//! a waiting call without one is refused, and a new session evicts another one. Costly work waits
-//! for its *turn*.
+//! that a holder can always keep or end its lease. Each session, watch and waiting call needs a
+//! *permit*. At the limit, a new session evicts another one, and the other two are refused. Costly
+//! work waits for its *turn*.
 //!
 //! An admitted request can still have a bad field, or find a queue full: that of its session, of
 //! the proposer, or for a turn. Connections, memory and the size of messages are limits of the
