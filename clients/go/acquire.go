@@ -6,7 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"log/slog"
+	"maps"
 	"math"
 	"strconv"
 	"time"
@@ -23,6 +23,8 @@ const (
 	// The cluster's limits for a claim in a queue: its ttl, and its wait.
 	waitingTTLMax = 30 * time.Second
 	waitMax       = 24 * time.Hour
+	// The limit for the read that names the holder after a failed wait.
+	explainTimeout = time.Second
 )
 
 // Options are the terms of a lease. The zero value asks for an exclusive lease of 30 s, and does not wait.
@@ -35,6 +37,20 @@ type Options struct {
 	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in the order in which
 	// they came. After each 24 h, a client joins the end of the queue again. Default: no wait.
 	Wait time.Duration
+
+	// Notice is the time that the work gets to stop: 1 ms to a third of the ttl. If renewals fail, the lease's context
+	// ends this long before the lease does. Notice is final, even if a later renewal succeeds. Default: a tenth of the
+	// ttl.
+	Notice time.Duration
+
+	// MaxHold limits work that hangs: 1 ms or more. This long after the lease was returned, its context ends, and the
+	// client stops renewing it. The lease stays valid for the rest of its ttl. Default: no limit.
+	MaxHold time.Duration
+
+	// HoldAtLeast keeps the resource closed until this long after the grant, so that a short job runs on only one of
+	// the hosts that start it. It applies after every end of the lease, also after [Lease.Release], and LockDelay then
+	// does too. It has the limits of LockDelay, and excludes Wait and Shared. Default: none.
+	HoldAtLeast time.Duration
 
 	// LockDelay keeps the resource closed for this long after the lease: 1 ms to 24 h, and at most the cluster's
 	// lock_delay_max. It gives late writes time to arrive at storage that cannot check tokens. Only [Lease.Release]
@@ -54,13 +70,23 @@ type Options struct {
 
 // check finds the errors that the cluster cannot see. The cluster checks the other limits.
 func (o Options) check() error {
-	switch {
+	switch noticeMax := cmp.Or(o.TTL, ttlDefault) / 3; {
 	case isTooShort(o.TTL):
 		return badField("Options.TTL", o.TTL, "1 ms to 24 h, such as 30 * time.Second")
 	case isTooShort(o.Wait):
 		return badField("Options.Wait", o.Wait, "0, or 1 ms to leasehold.Forever, such as 10 * time.Minute")
 	case isTooShort(o.LockDelay):
 		return badField("Options.LockDelay", o.LockDelay, "0, or 1 ms to 24 h, such as 60 * time.Second")
+	case isTooShort(o.Notice) || o.Notice > noticeMax:
+		return badField("Options.Notice", o.Notice,
+			fmt.Sprintf("0, or 1 ms to %v, a third of the ttl; for a longer notice, raise Options.TTL", noticeMax))
+	case isTooShort(o.MaxHold):
+		return badField("Options.MaxHold", o.MaxHold, "0, or at least 1 ms, such as 45 * time.Minute")
+	case isTooShort(o.HoldAtLeast):
+		return badField("Options.HoldAtLeast", o.HoldAtLeast, "0, or 1 ms to 24 h, such as 5 * time.Minute")
+	case o.HoldAtLeast > 0 && (o.Wait > 0 || o.Shared):
+		return badField("Options.HoldAtLeast", o.HoldAtLeast,
+			"0 with Options.Wait or Options.Shared, because each host would run the job; remove one of them")
 	case o.Slots < 0 || o.Slots > 1_000_000:
 		return badField("Options.Slots", o.Slots, "0 to 1,000,000")
 	case o.Slots > 0 && o.Shared:
@@ -80,15 +106,16 @@ func checkText(field, text string) error {
 	return nil
 }
 
-// Do acquires a lease, runs work under it, and ends it. The context of work ends with ctx, and when the lease is lost.
+// Do acquires a lease, runs work under it, and ends it. The context of work ends with ctx, and with [Lease.Context].
 // The client renews the lease until work has returned, even if ctx has ended.
 //
 // If work returns nil, Do releases the lease. After an error or a panic it abandons the lease, because a request of
 // the work may still be under way. It waits up to [Config.Timeout] for the cluster's answer, and only logs a failure,
 // because the work is over.
 //
-// Do returns the error of [Client.Acquire] or of work. If the lease was lost before work returned, the error also
-// matches [ErrLost].
+// Do returns the error of [Client.Acquire] or of work. If the lease got notice or was lost before work returned, the
+// work may be incomplete. Then the error matches [ErrLost], even if work returned nil, so a leader loop needs only this
+// test. It also matches [ErrNotice] if the notice came before the loss.
 func (c *Client) Do(
 	ctx context.Context, resource string, options Options, work func(ctx context.Context, lease *Lease) error,
 ) (err error) {
@@ -96,24 +123,40 @@ func (c *Client) Do(
 	if err != nil {
 		return err
 	}
-	workCtx, cancel := context.WithCancelCause(ctx)
-	context.AfterFunc(lease.ctx, func() { cancel(context.Cause(lease.ctx)) })
 	hasSucceeded := false
 	defer func() {
-		cancel(nil)
-		switch ended := lease.end(context.Background(), hasSucceeded); {
-		case ended == nil:
-		case !errors.Is(ended, ErrLost):
-			slog.Warn("leasehold: the work is over, but its lease was not ended", "resource", resource, "error", ended)
-		case err == nil:
-			err = ended
-		case !errors.Is(err, ended):
-			err = fmt.Errorf("%w; the work returned: %w", ended, err)
+		switch loss := lease.endWork(hasSucceeded); {
+		case loss == nil:
+		case err == nil || errors.Is(loss, err):
+			err = loss
+		default:
+			err = fmt.Errorf("%w; the work returned: %w", loss, err)
 		}
 	}()
-	err = work(workCtx, lease)
+	err = work(withLeases(ctx, lease), lease)
 	hasSucceeded = err == nil
 	return err
+}
+
+// endWork ends the lease of Do. It returns an error only if the lease had notice or was lost.
+func (l *Lease) endWork(hasSucceeded bool) error {
+	notice, ctx := l.readClock(), context.Background()
+	if left := l.Remaining(); left > 0 {
+		// The cluster may be unreachable, and its answer is of no use once the lease has expired.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, left)
+		defer cancel()
+	}
+	loss := l.end(ctx, hasSucceeded)
+	if loss != nil && !errors.Is(loss, ErrLost) {
+		l.client.config.Logger.Warn("leasehold: the work is over, but the end of its lease is not confirmed",
+			"resource", l.resource, "error", loss)
+		loss = nil
+	}
+	if notice != nil && notice.Is(ErrNotice) {
+		return fmt.Errorf("%w; before that: %w", cmp.Or(loss, l.Check()), notice)
+	}
+	return loss
 }
 
 // Acquire requests a lease on a resource, whose name is 1 to 256 bytes of UTF-8, such as "jobs/report". The client
@@ -123,29 +166,23 @@ func (c *Client) Do(
 // The context limits only this call, and never ends the lease. After an error, the client withdraws its claim in the
 // background.
 //
-// The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It matches [ErrUnavailable] if the
-// cluster gave no definite answer within the wait plus [Config.Timeout]. Other reasons include BAD_FIELD, NOT_ALLOWED
-// and OTHER_CLUSTER.
+// The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It then names the holder, if the
+// client has the right "inspect". It matches [ErrUnavailable] if the cluster gave no definite answer within the wait
+// plus [Config.Timeout]. Other reasons include BAD_FIELD, NOT_ALLOWED and OTHER_CLUSTER.
 func (c *Client) Acquire(ctx context.Context, resource string, options Options) (*Lease, error) {
-	if err := cmp.Or(checkText("the resource", resource), options.check()); err != nil {
+	leases, err := c.acquireAll(ctx, []string{resource}, options)
+	if err != nil {
 		return nil, err
 	}
-	c.mu.Lock()
-	isOpen := c.open.Err() == nil
-	if isOpen {
-		c.claims.Add(1)
-		defer c.claims.Done()
-	}
-	c.mu.Unlock()
-	if !isOpen {
-		return nil, closed()
-	}
-	ctx, unbind := c.bind(ctx)
-	defer unbind()
+	return leases[0], nil
+}
 
+// acquire makes claims on one resource, until one is granted or refused. wait is the rest of options.Wait.
+func (c *Client) acquire(ctx context.Context, resource string, options Options, wait time.Duration) (*Lease, error) {
 	request := acquireRequest{
 		Resource: resource, Holder: c.config.Holder, TTL: duration(cmp.Or(options.TTL, ttlDefault)),
 		Slots: options.Slots, LockDelay: duration(options.LockDelay), Note: options.Note,
+		HoldAtLeast: duration(options.HoldAtLeast),
 	}
 	if options.Shared {
 		request.Kind = "LEASE_KIND_SHARED"
@@ -153,19 +190,22 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 		request.Kind = "LEASE_KIND_SLOT"
 	}
 	for began := time.Now(); ; {
-		left := options.Wait - time.Since(began)
-		lease, err := c.claim(ctx, request, options.Wait > 0, time.Now().Add(min(left, waitMax)))
+		left := wait - time.Since(began)
+		lease, err := c.claim(ctx, request, options, time.Now().Add(min(left, waitMax)))
 		if err == nil {
 			return lease, nil
 		}
-		failure, overdue := detailsOf(err), time.Since(began)-options.Wait
+		failure, overdue := detailsOf(err), time.Since(began)-wait
 		why := failure.Metadata["why"] // of the reason ENDED
 		hasExpired, isWaitOver := why == "expired", why == "wait over" || failure.Reason == "WAIT_OVER"
 		ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
 		switch {
 		case left > waitMax && (isWaitOver || failure.Is(ErrUnavailable)):
 		case isWaitOver || hasExpired && options.Wait > 0 && overdue >= 0:
-			return nil, newError("WAIT_OVER", "%s was not acquired within %v", resource, options.Wait)
+			return nil, c.mentionOwnLease(resource, c.waitOver(ctx, resource, options.Wait))
+		case failure.Reason == "HELD":
+			return nil, c.mentionOwnLease(resource, failure)
+		case why == "released" && overdue < 0: // An operator has ended the grant before it arrived.
 		case hasExpired && overdue < c.config.Timeout:
 		case hasExpired:
 			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired before it arrived", resource)
@@ -179,9 +219,39 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 	}
 }
 
+// waitOver returns the error of a failed wait. It says what closes the resource, if one short read can tell.
+func (c *Client) waitOver(ctx context.Context, resource string, wait time.Duration) *Error {
+	failure := newError("WAIT_OVER", "%s was not acquired within %v", resource, wait)
+	read, err := c.get(ctx, resource, min(explainTimeout, c.config.Timeout), nil)
+	if err != nil {
+		return failure
+	}
+	if state := read.response.State; state.Lease != nil {
+		holder, token := state.Lease.Holder, strconv.FormatUint(state.Lease.Token, 10)
+		failure.Message += fmt.Sprintf(": it is held by %s with token %s", cmp.Or(holder, "an unnamed client"), token)
+		failure.Metadata = map[string]string{"holder": holder, "token": token}
+	} else if state.LockDelayEndsIn > 0 {
+		failure.Message += fmt.Sprintf(": its lock-delay lasts another %v", time.Duration(state.LockDelayEndsIn))
+	}
+	return failure
+}
+
+// mentionOwnLease adds to a refusal that this client holds the resource, if it does.
+func (c *Client) mentionOwnLease(resource string, refusal *Error) *Error {
+	if c.holds(resource) {
+		metadata := map[string]string{"same_client": "true"}
+		maps.Copy(metadata, refusal.Metadata)
+		refusal.Metadata = metadata
+		refusal.Message += "; this client holds it itself, and leases are not reentrant"
+	}
+	return refusal
+}
+
 // claim tries to get a lease with one request id. If it fails, it sees to it that the claim ends.
-func (c *Client) claim(ctx context.Context, request acquireRequest, waits bool, waitEnds time.Time) (*Lease, error) {
-	ttl, deadline := time.Duration(request.TTL), waitEnds.Add(c.config.Timeout)
+func (c *Client) claim(
+	ctx context.Context, request acquireRequest, options Options, waitEnds time.Time,
+) (*Lease, error) {
+	waits, ttl, deadline := options.Wait > 0, time.Duration(request.TTL), waitEnds.Add(c.config.Timeout)
 	if err := c.cluster.ready(ctx, deadline, true); err != nil {
 		return nil, err
 	}
@@ -197,7 +267,7 @@ func (c *Client) claim(ctx context.Context, request acquireRequest, waits bool, 
 	}
 	granted, err := run[acquireResponse](ctx, c.cluster, &acquire)
 	if err == nil {
-		lease := newLease(c, request, granted)
+		lease := newLease(c, request, options, granted)
 		if err = c.refresh(ctx, lease, deadline); err == nil {
 			err = c.keep(lease)
 		}
@@ -219,7 +289,7 @@ func (c *Client) claim(ctx context.Context, request acquireRequest, waits bool, 
 
 // refresh renews a grant of which less than half is left, because it has waited or its answer was late.
 func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) error {
-	for least := lease.ttl / 2; lease.validUntil.Remaining(clock.Now()) <= least; least = 0 {
+	for least := lease.ttl / 2; lease.validUntil.Remaining(clock.Now()) <= least; least = lease.noticePeriod {
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{
 			method: "Renew", deadline: deadline,
 			request: func() any { return renewRequest{[][]byte{lease.requestID}} },

@@ -18,14 +18,18 @@ const (
 	attemptMax = time.Minute
 )
 
-// A call is a request of the lease service with all its attempts. Repeating it is safe, because a claim has a request
-// id, a note has a number, and a read changes nothing.
+// A call is a request with all its attempts. Repeating it is safe, because a claim has a request id, a note and a write
+// have a number, and a read changes nothing. A write without a number sets mayRetry.
 type call struct {
 	method   string
 	request  func() any // makes the message for one attempt
 	deadline time.Time
 	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
 	interval time.Duration
+	// after makes the first attempt go to the next node after this one, if it is set.
+	after *node
+	// mayRetry is asked before each further attempt, if it is set.
+	mayRetry func() bool
 
 	// unsettled counts the attempts that have had an effect, or may still have one.
 	unsettled int
@@ -79,6 +83,14 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	}
 }
 
+// runWhenReady is run for a call that may be the first of its client.
+func runWhenReady[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
+	if err := c.ready(ctx, call.deadline, false); err != nil {
+		return nil, err
+	}
+	return run[T](ctx, c, call)
+}
+
 // A retrier is the state of run. Its methods return the time until onTimer is due.
 type retrier[T any] struct {
 	*call
@@ -90,7 +102,7 @@ type retrier[T any] struct {
 }
 
 func (r *retrier[T]) send(ctx context.Context) time.Duration {
-	var previous *node
+	previous := r.after
 	if r.latest != nil {
 		previous = r.latest.link.node
 	}
@@ -108,7 +120,7 @@ func (r *retrier[T]) send(ctx context.Context) time.Duration {
 	r.first, r.latest = cmp.Or(r.first, a), a
 	r.unsettled++
 	go func() {
-		a.failure = a.link.post(ctx, leaseService+r.method, clusterID, limit, request, &a.response)
+		a.failure = a.link.post(ctx, r.cluster.service.path+r.method, clusterID, limit, request, &a.response)
 		select {
 		case r.outcomes <- a:
 		case <-ctx.Done():
@@ -136,7 +148,7 @@ func (r *retrier[T]) onFault(ctx context.Context, fault *Error) (time.Duration, 
 	r.timeout = 0
 	r.cluster.doubt()
 	r.faults.add(r.latest.link.node, fault)
-	if fault.Reason == "OTHER_CLUSTER" {
+	if fault.isConflict() {
 		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
 			return 0, err
 		}
@@ -164,7 +176,16 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	if isOver {
 		return 0, r.faults.summary(r.call)
 	}
-	return r.send(ctx), nil
+	if r.mayRetry == nil || r.mayRetry() {
+		return r.send(ctx), nil
+	}
+	// This call cannot leave its node, but the next call must.
+	next, _ := r.cluster.pick(link.node)
+	r.cluster.prefer(next)
+	if r.timeout == 0 {
+		return 0, r.faults.summary(r.call)
+	}
+	return time.Until(r.deadline), nil
 }
 
 // faults keeps the last fault of each node during a call.

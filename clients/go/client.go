@@ -2,22 +2,24 @@ package leasehold
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"time"
 
 	"example.com/leasehold/clients/go/internal/clock"
 )
 
-// Further Cancel calls wait in the client, because thousands of leases can end at once, also during an outage.
-const cancelsMax = 256
+// Further calls wait in the client, because thousands of leases can end at once, and thousands of observers can start.
+// Sent together, they would time out together, and their retries would keep the node overloaded.
+const (
+	cancelsMax = 256
+	getsMax    = 64
+)
 
 // A Client acquires leases from one cluster, and renews them in the background. It is safe for concurrent use, and one
 // Client is enough for thousands of leases.
 type Client struct {
 	config  Config
 	cluster *cluster
-	stop    context.CancelFunc // ends all goroutines and connections
 
 	open      context.Context // ends when Close begins
 	beginStop context.CancelFunc
@@ -26,11 +28,14 @@ type Client struct {
 	claims sync.WaitGroup
 	wake   chan struct{} // wakes the renewer
 
-	cancels chan struct{} // has an element for each Cancel that is being sent
+	cancels semaphore
+	gets    semaphore // of observers
+	feeds   feeds
 
-	mu      sync.Mutex // may be locked while a Lease's mutex is held
-	leases  map[*Lease]struct{}
-	visitAt clock.Moment // when the renewer next visits the leases
+	mu        sync.Mutex // may be locked while a Lease's mutex is held
+	leases    map[*Lease]struct{}
+	resources map[string]int // the number of leases on each resource
+	visitAt   clock.Moment   // when the renewer next visits the leases
 }
 
 // New checks the configuration, and reads the files that it names. The client connects when it is first used. Call
@@ -38,22 +43,21 @@ type Client struct {
 //
 // An error has the reason BAD_FIELD.
 func New(config Config) (*Client, error) {
-	credentials, err := loadCredentials(config)
+	config, err := config.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	if config, err = config.withDefaults(credentials.tls.Load() != nil); err != nil {
+	cluster, err := newCluster(leaseService, config.Endpoints, config.ClusterID, config)
+	if err != nil {
 		return nil, err
 	}
-	ctx, stop := context.WithCancel(context.Background())
 	c := &Client{
-		config: config, cluster: newCluster(ctx, config, credentials), stop: stop,
-		wake: make(chan struct{}, 1), cancels: make(chan struct{}, cancelsMax),
-		leases: map[*Lease]struct{}{}, visitAt: clock.Now().Add(never),
+		config: config, cluster: cluster, wake: make(chan struct{}, 1), cancels: make(semaphore, cancelsMax), gets: make(semaphore, getsMax),
+		feeds:  feeds{byResource: map[string]*feed{}},
+		leases: map[*Lease]struct{}{}, resources: map[string]int{}, visitAt: clock.Now().Add(never),
 	}
-	c.open, c.beginStop = context.WithCancel(ctx)
+	c.open, c.beginStop = context.WithCancel(cluster.ctx)
 	c.close = sync.OnceValue(c.shutDown)
-	go credentials.reload(ctx)
 	go c.renewer()
 	return c, nil
 }
@@ -66,8 +70,8 @@ func New(config Config) (*Client, error) {
 func (c *Client) Close() error { return c.close() }
 
 func (c *Client) shutDown() error {
-	defer c.stop()
-	timeout := time.AfterFunc(c.config.Timeout, c.stop)
+	defer c.cluster.stop()
+	timeout := time.AfterFunc(c.config.Timeout, c.cluster.stop)
 	c.mu.Lock()
 	c.beginStop()
 	c.mu.Unlock()
@@ -82,56 +86,62 @@ func (c *Client) shutDown() error {
 	return nil
 }
 
-// bind returns a context that also ends when the client is closed.
-func (c *Client) bind(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	if c.open.Err() != nil {
-		cancel(ErrClosed)
-	}
-	forget := context.AfterFunc(c.open, func() { cancel(ErrClosed) })
-	return ctx, func() {
-		forget()
-		cancel(nil)
+// A semaphore limits the concurrent calls of one method.
+type semaphore chan struct{}
+
+func (s semaphore) enter(ctx context.Context, method string, timeout time.Duration) error {
+	select {
+	case s <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return interrupted(ctx, nil)
+	case <-time.After(timeout):
+		return newError("QUEUE_FULL", "a %s has waited for %v behind %d unanswered ones",
+			method, timeout.Round(time.Millisecond), cap(s))
 	}
 }
+
+func (s semaphore) leave() { <-s }
 
 // A cancellation is a Cancel call that runs in the background.
 type cancellation struct {
 	done chan struct{} // closed after the answer, or after the request timeout
 	err  error
+	// hadEnded says that the claim had surely ended in another way.
+	hadEnded bool
 }
 
 // cancel ends a claim, whether it waits or is held. After the request timeout it goes on trying until the claim must
 // have expired. The caller is counted in c.claims.
 func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
-	try := func(limit time.Duration) error {
+	try := func(limit time.Duration) (hadEnded bool, err error) {
 		deadline := time.Now().Add(limit)
-		select {
-		case c.cancels <- struct{}{}:
-			defer func() { <-c.cancels }()
-		case <-time.After(limit):
-			return newError("QUEUE_FULL", "a Cancel has waited for %v behind %d unanswered ones", limit, cancelsMax)
+		if err := c.cancels.enter(context.Background(), "Cancel", limit); err != nil {
+			return false, err
 		}
-		_, err := run[struct{}](c.cluster.ctx, c.cluster, &call{
+		defer c.cancels.leave()
+		cancel := call{
 			method: "Cancel", deadline: deadline, request: func() any { return cancelRequest{requestID, workStopped} },
-		})
-		if err != nil && c.cluster.ctx.Err() != nil {
-			return closed()
 		}
-		return err
+		answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
+		if err != nil && c.cluster.ctx.Err() != nil {
+			return false, closed()
+		}
+		// If a second attempt is unsettled, that attempt may have ended the claim.
+		return err == nil && !answer.response.WasLive && cancel.unsettled == 1, err
 	}
 	c.claims.Add(1)
 	go func() {
 		defer c.claims.Done()
-		err := try(c.config.Timeout)
-		result.err = err
+		hadEnded, err := try(c.config.Timeout)
+		result.hadEnded, result.err = hadEnded, err
 		close(result.done)
 		if detailsOf(err).isFault() {
-			err = try(ttl)
+			_, err = try(ttl)
 		}
 		if err != nil && c.cluster.ctx.Err() == nil {
-			slog.Warn("leasehold: a claim could not be ended, so it stays until it expires", "error", err)
+			c.config.Logger.Warn("leasehold: a claim could not be ended, so it stays until it expires", "error", err)
 		}
 	}()
 	return result

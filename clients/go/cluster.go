@@ -29,8 +29,13 @@ const (
 //   - Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
 //   - The client follows a new cluster only if it holds no lease, no id is configured, and every endpoint answers for
 //     the new cluster.
+//
+// A Store uses the same type: its nodes are the stores, and its id is that of their database.
 type cluster struct {
-	ctx         context.Context // ends when the client is closed
+	service     *service
+	ctx         context.Context    // ends when the client is closed
+	stop        context.CancelFunc // ends all goroutines and connections
+	logger      *slog.Logger
 	credentials *credentials
 	timeout     time.Duration
 	isPinned    bool
@@ -71,15 +76,32 @@ type status struct {
 	failure   *Error
 }
 
-func newCluster(ctx context.Context, config Config, credentials *credentials) *cluster {
-	c := &cluster{
-		ctx: ctx, credentials: credentials, timeout: config.Timeout, isPinned: config.ClusterID != "",
-		id: config.ClusterID, hedgeAfter: time.Second, changed: make(chan struct{}),
+// newCluster takes a config that has its defaults. With an id, the client uses no other cluster.
+func newCluster(service *service, endpoints []string, id string, config Config) (*cluster, error) {
+	credentials, err := loadCredentials(config)
+	if err != nil {
+		return nil, err
 	}
-	for _, address := range config.Endpoints {
+	addresses, err := service.addresses(endpoints, credentials.tls.Load() != nil)
+	if err != nil {
+		return nil, err
+	}
+	c := &cluster{
+		service: service, logger: config.Logger, credentials: credentials, timeout: config.Timeout,
+		isPinned: id != "", id: id, hedgeAfter: time.Second, changed: make(chan struct{}),
+	}
+	for _, address := range addresses {
 		c.names = append(c.names, &name{address: address})
 	}
-	return c
+	c.ctx, c.stop = context.WithCancel(context.Background())
+	go credentials.reload(c.ctx, c.logger)
+	return c, nil
+}
+
+func (c *cluster) currentID() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.id
 }
 
 // pick returns the node for an attempt, and the id of the cluster. A first attempt has no previous node. Calls may use
@@ -177,7 +199,7 @@ func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	}
 	if count.agreeing == count.all && !c.isPinned && c.leases == 0 {
 		// The logger belongs to the application, and must not block renewals.
-		go slog.Warn("leasehold: all endpoints belong to a new cluster, so the client follows it",
+		go c.logger.Warn("leasehold: all endpoints belong to a new "+c.service.group+", so the client follows it",
 			"old", c.id, "new", count.clusterID)
 		c.id = count.clusterID
 		c.names = slices.DeleteFunc(c.names, func(name *name) bool { return name.isLearned })
@@ -198,16 +220,17 @@ func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 		if at := slices.IndexFunc(count.failures, isRefusal); at >= 0 {
 			return c.unanswered == 0, count.failures[at]
 		}
-		return false, join("UNREACHABLE", "no endpoint names its cluster", count.failures)
+		return false, join("UNREACHABLE", "no endpoint names its "+c.service.group, count.failures)
 	}
 	wait := time.Second
 	if count.agreeing*2 > count.all {
 		wait = stragglers
 	}
 	// A cluster that is too small for the endpoints may be one node that was initialised by mistake.
-	isTooSmall := !c.isPinned && count.silent*2 > count.all && count.members*2 < count.all
+	isTooSmall := c.service == leaseService && !c.isPinned && count.silent*2 > count.all && count.members*2 < count.all
 	if isTooSmall || count.silent > 0 && time.Since(c.answeredAt) < min(wait, c.timeout/4) {
-		return false, join("UNREACHABLE", "too few endpoints name the cluster "+count.clusterID, count.failures)
+		problem := "too few endpoints name the " + c.service.group + " " + count.clusterID
+		return false, join("UNREACHABLE", problem, count.failures)
 	}
 	c.id, c.isConfirmed = count.clusterID, true
 	c.update()
@@ -270,8 +293,11 @@ func (c *cluster) update() {
 			}
 			c.ring = append(c.ring, n)
 			if expected = cmp.Or(expected, found); found != "" && found != expected {
-				c.conflict = newError("OTHER_CLUSTER", "%s belongs to cluster %s, not to %s; check that all endpoints "+
-					"are nodes of one cluster, and that a configured cluster id is right", n, found, expected)
+				c.conflict = newError(c.service.conflict, "%s belongs to %s %s, not to %s; check that all endpoints "+
+					"belong to one %[2]s", n, c.service.group, found, expected)
+				if c.isPinned {
+					c.conflict.Message += ", and that the configured cluster id is right"
+				}
 				c.conflict.Metadata = map[string]string{"address": n.name, "found": found, "expected": expected}
 			}
 		}
@@ -289,7 +315,8 @@ func (c *cluster) warn(failure *Error) {
 	}
 	c.mu.Unlock()
 	if isDue {
-		slog.Warn("leasehold: the cluster is unavailable, and the client goes on trying", "error", failure.Message)
+		c.logger.Warn("leasehold: the "+c.service.group+" is unavailable, and the client goes on trying",
+			"error", failure.Message)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"iter"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -115,7 +117,7 @@ func TestAClientFollowsANewClusterOnlyWithoutALeaseAndWithoutAConfiguredID(t *te
 		_, err := client.Acquire(t.Context(), "c", leasehold.Options{Wait: leasehold.Forever})
 		fails(t, err, "OTHER_CLUSTER", lease.ClusterID())
 	}
-	must(t, lease.Release(t.Context()))
+	matches(t, lease.Release(t.Context()), leasehold.ErrLost)
 	if acquire(t, holder, "a", leasehold.Options{}).ClusterID() == lease.ClusterID() {
 		t.Error("the old cluster has answered")
 	}
@@ -129,7 +131,8 @@ func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
 	lease := acquire(t, connect(t, config), "a", renewing)
 	relay.switchTo("")
 
-	config.Timeout = time.Second
+	var logged syncBuffer
+	config.Timeout, config.Logger = time.Second, slog.New(slog.NewTextHandler(&logged, nil))
 	waiter, err := leasehold.New(config)
 	must(t, err)
 	defer waiter.Close()
@@ -140,6 +143,7 @@ func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
 	}()
 	_, err = waiter.Acquire(t.Context(), "b", leasehold.Options{})
 	matches(t, err, leasehold.ErrUnavailable)
+	waitFor(t, "a warning", func() bool { return logged.contains("the cluster is unavailable") })
 	waitFor(t, "doubt", func() bool { return lease.State() == leasehold.Uncertain })
 
 	relay.switchTo(node)
@@ -204,4 +208,66 @@ func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
 	t.Setenv("LEASEHOLD_BEARER_FILE", "")
 	_, err := connect(t, leasehold.Config{Endpoints: []string{address}}).Acquire(t.Context(), "a", leasehold.Options{})
 	fails(t, err, "NOT_ALLOWED", "cn:nobody has no right at all", "hold")
+}
+
+func TestAnObserverWithoutAWatchSaysWhyAndRecovers(t *testing.T) {
+	t.Parallel()
+	config := leasehold.Config{Endpoints: []string{startCluster(t, "[limits]\nstreams_per_client_max = 1")}}
+	client := connect(t, config)
+	lease := acquire(t, client, "a", leasehold.Options{})
+	occupant, leave := iter.Pull2(client.Observe(t.Context(), "a"))
+	defer leave()
+	occupant()
+	must(t, lease.SetNote(t.Context(), "arrives by the only watch"))
+	occupant()
+
+	config.Timeout = 500 * time.Millisecond
+	refusals := 0
+	for leader, err := range connect(t, config).Observe(t.Context(), "a") {
+		if err != nil {
+			matches(t, err, leasehold.ErrUnavailable)
+		} else if refusals == 1 {
+			t.Fatal("the observer has announced a recovery without a watch")
+		} else if refusals > 1 && leader.Token == lease.Token() {
+			return
+		}
+		if reasonOf(err) == "QUEUE_FULL" {
+			if refusals++; refusals == 2 {
+				leave()
+			}
+		}
+	}
+	t.Fatal("the error has ended the sequence")
+}
+
+func TestWaitersShareConnectionsAndObserversShareAWatch(t *testing.T) {
+	t.Parallel()
+	const waiters, observers = 30, 1_000
+	relay := startRelay(t, startCluster(t, "[limits]\nwatches_max = 8"))
+	client := connect(t, leasehold.Config{Endpoints: []string{relay.address}})
+	lease, results := acquire(t, client, "a", leasehold.Options{}), make(chan error, waiters+2*observers)
+	for range waiters {
+		go func() {
+			results <- errorOf(client.Acquire(t.Context(), "a", leasehold.Options{Wait: patience, Shared: true}))
+		}()
+	}
+	for range observers {
+		go func() {
+			for leader, err := range client.Observe(t.Context(), "a") {
+				if results <- err; leader == nil {
+					return
+				}
+			}
+		}()
+		must(t, <-results)
+	}
+	waitFor(t, "all waiters on few connections", func() bool {
+		resources, err := client.List(t.Context(), "")
+		must(t, err)
+		return resources[0].QueueLength == waiters && relay.open.Load()/2 < waiters/2
+	})
+	must(t, lease.Release(t.Context()))
+	for range waiters + observers {
+		must(t, <-results)
+	}
 }

@@ -18,13 +18,17 @@ import (
 	"time"
 )
 
-// Config configures a [Client]. The zero Config takes everything from the environment variables that the command
-// leasehold reads.
+// Config configures a [Client] or a [Store]. The zero Config takes everything from the environment variables that the
+// command leasehold reads.
 type Config struct {
 	// Endpoints are the addresses of 1 to 64 nodes, as "host:port". Name all nodes, although the client learns of the
 	// others from the first that answers. A name stands for all its IP addresses, and an address may be that of a TCP
 	// balancer. Default: LEASEHOLD_ENDPOINTS, separated by commas.
 	Endpoints []string
+
+	// Stores are the addresses for [NewStore], in the same form. All stores must have the same database, because each
+	// database has its own high-water marks. Default: LEASEHOLD_STORE, separated by commas.
+	Stores []string
 
 	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
 	// LEASEHOLD_CLUSTER_ID, or else the cluster that answers at the endpoints. Without a configured id, the client
@@ -46,39 +50,48 @@ type Config struct {
 	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reads a changed file within two
 	// seconds. Default: LEASEHOLD_BEARER_FILE.
 	BearerFile string
+
+	// Logger gets the warnings about failures that no call can return, such as an outage during an endless wait.
+	// Default: [slog.Default].
+	Logger *slog.Logger
 }
 
 // withDefaults checks the fields, and fills those that are empty.
-func (c Config) withDefaults(usesTLS bool) (Config, error) {
+func (c Config) withDefaults() (Config, error) {
 	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(os.Getenv("LEASEHOLD_CLUSTER_ID")))
 	c.Holder = cmp.Or(c.Holder, defaultHolder())
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
-	endpoints := c.Endpoints
-	if listed := os.Getenv("LEASEHOLD_ENDPOINTS"); len(endpoints) == 0 && listed != "" {
-		endpoints = strings.Split(listed, ",")
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	switch {
-	case len(endpoints) == 0 || len(endpoints) > 64:
-		return c, badField("the number of endpoints", len(endpoints),
-			"1 to 64; set Config.Endpoints or LEASEHOLD_ENDPOINTS")
 	case c.Timeout < time.Millisecond || c.Timeout > time.Hour:
 		return c, badField("Config.Timeout", c.Timeout, "1 ms to 1 h")
 	case len(c.ClusterID) > 256 || strings.ContainsFunc(c.ClusterID, isNotGraphic):
 		return c, badField("the cluster id", strconv.Quote(c.ClusterID), "the id that `leasehold status` shows")
 	}
+	return c, checkText("Config.Holder", c.Holder)
+}
+
+// addresses checks the endpoints, or else those of the environment, and returns them as host:port.
+func (s *service) addresses(endpoints []string, usesTLS bool) ([]string, error) {
+	if listed := os.Getenv(s.variable); len(endpoints) == 0 && listed != "" {
+		endpoints = strings.Split(listed, ",")
+	}
+	if len(endpoints) == 0 || len(endpoints) > 64 {
+		return nil, badField("the number of endpoints", len(endpoints), "1 to 64; set "+s.setting+" or "+s.variable)
+	}
 	scheme, allowed := "http://", "host:port; for https://, set Config.TLS or LEASEHOLD_CA"
 	if usesTLS {
 		scheme, allowed = "https://", "host:port or https://host:port, because this client uses TLS"
 	}
-	c.Endpoints = nil
+	var addresses []string
 	for _, endpoint := range endpoints {
 		address := strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(endpoint), scheme), "/")
 		if !isAddress(address) {
-			return c, badField("an endpoint", strconv.Quote(endpoint), allowed)
+			return nil, badField("an endpoint", strconv.Quote(endpoint), allowed)
 		}
-		c.Endpoints = append(c.Endpoints, address)
+		addresses = append(addresses, address)
 	}
-	return c, checkText("Config.Holder", c.Holder)
+	return addresses, nil
 }
 
 func isAddress(address string) bool {
@@ -168,11 +181,11 @@ func (c *credentials) read() error {
 }
 
 // reload reads the files every second. It has a goroutine of its own, so that a slow disk delays no renewal.
-func (c *credentials) reload(ctx context.Context) {
+func (c *credentials) reload(ctx context.Context, logger *slog.Logger) {
 	for failed := false; len(c.contents) > 0 && sleep(ctx, time.Second); {
 		err := c.read()
 		if err != nil && !failed {
-			slog.Warn("leasehold: the old credentials stay in use", "error", err)
+			logger.Warn("leasehold: the old credentials stay in use", "error", err)
 		}
 		failed = err != nil
 	}

@@ -9,29 +9,40 @@
 //
 //	return client.Do(ctx, "jobs/report", leasehold.Options{Wait: 10 * time.Minute},
 //		func(ctx context.Context, lease *leasehold.Lease) error {
-//			return write(ctx, lease.Token()) // ctx ends when the lease is lost
+//			return write(ctx, lease.Token()) // ctx ends before the lease does
 //		})
 //
 // # Leases
 //
 // A lease is a lock with a time to live (ttl). The client renews it in the background, so the ttl limits only how long
-// others wait for a dead holder. If no renewal succeeds in time, the lease is lost for good. [Lease.Check] reports
-// the loss before the cluster can grant the resource to another client, and the lease's context ends.
+// others wait for a dead holder. If renewals fail, the holder first gets notice: the lease's context ends, and the work
+// has [Options.Notice] to stop. Then the lease is lost for good. [Lease.Check] and [Lease.Lost] report the loss before
+// the cluster can grant the resource to another client.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. An election is
 // a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows.
 //
+// # Contexts after a pause
+//
+// A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context] and
+// [Client.Do] read the clock in Err, Done and Value. If notice is due, they end at once, with all derived contexts.
+//
+// Go gives this package no way to act in two cases: a select that is already waiting, and Err or Done of a context that
+// was derived before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to
+// 200 ms after the process runs again. So call Err of the lease's own context before each step. The requests of this
+// package read the clock through any derived context.
+//
 // # Fencing
 //
 // A process can pause right after a check, and write when its lease has ended. No lock can prevent that. So send
-// [Lease.Token] with every write, and let the storage refuse a token that is smaller than the largest it has seen. For
-// storage that cannot check tokens, set [Options.LockDelay].
+// [Lease.Token] with every write, and let the storage refuse a token that is smaller than the largest it has seen. A
+// [Store] does so. For storage that cannot check tokens, set [Options.LockDelay].
 //
 // # Failures
 //
 // The client retries each request on the other nodes until [Config.Timeout] has passed. Test the errors for [ErrHeld],
 // [ErrLost], [ErrUnavailable] and [ErrClosed] with [errors.Is]. An [*Error] has the details. Failures that no call can
-// return are warnings of the default [log/slog] logger.
+// return are warnings of [Config.Logger]. The package leaseholdtest causes such failures in your tests.
 //
 // # Clocks
 //

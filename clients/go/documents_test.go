@@ -21,13 +21,15 @@ func blocks(t *testing.T, document, language string) (found []string) {
 	return found
 }
 
-// inFreshModule runs a script in a new folder with this main.go. Returns the folder and the output.
-func inFreshModule(t *testing.T, program, script string) (string, string) {
+// inFreshModule runs a script in a new folder with these files. Returns the folder and the output.
+func inFreshModule(t *testing.T, files map[string]string, script string) (string, string) {
 	checkout, err := filepath.Abs("../..")
 	must(t, err)
 	shell := exec.Command("sh", "-ec", `leasehold() { command "$BINARY" "$@"; }`+"\n"+script)
 	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "CHECKOUT="+checkout, "BINARY="+binary)
-	write(t, shell.Dir, "main.go", program)
+	for name, content := range files {
+		write(t, shell.Dir, name, content)
+	}
 	output, err := shell.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, output)
@@ -35,22 +37,41 @@ func inFreshModule(t *testing.T, program, script string) (string, string) {
 	return shell.Dir, string(output)
 }
 
+func mainFile(program string) map[string]string { return map[string]string{"main.go": program} }
+
+func TestTheTestsOfTheReadmePassAndOneFailsWithoutTheFence(t *testing.T) {
+	t.Parallel()
+	files := map[string]string{}
+	for _, block := range blocks(t, "README.md", "go")[1:] {
+		name, _, _ := strings.Cut(strings.TrimPrefix(block, "// "), "\n")
+		files[name] = block
+	}
+	scripts := blocks(t, "README.md", "sh")
+	install, _, _ := strings.Cut(scripts[0], "leasehold dev")
+	_, output := inFreshModule(t, files, install+scripts[1]+`
+		sed -i.old 's|if .* // the fence|if false {|' ledger_test.go
+		! go test -vet=off -run Ledger`)
+	if !strings.Contains(output, "the old holder has overwritten") {
+		t.Errorf("without the fence, the test has failed for another reason: %s", output)
+	}
+}
+
 func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
 	t.Parallel()
 	first, script := blocks(t, "README.md", "go")[0], blocks(t, "README.md", "sh")[0]
-	if _, output := inFreshModule(t, first, script); !strings.Contains(output, "working with token") {
+	if _, output := inFreshModule(t, mainFile(first), script); !strings.Contains(output, "working with token") {
 		t.Errorf("the first example has not worked: %s", output)
 	}
 	install, _, _ := strings.Cut(script, "leasehold dev")
 	loops := 0
-	for _, document := range []string{"README.md", "../../docs/clients.md", "../../docs/recipes.md"} {
+	for _, document := range []string{"../../docs/clients.md", "../../docs/recipes.md"} {
 		for _, program := range blocks(t, document, "go") {
 			if strings.Contains(program, "func lead(") {
-				folder, _ := inFreshModule(t, program, install+"go build -o leader")
+				folder, _ := inFreshModule(t, mainFile(program), install+"go build -o leader")
 				checkLeaderLoop(t, filepath.Join(folder, "leader"))
 				loops++
 			} else if program != first {
-				inFreshModule(t, program, install+"go run .")
+				inFreshModule(t, mainFile(program), install+"go run .")
 			}
 		}
 	}

@@ -12,24 +12,34 @@ var (
 	// ErrHeld means that the resource was not free within [Options.Wait]. The reason is HELD, WAIT_OVER or
 	// IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
+	// ErrNotice is the cause of a lease's context that has ended while the lease was still valid: see [Options.Notice]
+	// and [Options.MaxHold]. The reason is NOTICE.
+	ErrNotice = errors.New("leasehold: the lease ends soon")
 	// ErrLost means that a lease is over: it has expired, the cluster has ended it, or this process has. The reason is
-	// LEASE_LOST.
+	// LEASE_LOST, or one of [ErrStaleToken].
 	ErrLost = errors.New("leasehold: the lease is lost")
-	// ErrUnavailable means that the cluster gave no definite answer within [Config.Timeout]. A later call may succeed.
-	ErrUnavailable = errors.New("leasehold: the cluster is unavailable")
-	// ErrClosed means that [Client.Close] was called. The reason is CLOSED.
+	// ErrStaleToken means that the store has refused the token, because a newer lease has replaced it. Such an error
+	// also matches [ErrLost]. The reason is STALE_TOKEN or BELOW_FLOOR.
+	ErrStaleToken = errors.New("leasehold: the token is stale")
+	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
+	ErrVersionMismatch = errors.New("leasehold: the key has another version")
+	// ErrUnavailable means that the cluster or the store gave no definite answer within [Config.Timeout]. A later call
+	// may succeed.
+	ErrUnavailable = errors.New("leasehold: the service is unavailable")
+	// ErrClosed means that [Client.Close] or [Store.Close] was called. The reason is CLOSED.
 	ErrClosed = errors.New("leasehold: the client is closed")
 )
 
 // An Error describes a failure. Every error of this package wraps an *Error, or the error of the caller's context.
 type Error struct {
-	// Reason is the stable name of the error, such as HELD, BAD_FIELD, NOT_ALLOWED or OTHER_CLUSTER. The file
-	// lease.proto lists the reasons of the cluster. The client adds LEASE_LOST, CLOSED, UNREACHABLE and
-	// BAD_CERTIFICATE.
+	// Reason is the stable name of the error, such as HELD, BAD_FIELD, NOT_ALLOWED or OTHER_CLUSTER. The files
+	// lease.proto and store.proto list the reasons of the servers. The client adds NOTICE, LEASE_LOST, CLOSED,
+	// UNREACHABLE and BAD_CERTIFICATE.
 	Reason string
 	// Message is an explanation for people.
 	Message string
-	// Metadata has details for programs, such as "holder" and "token" for HELD. It may be nil.
+	// Metadata has details for programs, such as "holder", "token" and "same_client" for HELD and WAIT_OVER. It may be
+	// nil.
 	Metadata map[string]string
 
 	retryAfter time.Duration
@@ -38,17 +48,23 @@ type Error struct {
 // Error returns the message.
 func (e *Error) Error() string { return "leasehold: " + e.Message }
 
-// Is reports whether the error is of the kind [ErrHeld], [ErrLost], [ErrUnavailable] or [ErrClosed].
+// Is reports whether the error is of a kind such as [ErrHeld].
 func (e *Error) Is(kind error) bool {
 	switch e.Reason {
 	case "HELD", "WAIT_OVER", "IN_LOCK_DELAY":
 		return kind == ErrHeld
 	case "LEASE_LOST":
 		return kind == ErrLost
+	case "NOTICE":
+		return kind == ErrNotice
+	case "STALE_TOKEN", "BELOW_FLOOR":
+		return kind == ErrStaleToken || kind == ErrLost
+	case "VERSION_MISMATCH":
+		return kind == ErrVersionMismatch
 	case "CLOSED":
 		return kind == ErrClosed
 	case "NO_LEADER", "UNREACHABLE", "QUEUE_FULL", "TOO_MANY_REQUESTS", "SHUTTING_DOWN", "NODE_REMOVED", "OLD_MEMBER",
-		"OUTCOME_UNKNOWN", "STORAGE":
+		"OUTCOME_UNKNOWN", "STORAGE", "DATABASE":
 		return kind == ErrUnavailable
 	}
 	return false
@@ -56,7 +72,12 @@ func (e *Error) Is(kind error) bool {
 
 // isFault reports whether another attempt may get a definite answer. Every other error is a refusal.
 func (e *Error) isFault() bool {
-	return e.Is(ErrUnavailable) || e.Reason == "OTHER_CLUSTER" || e.Reason == "BAD_CERTIFICATE"
+	return e.Is(ErrUnavailable) || e.isConflict() || e.Reason == "BAD_CERTIFICATE"
+}
+
+// isConflict reports whether a server of another cluster or database has answered.
+func (e *Error) isConflict() bool {
+	return e.Reason == leaseService.conflict || e.Reason == storeService.conflict
 }
 
 // mayBeApplied reports whether the attempt may have had an effect.
@@ -83,11 +104,15 @@ func detailsOf(err error) *Error {
 
 // interrupted returns the error of a call whose context has ended. It names the last fault, if there was one.
 func interrupted(ctx context.Context, fault *Error) error {
+	err, cause := ctx.Err(), context.Cause(ctx)
+	if reason := detailsOf(cause).Reason; reason == "NOTICE" || reason == "LEASE_LOST" {
+		err = fmt.Errorf("%w: %w", err, cause)
+	}
 	switch {
-	case context.Cause(ctx) == ErrClosed:
+	case cause == ErrClosed:
 		return closed()
 	case fault != nil:
-		return fmt.Errorf("leasehold: %w; until then: %s", ctx.Err(), fault.Message)
+		return fmt.Errorf("leasehold: %w; until then: %s", err, fault.Message)
 	}
-	return ctx.Err()
+	return err
 }

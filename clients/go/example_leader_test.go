@@ -10,7 +10,7 @@ import (
 )
 
 // campaign runs lead whenever this process is the leader, until ctx ends or lead fails. Lead must return when its
-// context ends. After a loss, the process joins the end of the queue again.
+// context ends. After notice or a loss, the process joins the end of the queue again.
 func campaign(
 	ctx context.Context, client *leasehold.Client, election, address string,
 	lead func(context.Context, *leasehold.Lease) error,
@@ -36,7 +36,10 @@ func Example_leaderLoop() {
 
 	go func() {
 		for leader, err := range client.Observe(ctx, "api/leader") {
-			if err != nil {
+			if errors.Is(err, leasehold.ErrUnavailable) {
+				log.Print(err) // The last leader may be out of date. The observer goes on.
+				continue
+			} else if err != nil {
 				log.Fatal(err)
 			}
 			if leader != nil {

@@ -20,7 +20,7 @@ func Example() {
 
 	err = client.Do(context.Background(), "jobs/report", leasehold.Options{Wait: 10 * time.Minute},
 		func(ctx context.Context, lease *leasehold.Lease) error {
-			// ctx ends when the lease is lost. Send lease.Token() with every write.
+			// ctx ends before the lease does. Send lease.Token() with every write.
 			fmt.Println("working on", lease.Resource())
 			return nil
 		})

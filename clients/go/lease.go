@@ -18,6 +18,8 @@ type State int
 const (
 	// Lost means that the lease is over for good. Stop acting.
 	Lost State = iota
+	// Stopping means that the lease is valid, but has notice. Save the state of the work, and release the lease.
+	Stopping
 	// Uncertain means that the lease is valid, but a renewal has failed or is overdue. Finish the current work, and
 	// start nothing new.
 	Uncertain
@@ -25,11 +27,13 @@ const (
 	Held
 )
 
-// String returns "lost", "uncertain" or "held".
+// String returns "lost", "stopping", "uncertain" or "held".
 func (s State) String() string {
 	switch s {
 	case Held:
 		return "held"
+	case Stopping:
+		return "stopping"
 	case Uncertain:
 		return "uncertain"
 	}
@@ -38,37 +42,48 @@ func (s State) String() string {
 
 // A Lease is the right to use a resource, until it is lost or released. It is safe for concurrent use.
 type Lease struct {
-	client    *Client
-	requestID []byte
-	resource  string
-	fencedAs  string
-	clusterID string
-	token     uint64
-	slot      int
-	isSlot    bool
-	ttl       time.Duration
-	notes     atomic.Uint64 // the number of the last SetNote
-	ctx       context.Context
-	cancel    context.CancelCauseFunc
+	client       *Client
+	requestID    []byte
+	resource     string
+	fencedAs     string
+	clusterID    string
+	token        uint64
+	slot         int
+	options      Options
+	ttl          time.Duration // as granted
+	noticePeriod time.Duration
+	notes        atomic.Uint64 // the number of the last SetNote
+	ctx          context.Context
+	lost         chan struct{}
+
+	writing  chan struct{} // has an element during a fenced write
+	sequence uint64        // of the last fenced write; guarded by writing
 
 	mu         sync.Mutex
 	validUntil clock.Moment
 	overdueAt  clock.Moment // the lease is uncertain from then on
+	renewUntil clock.Moment // the end of Options.MaxHold
+	isInUse    bool         // whether the application has got the lease
 	proof      []byte
 	schedule   schedule
-	loss       *Error        // nil while the lease is valid
-	release    *cancellation // set if the application has ended the lease while it was valid
+	cancels    []context.CancelCauseFunc // of the contexts that end with the notice
+	notice     *Error                    // nil before the notice
+	loss       *Error                    // nil while the lease is valid
+	release    *cancellation             // set if the application has ended the lease while it was valid
 }
 
-func newLease(c *Client, request acquireRequest, granted *attempt[acquireResponse]) *Lease {
-	grant := granted.response.Lease
+func newLease(c *Client, request acquireRequest, options Options, granted *attempt[acquireResponse]) *Lease {
+	grant, now := granted.response.Lease, clock.Now()
 	l := &Lease{
 		client: c, requestID: request.RequestID, resource: request.Resource, clusterID: granted.response.ClusterID,
-		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token,
-		slot: grant.Slot, isSlot: request.Slots > 0, ttl: time.Duration(grant.TTL), proof: grant.Proof,
+		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token, slot: grant.Slot, proof: grant.Proof,
+		options: options, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
+		lost: make(chan struct{}), writing: make(chan struct{}, 1),
 	}
-	l.ctx, l.cancel = context.WithCancelCause(context.Background())
-	l.extend(granted.sent, grant, clock.Now())
+	// The cluster's ttl_max may have shortened the default ttl, for which Options.Notice was checked.
+	l.noticePeriod = min(cmp.Or(options.Notice, l.ttl/10), l.ttl/3)
+	l.ctx = withLeases(context.Background(), l)
+	l.extend(granted.sent, grant, now)
 	return l
 }
 
@@ -84,7 +99,7 @@ func (l *Lease) Token() uint64 { return l.token }
 func (l *Lease) FencedAs() string { return l.fencedAs }
 
 // Slot returns the number of the slot, from 0, and whether the lease was acquired with [Options.Slots].
-func (l *Lease) Slot() (int, bool) { return l.slot, l.isSlot }
+func (l *Lease) Slot() (int, bool) { return l.slot, l.options.Slots > 0 }
 
 // ClusterID returns the id of the cluster that granted the lease. A store refuses the tokens of other clusters.
 func (l *Lease) ClusterID() string { return l.clusterID }
@@ -100,8 +115,8 @@ func (l *Lease) Proof() []byte {
 // String describes the lease for logs. It hides the request id, because that is the key to the lease.
 func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fencedAs, l.token) }
 
-// Check returns nil if the lease is valid now. Otherwise its error matches [ErrLost], and says why. It reads the clock
-// and makes no request, so it is cheap, and right even after a pause of the process.
+// Check returns nil if the lease is valid now, also after notice. Otherwise its error matches [ErrLost], and says why.
+// It reads the clock and makes no request, so it is cheap, and right even after a pause of the process.
 //
 // The process can still pause after Check has returned. Only storage that checks [Lease.Token] stops a late write.
 func (l *Lease) Check() error {
@@ -127,15 +142,27 @@ func (l *Lease) State() State {
 	switch now := clock.Now(); {
 	case l.remaining(now) == 0:
 		return Lost
+	case l.notice != nil:
+		return Stopping
 	case l.schedule.faults > 0 || l.overdueAt.Remaining(now) == 0:
 		return Uncertain
 	}
 	return Held
 }
 
-// Context returns a context that ends when the lease is lost or released. Its [context.Cause] matches [ErrLost]. After
-// a suspension of the machine it ends within 200 ms, whereas [Lease.Check] fails at once.
+// Context returns a context that ends when the work must stop. Its [context.Cause] matches [ErrNotice], or [ErrLost] if
+// the lease was lost or released first. To save the state of the work after notice, use [context.WithoutCancel].
+//
+// Each use of the context reads the clock, so it is right even after a pause of the process. The package's
+// documentation says what holds for derived contexts.
 func (l *Lease) Context() context.Context { return l.ctx }
+
+// Lost returns a channel that is closed when the lease is lost or released. From then on, another client may hold the
+// resource, so stop the work earlier: when [Lease.Context] ends. Each call reads the clock.
+func (l *Lease) Lost() <-chan struct{} {
+	l.readClock()
+	return l.lost
+}
 
 // SetNote replaces the [Options.Note] of the lease. An empty note removes it. A delayed request never replaces the note
 // of a later call. If the lease is over, the error matches [ErrLost].
@@ -144,7 +171,7 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 		return err
 	}
 	c, request := l.client, setNoteRequest{l.requestID, note, l.notes.Add(1)}
-	ctx, unbind := c.bind(ctx)
+	ctx, unbind := bind(ctx, c.open)
 	defer unbind()
 	_, err := run[struct{}](ctx, c.cluster, &call{
 		method: "SetNote", deadline: time.Now().Add(c.config.Timeout), request: func() any { return request },
@@ -156,11 +183,12 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 	return err
 }
 
-// Release ends the lease, and says that the work under it has stopped. So there is no lock-delay. From this call on,
-// [Lease.Check] fails, whatever the cluster answers.
+// Release ends the lease, and says that the work under it has stopped. So there is no lock-delay, except with
+// [Options.HoldAtLeast]. From this call on, [Lease.Check] fails, whatever the cluster answers.
 //
 // Release waits for the answer until ctx ends or [Config.Timeout] has passed. After that, the release goes on in the
-// background. If the lease was lost before this call, the error matches [ErrLost], and the lock-delay applies.
+// background. If the lease was lost before this call, by the clock or by the cluster's answer, the error matches
+// [ErrLost], and the lock-delay applies. Notice alone is no loss.
 //
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
 func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
@@ -178,7 +206,34 @@ func (l *Lease) end(ctx context.Context, workStopped bool) error {
 	if release == nil {
 		return loss
 	}
-	return release.wait(ctx)
+	if err := release.wait(ctx); err != nil || !release.hadEnded {
+		return err
+	}
+	return l.lostBecause("the cluster had ended it before the release")
+}
+
+// handOver marks the lease as the application's, and starts Options.MaxHold. It returns false after notice.
+func (l *Lease) handOver() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := clock.Now()
+	if l.remaining(now); l.notice != nil {
+		return false
+	}
+	l.isInUse = true
+	if l.options.MaxHold > 0 {
+		l.renewUntil = now.Add(l.options.MaxHold)
+		l.client.visitBy(l.renewUntil)
+	}
+	return true
+}
+
+// discard ends a lease that the application never got.
+func (l *Lease) discard(ctx context.Context) error {
+	l.mu.Lock()
+	l.isInUse = false
+	l.mu.Unlock()
+	return l.Release(ctx)
 }
 
 // lose ends the lease, unless it is over.
@@ -190,24 +245,56 @@ func (l *Lease) lose(why string) {
 	}
 }
 
-// remaining returns the time that is left, and ends the lease if there is none. The caller holds l.mu.
+// readClock gives notice or ends the lease, if that is due. It returns the notice, or nil.
+func (l *Lease) readClock() *Error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.remaining(clock.Now())
+	return l.notice
+}
+
+// remaining returns the time that is left. It gives notice or ends the lease, if that is due. The caller holds l.mu.
 func (l *Lease) remaining(now clock.Reading) time.Duration {
 	if l.loss != nil {
 		return 0
 	}
 	left := l.validUntil.Remaining(now)
 	if left == 0 {
-		l.finish("no renewal was answered in time"+l.schedule.explanation(), false)
+		l.finish(l.whyNotRenewed(now), false)
+	} else if l.notice == nil && (left <= l.noticePeriod || l.renewUntil.Remaining(now) == 0) {
+		l.giveNotice(newError("NOTICE", "the work on %s must stop: %s", l, l.whyNotRenewed(now)))
 	}
 	return left
 }
 
+func (l *Lease) whyNotRenewed(now clock.Reading) string {
+	if l.renewUntil.Remaining(now) == 0 {
+		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", l.options.MaxHold)
+	}
+	return "no renewal was answered in time" + l.schedule.explanation()
+}
+
+func (l *Lease) lostBecause(why string) *Error {
+	return newError("LEASE_LOST", "the lease on %s is over: %s", l, why)
+}
+
+// giveNotice ends the contexts of the lease. The first cause stays. The caller holds l.mu.
+func (l *Lease) giveNotice(cause *Error) {
+	l.notice = cmp.Or(l.notice, cause)
+	for _, cancel := range l.cancels {
+		cancel(l.notice)
+	}
+	l.cancels = nil
+}
+
 // finish marks the lease as lost for good, and only then tells the cluster. The caller holds l.mu.
 func (l *Lease) finish(why string, workStopped bool) *cancellation {
-	l.loss = newError("LEASE_LOST", "the lease on %s is over: %s", l, why)
-	l.cancel(l.loss)
+	l.loss = l.lostBecause(why)
+	l.giveNotice(l.loss)
+	close(l.lost)
+	opensAtOnce := !l.isInUse || workStopped && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
-	return l.client.cancel(l.requestID, l.ttl, workStopped)
+	return l.client.cancel(l.requestID, l.ttl, opensAtOnce)
 }
 
 // extend applies the answer to a request that was sent at sent, and reports whether it prolongs the lease. The caller

@@ -133,6 +133,61 @@ func TestReleaseWithACancelledContextGoesOnInTheBackground(t *testing.T) {
 	must(t, lease.Abandon(t.Context()))
 }
 
+func TestDoReportsALossThatOnlyTheReleaseFinds(t *testing.T) {
+	client, resource := begin(t)
+	// On a busy machine the client repeats a slow release, and then cannot know of the loss.
+	waitFor(t, "the loss", func() bool {
+		err := client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
+			forceRelease(t, lease)
+			return nil
+		})
+		return errors.Is(err, leasehold.ErrLost)
+	})
+}
+
+func TestARefusalSaysWhatClosesTheResource(t *testing.T) {
+	other, resource := begin(t)
+	client := connect(t, leasehold.Config{Holder: "worker"})
+	lease := acquire(t, client, resource, leasehold.Options{HoldAtLeast: time.Hour})
+	expect := func(client *leasehold.Client, wait time.Duration, words string, isOwn bool) {
+		// On a busy machine, the read after the wait can time out.
+		waitFor(t, words, func() bool {
+			_, err := client.Acquire(t.Context(), resource, leasehold.Options{Wait: wait})
+			if matches(t, err, leasehold.ErrHeld); strings.HasSuffix(err.Error(), "not reentrant") != isOwn {
+				t.Fatal(err)
+			}
+			return strings.Contains(err.Error(), words)
+		})
+	}
+	expect(other, time.Millisecond, fmt.Sprint("within 1ms: it is held by worker with token ", lease.Token()), false)
+	expect(client, time.Millisecond, "worker", true)
+	expect(client, 0, "worker", true)
+	must(t, lease.Release(t.Context()))
+	expect(client, time.Millisecond, "its lock-delay lasts another 5", false)
+}
+
+func TestAcquireAllLeavesNoLeaseAndNoLockDelayAfterARefusal(t *testing.T) {
+	client, prefix := begin(t)
+	a, b := prefix+"/a", prefix+"/b"
+	blocker := acquire(t, client, b, leasehold.Options{})
+	_, err := client.AcquireAll(t.Context(), []string{b, a}, leasehold.Options{HoldAtLeast: time.Hour})
+	fails(t, err, "HELD")
+	must(t, blocker.Release(t.Context()))
+
+	set, err := client.AcquireAll(t.Context(), []string{b, a, b}, delayed)
+	if must(t, err); !slices.Equal(set.Leases(), []*leasehold.Lease{set.Get(a), set.Get(b)}) {
+		t.Fatalf("got %v", set.Leases())
+	}
+	must(t, errors.Join(set.Check(), set.Context().Err(), set.Get(b).Release(t.Context())))
+	matches(t, set.Check(), leasehold.ErrLost)
+	matches(t, context.Cause(set.Context()), leasehold.ErrLost)
+	must(t, set.Abandon(t.Context()))
+	resources, err := client.List(t.Context(), prefix)
+	if must(t, err); !slices.Equal(resources, []leasehold.Resource{{Name: a}}) {
+		t.Fatalf("got %v, want only a lock-delay", resources)
+	}
+}
+
 func TestBadOptionsAreRefusedWithTheirName(t *testing.T) {
 	client, resource := begin(t)
 	for word, options := range map[string]leasehold.Options{
@@ -144,6 +199,10 @@ func TestBadOptionsAreRefusedWithTheirName(t *testing.T) {
 		"LockDelay is 60ns":   {LockDelay: 60},
 		"Options.Slots is -1": {Slots: -1},
 		"Options.Shared":      {Slots: 2, Shared: true},
+		"10s, a third":        {Notice: 11 * time.Second},
+		"MaxHold is 60ns":     {MaxHold: 60},
+		"HoldAtLeast is 1s":   {HoldAtLeast: time.Second, Wait: time.Second},
+		"HoldAtLeast is 2s":   {HoldAtLeast: 2 * time.Second, Shared: true},
 		"Options.Note":        {Note: "\xff"},
 		"note":                {Note: "two\nlines"},
 	} {

@@ -37,7 +37,7 @@ const (
 	renewalLane
 )
 
-// A node is one IP address and port at which a lease node may answer.
+// A node is one IP address and port at which a lease node or a store may answer.
 type node struct {
 	cluster *cluster
 	name    string // host:port, as it was configured or learned
@@ -143,7 +143,7 @@ func (c *connection) Read(buffer []byte) (int, error) {
 		c.hasRead = true
 		rejection := err
 		if count > 0 && buffer[0] == tlsAlert {
-			rejection = errors.New("the node uses TLS; set Config.TLS or LEASEHOLD_CA")
+			rejection = errors.New("the server uses TLS; set Config.TLS or LEASEHOLD_CA")
 		}
 		if rejection != nil && !errors.Is(rejection, net.ErrClosed) {
 			c.link.rejection.Store(&rejection)
@@ -209,7 +209,8 @@ func (l *link) post(ctx context.Context, method, clusterID string, limit time.Du
 func (l *link) send(ctx context.Context, method, clusterID string, header http.Header, body []byte) (
 	io.ReadCloser, *Error,
 ) {
-	if clusterID != "" {
+	service := l.node.cluster.service
+	if clusterID != "" && service == leaseService {
 		header["Leasehold-Cluster-Id"] = []string{clusterID}
 	}
 	if token := l.node.cluster.credentials.bearer.Load(); token != nil {
@@ -236,7 +237,8 @@ func (l *link) send(ctx context.Context, method, clusterID string, header http.H
 	}
 	var failure wireError
 	if l.read(answer.Body, &failure) != nil || failure.Code == "unimplemented" {
-		return nil, newError("OUTCOME_UNKNOWN", "%s answers %q; check that it is a lease node", l.node, answer.Status)
+		return nil, newError("OUTCOME_UNKNOWN", "%s answers %q; check that it is a %s",
+			l.node, answer.Status, service.server)
 	}
 	return nil, l.node.refused(&failure)
 }

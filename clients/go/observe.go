@@ -2,170 +2,138 @@ package leasehold
 
 import (
 	"context"
-	"encoding/binary"
-	"encoding/json"
 	"errors"
-	"io"
 	"iter"
-	"net/http"
-	"time"
+	"sync"
 )
 
-// An observer reads its resource again after this much silence, because its node may be stuck. A watch on a busy
-// cluster reports its progress every 5 s.
-const watchSilenceMax = 8 * time.Second
-
-// A Holder describes a lease of any client. The lease may have ended since it was read.
-type Holder struct {
-	Name  string // the [Config.Holder] of its client
-	Token uint64 // the fencing token
-	Note  string // from [Options.Note] or [Lease.SetNote]
-	Slot  int    // the number of the slot; 0 if the resource has no slots
-}
-
-func (l wireLease) holder() *Holder { return &Holder{l.Holder, l.Token, l.Note, l.Slot} }
-
-// Get returns the holders of a resource, oldest first, and at most 101. A free resource has none. The read is
-// linearizable, and needs the right "inspect".
-func (c *Client) Get(ctx context.Context, resource string) ([]Holder, error) {
-	ctx, unbind := c.bind(ctx)
-	defer unbind()
-	read, err := c.get(ctx, resource)
-	if err != nil || read.response.State.Lease == nil {
-		return nil, err
-	}
-	holders := []Holder{*read.response.State.Lease.holder()}
-	for _, other := range read.response.State.OtherLeases {
-		holders = append(holders, *other.holder())
-	}
-	return holders, nil
-}
-
-func (c *Client) get(ctx context.Context, resource string) (*attempt[getResponse], error) {
-	if err := checkText("the resource", resource); err != nil {
-		return nil, err
-	}
-	deadline := time.Now().Add(c.config.Timeout)
-	if err := c.cluster.ready(ctx, deadline, false); err != nil {
-		return nil, err
-	}
-	return run[getResponse](ctx, c.cluster, &call{
-		method: "Get", deadline: deadline, request: func() any { return getRequest{resource} },
-	})
-}
+// The most results that wait for one observer.
+const backlogMax = 1_000
 
 // Observe follows the exclusive holder of a resource, such as the leader of an election. It yields the current holder,
 // and then each change: another holder, another note, or nil for no holder. It needs the right "inspect".
 //
 // Holders come in the order of their tokens, and nil can come between two of them. A holder may have been replaced by
-// the time that it is yielded. After an outage, the sequence skips to the current holder.
+// the time that it is yielded. After an outage, the sequence skips to the current holder. All observers of a resource
+// share one watch of the client, so even the first result can lag behind [Client.Get]. A loop that is 1,000 results
+// behind misses the oldest.
 //
-// An error ends the sequence. Only the first result can be [ErrUnavailable], because afterwards the client retries
-// until ctx ends or the client is closed.
+// If the observer has had no working watch for [Config.Timeout], it yields [ErrUnavailable], and again after each
+// further timeout. The last holder may then be out of date. Go on with the loop: after the outage, the observer yields
+// the current holder, even if it is the same. Every other error ends the sequence, as the end of ctx does.
 func (c *Client) Observe(ctx context.Context, resource string) iter.Seq2[*Holder, error] {
 	return func(yield func(*Holder, error) bool) {
-		ctx, unbind := c.bind(ctx)
+		ctx, unbind := bind(ctx, c.open)
 		defer unbind()
-		var last *Holder // the zero Holder stands for no holder
-		isStopped := false
-		report := func(holder *Holder) bool {
-			var current Holder
-			if holder != nil {
-				current = *holder
+		o := &observer{wake: make(chan struct{}, 1)}
+		defer c.subscribe(resource, o)()
+		for {
+			result := o.next(ctx)
+			var holder *Holder
+			if result.holder.Token != 0 {
+				holder = &result.holder
 			}
-			if last == nil || *last != current {
-				last, isStopped = &current, !yield(holder, nil)
+			if !yield(holder, result.err) || result.isFinal() {
+				return
 			}
-			return !isStopped
-		}
-		for faults := 1; ; faults++ {
-			began := time.Now()
-			err := c.observe(ctx, resource, report)
-			failure := detailsOf(err)
-			switch {
-			case isStopped:
-				return
-			case ctx.Err() != nil:
-				yield(nil, interrupted(ctx, nil))
-				return
-			case err != nil && (last == nil || !failure.Is(ErrUnavailable)):
-				yield(nil, err)
-				return
-			case err != nil:
-				c.cluster.warn(failure)
-			case time.Since(began) > time.Second:
-				faults = 1
-			}
-			sleep(ctx, backoff(faults, failure))
 		}
 	}
 }
 
-// observe reads a resource, and watches it on the same node until the watch ends. It returns only the error of the
-// read, because the next read meets every lasting error of the watch.
-func (c *Client) observe(ctx context.Context, resource string, report func(*Holder) bool) error {
-	read, err := c.get(ctx, resource)
-	if err != nil {
-		return err
-	}
-	var holder *Holder
-	if lease := read.response.State.Lease; lease != nil && isExclusive(lease.Kind) {
-		holder = lease.holder()
-	}
-	if !report(holder) {
-		return nil
-	}
-	for message := range read.link.watch(ctx, read.clusterID, watchRequest{resource, read.response.Revision, true}) {
-		for _, event := range message.Events {
-			if event.Token == 0 || !isExclusive(event.LeaseKind) {
-				continue
-			}
-			switch event.Kind {
-			case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
-				holder = &Holder{Name: event.Holder, Token: event.Token, Note: event.Note}
-			case "EVENT_KIND_RELEASED", "EVENT_KIND_EXPIRED":
-				holder = nil
-			default:
-				continue
-			}
-			if !report(holder) {
-				return nil
-			}
-		}
-	}
-	return nil
+// An observation is one result of Observe. The zero value says that there is no holder.
+type observation struct {
+	holder Holder
+	err    error
 }
 
-// watch yields the messages of a watch, until it fails or falls silent. Each message is in an envelope: a byte of
-// flags, and its length in four bytes.
-func (l *link) watch(ctx context.Context, clusterID string, request watchRequest) iter.Seq[watchResponse] {
-	return func(yield func(watchResponse) bool) {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		defer l.finished(false)
-		silence := time.AfterFunc(watchSilenceMax, cancel)
-		defer silence.Stop()
-		content := encode(request)
-		envelope := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(content))), content...)
-		header := http.Header{"Content-Type": {"application/connect+json"}}
-		body, failure := l.send(ctx, leaseService+"Watch", clusterID, header, envelope)
-		if failure != nil {
+func (o observation) isFinal() bool { return o.err != nil && !errors.Is(o.err, ErrUnavailable) }
+
+// An observer is the bounded queue of one loop over Observe, so that a slow loop delays no other.
+type observer struct {
+	wake    chan struct{}
+	mu      sync.Mutex
+	backlog []observation
+}
+
+func (o *observer) push(result observation) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.backlog = append(o.backlog, result); len(o.backlog) > backlogMax {
+		o.backlog = o.backlog[1:]
+	}
+	select {
+	case o.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (o *observer) next(ctx context.Context) observation {
+	for ctx.Err() == nil {
+		o.mu.Lock()
+		if len(o.backlog) > 0 {
+			result := o.backlog[0]
+			o.backlog = o.backlog[1:]
+			o.mu.Unlock()
+			return result
+		}
+		o.mu.Unlock()
+		select {
+		case <-o.wake:
+		case <-ctx.Done():
+		}
+	}
+	return observation{err: interrupted(ctx, nil)}
+}
+
+// feeds has a feed for each resource that a client observes.
+type feeds struct {
+	mu         sync.Mutex // also guards each feed
+	byResource map[string]*feed
+}
+
+// A feed passes the results of one watcher to its observers.
+type feed struct {
+	observers map[*observer]struct{}
+	last      *observation // the first result of a new observer
+	stop      context.CancelFunc
+}
+
+// subscribe adds an observer to the feed of a resource. The feed's watcher runs until the last observer leaves.
+func (c *Client) subscribe(resource string, o *observer) (unsubscribe func()) {
+	c.feeds.mu.Lock()
+	defer c.feeds.mu.Unlock()
+	f := c.feeds.byResource[resource]
+	if f == nil || f.last != nil && f.last.isFinal() {
+		f = c.startFeed(resource)
+		c.feeds.byResource[resource] = f
+	}
+	f.observers[o] = struct{}{}
+	if f.last != nil {
+		o.push(*f.last)
+	}
+	return func() {
+		c.feeds.mu.Lock()
+		defer c.feeds.mu.Unlock()
+		if delete(f.observers, o); len(f.observers) > 0 {
 			return
 		}
-		defer body.Close()
-		for {
-			var head [5]byte
-			var message watchResponse
-			if _, err := io.ReadFull(body, head[:]); err != nil || head[0] != 0 {
-				return
-			}
-			length := min(binary.BigEndian.Uint32(head[1:]), answerBytesMax)
-			content, err := io.ReadAll(io.LimitReader(body, int64(length)))
-			silence.Stop()
-			if errors.Join(err, json.Unmarshal(content, &message)) != nil || !yield(message) {
-				return
-			}
-			silence.Reset(watchSilenceMax)
+		if f.stop(); c.feeds.byResource[resource] == f {
+			delete(c.feeds.byResource, resource)
 		}
 	}
+}
+
+func (c *Client) startFeed(resource string) *feed {
+	ctx, stop := context.WithCancel(c.open)
+	f := &feed{observers: map[*observer]struct{}{}, stop: stop}
+	w := watcher{client: c, resource: resource, publish: func(result observation) {
+		c.feeds.mu.Lock()
+		defer c.feeds.mu.Unlock()
+		f.last = &result
+		for o := range f.observers {
+			o.push(result)
+		}
+	}}
+	go w.run(ctx)
+	return f
 }

@@ -59,6 +59,7 @@ func (c *Client) keep(lease *Lease) error {
 	}
 	c.claims.Add(1)
 	c.leases[lease] = struct{}{}
+	c.resources[lease.resource]++
 	return nil
 }
 
@@ -67,8 +68,17 @@ func (c *Client) forget(lease *Lease) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.leases, lease)
+	if c.resources[lease.resource]--; c.resources[lease.resource] == 0 {
+		delete(c.resources, lease.resource)
+	}
 	c.cluster.removeLease()
 	c.claims.Done()
+}
+
+func (c *Client) holds(resource string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.resources[resource] > 0
 }
 
 func (c *Client) held() []*Lease {
@@ -90,8 +100,8 @@ func (c *Client) visitBy(moment clock.Moment) {
 	}
 }
 
-// renewer is the goroutine that renews all leases, and ends those whose validity has run out. It never waits for an
-// answer.
+// renewer is the goroutine that renews all leases, gives notice, and ends the leases whose validity has run out. It
+// never waits for an answer.
 func (c *Client) renewer() {
 	for timer := time.NewTimer(never); ; {
 		select {
@@ -123,11 +133,15 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 	for _, l := range c.held() {
 		l.mu.Lock()
 		if left := l.remaining(now); left > 0 {
-			wait := l.schedule.sendAt.Remaining(now)
 			next = min(next, left)
-			if wait == 0 || wait < l.ttl/12 && l.schedule.latest == nil {
+			if l.notice == nil {
+				next = min(next, left-l.noticePeriod, l.renewUntil.Remaining(now))
+			}
+			switch wait := l.schedule.sendAt.Remaining(now); {
+			case l.renewUntil.Remaining(now) == 0:
+			case wait == 0 || wait < l.ttl/12 && l.schedule.latest == nil:
 				soon = append(soon, l)
-			} else {
+			default:
 				next = min(next, wait)
 			}
 		}
@@ -172,7 +186,7 @@ func (c *Client) renew(r *renewal) {
 		request.RequestIDs, limit = append(request.RequestIDs, l.requestID), max(limit, min(l.ttl, attemptMax))
 	}
 	sent := clock.Now()
-	fault := r.link.post(c.open, leaseService+"Renew", r.clusterID, limit, request, &response)
+	fault := r.link.post(c.open, leaseService.path+"Renew", r.clusterID, limit, request, &response)
 	if fault == nil && len(response.Results) != len(r.leases) {
 		fault = newError("OUTCOME_UNKNOWN", "%s sent %d results for %d leases",
 			r.link.node, len(response.Results), len(r.leases))

@@ -186,8 +186,10 @@ func write(t *testing.T, folder, name, content string) string {
 
 // A relay passes TCP connections to a node, as a balancer does.
 type relay struct {
-	address string
-	dropped atomic.Int64 // bytes
+	address    string
+	dropped    atomic.Int64           // bytes
+	open       atomic.Int64           // sockets; a connection has two
+	loseAnswer atomic.Pointer[string] // the next answer with this text closes its connection instead
 
 	mu      sync.Mutex
 	target  string
@@ -220,9 +222,16 @@ func startRelay(t *testing.T, target string) *relay {
 }
 
 func (r *relay) pass(from, to net.Conn, number int) {
+	r.open.Add(1)
+	defer r.open.Add(-1)
 	defer from.Close()
 	for buffer := make([]byte, 4096); ; {
 		count, err := from.Read(buffer)
+		if text := r.loseAnswer.Load(); text != nil && strings.Contains(string(buffer[:count]), *text) {
+			r.loseAnswer.Store(nil)
+			to.Close()
+			return
+		}
 		r.mu.Lock()
 		isSilent := number < r.silent
 		r.mu.Unlock()
@@ -252,4 +261,22 @@ func (r *relay) switchTo(target string) {
 	for _, socket := range r.sockets {
 		socket.Close()
 	}
+}
+
+// A syncBuffer collects a log.
+type syncBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (b *syncBuffer) Write(line []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(line)
+}
+
+func (b *syncBuffer) contains(words string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return strings.Contains(b.text.String(), words)
 }

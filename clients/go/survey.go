@@ -1,6 +1,7 @@
 package leasehold
 
 import (
+	"cmp"
 	"net"
 	"slices"
 	"time"
@@ -59,10 +60,9 @@ func (c *cluster) lookUp(name *name) {
 
 // ask records the status of a node. It prefers the leader, because other nodes must forward each request to it.
 func (c *cluster) ask(name *name, n *node) {
-	var answer statusResponse
 	began, link := time.Now(), n.link(callLane)
 	silence := time.AfterFunc(surveyGapMin/2, func() { link.timedOut(surveyGapMin / 2) })
-	failure := link.post(c.ctx, statusMethod, "", connectTimeout, struct{}{}, &answer)
+	answer, failure := c.status(link)
 	silence.Stop()
 	took := time.Since(began)
 	switch {
@@ -100,6 +100,18 @@ func (c *cluster) ask(name *name, n *node) {
 		}
 		c.learn(answer, isLeader)
 	}
+}
+
+// status makes one Status call. For a store, ClusterID is the id of its database.
+func (c *cluster) status(l *link) (answer statusResponse, failure *Error) {
+	if c.service == leaseService {
+		failure = l.post(c.ctx, statusMethod, "", connectTimeout, struct{}{}, &answer)
+		return answer, failure
+	}
+	request := map[string]bool{"onlyDatabaseId": true}
+	var store struct{ DatabaseID string }
+	failure = l.post(c.ctx, c.service.path+"Status", "", connectTimeout, request, &store)
+	return statusResponse{ClusterID: cmp.Or(store.DatabaseID, "0")}, failure
 }
 
 // learn adds the members that a node has listed. Only the leader's list removes members, because the list of another

@@ -1,6 +1,6 @@
 package leasehold
 
-// The messages of proto/leasehold/lease/v1 in proto3 JSON, with the fields that this client uses. Rare answers have
+// The messages of proto/leasehold in proto3 JSON, with the fields that this client uses. Rare answers have
 // no tags, because encoding/json also finds a field whose name differs in case.
 
 import (
@@ -9,9 +9,31 @@ import (
 	"time"
 )
 
+// A service has the names that differ between lease nodes and stores.
+type service struct {
+	path     string // of its methods
+	server   string
+	group    string // the thing that all its servers must have in common
+	conflict string // the reason of the error if they do not
+	setting  string // the field of Config with its addresses
+	variable string // the default of that field
+}
+
+var (
+	leaseService = &service{
+		path: "/leasehold.lease.v1.LeaseService/", server: "lease node", group: "cluster", conflict: "OTHER_CLUSTER",
+		setting: "Config.Endpoints", variable: "LEASEHOLD_ENDPOINTS",
+	}
+	storeService = &service{
+		path: "/leasehold.store.v1.StoreService/", server: "store", group: "database", conflict: "WRONG_DATABASE",
+		setting: "Config.Stores", variable: "LEASEHOLD_STORE",
+	}
+)
+
 const (
-	leaseService = "/leasehold.lease.v1.LeaseService/"
 	statusMethod = "/leasehold.lease.v1.ClusterService/Status"
+	// The largest page that the servers allow.
+	pageSize = 1_000
 )
 
 // A duration is written in seconds, such as "1.500s".
@@ -28,15 +50,16 @@ func (d *duration) UnmarshalText(text []byte) error {
 }
 
 type acquireRequest struct {
-	Resource  string   `json:"resource"`
-	Holder    string   `json:"holder"`
-	RequestID []byte   `json:"requestId"`
-	TTL       duration `json:"ttl"`
-	Wait      duration `json:"wait,omitempty"`
-	Kind      string   `json:"kind,omitempty"`
-	Slots     int      `json:"slots,omitempty"`
-	LockDelay duration `json:"lockDelay,omitempty"`
-	Note      string   `json:"note,omitempty"`
+	Resource    string   `json:"resource"`
+	Holder      string   `json:"holder"`
+	RequestID   []byte   `json:"requestId"`
+	TTL         duration `json:"ttl"`
+	Wait        duration `json:"wait,omitempty"`
+	Kind        string   `json:"kind,omitempty"`
+	Slots       int      `json:"slots,omitempty"`
+	LockDelay   duration `json:"lockDelay,omitempty"`
+	Note        string   `json:"note,omitempty"`
+	HoldAtLeast duration `json:"holdAtLeast,omitempty"`
 }
 
 type acquireResponse struct {
@@ -74,6 +97,10 @@ type cancelRequest struct {
 	WorkStopped bool   `json:"workStopped"`
 }
 
+type cancelResponse struct {
+	WasLive bool `json:"wasLive"`
+}
+
 type setNoteRequest struct {
 	RequestID []byte `json:"requestId"`
 	Note      string `json:"note"`
@@ -85,11 +112,27 @@ type getRequest struct {
 }
 
 type getResponse struct {
-	State struct {
-		Lease       *wireLease
-		OtherLeases []wireLease
-	}
+	State    resourceState
 	Revision uint64 `json:",string"`
+}
+
+type resourceState struct {
+	Resource             string
+	Lease                *wireLease
+	OtherLeases          []wireLease
+	Holders, QueueLength int `json:",string"`
+	LockDelayEndsIn      duration
+}
+
+type listRequest struct {
+	Prefix    string `json:"prefix,omitempty"`
+	PageSize  int    `json:"pageSize,omitempty"`
+	PageToken string `json:"pageToken,omitempty"`
+}
+
+type listResponse struct {
+	Resources     []resourceState
+	NextPageToken string
 }
 
 type watchRequest struct {
@@ -99,6 +142,7 @@ type watchRequest struct {
 }
 
 type watchResponse struct {
+	Error  *wireError // only in the envelope that ends the stream
 	Events []struct {
 		Kind, LeaseKind, Holder, Note string
 		Token                         uint64 `json:",string"`
@@ -108,6 +152,32 @@ type watchResponse struct {
 type statusResponse struct {
 	ClusterID, Role string
 	Members         []struct{ ClientAddress string }
+}
+
+// A storeRequest has the fields of the store's Write, Get and List. Each method uses some of them.
+type storeRequest struct {
+	Resource   string           `json:"resource"`
+	Token      uint64           `json:"token,string,omitempty"`
+	ClusterID  string           `json:"clusterId,omitempty"`
+	Proof      []byte           `json:"proof,omitempty"`
+	DatabaseID string           `json:"databaseId"`
+	Sequence   uint64           `json:"sequence,string,omitempty"`
+	Mutations  []map[string]any `json:"mutations,omitempty"`
+	Key        string           `json:"key,omitempty"`
+	listRequest
+}
+
+type storeResponse struct {
+	Revision      uint64 `json:",string"`
+	Entry         wireEntry
+	Entries       []wireEntry
+	NextPageToken string
+}
+
+type wireEntry struct {
+	Key            string
+	Value          []byte
+	Version, Token uint64 `json:",string"`
 }
 
 type wireError struct {

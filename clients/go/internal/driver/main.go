@@ -17,11 +17,14 @@ import (
 )
 
 type request struct {
-	ID, Of, Slots       int
-	Op, Resource, Note  string
-	Shared              bool
-	TTL, Wait, Duration time.Duration // in milliseconds
-	LockDelay           time.Duration `json:"lock_delay"`
+	ID, Of, Slots               int
+	Op, Resource, Note, Prefix  string
+	Resources                   []string
+	Shared                      bool
+	TTL, Wait, Notice, Duration time.Duration // in milliseconds
+	LockDelay                   time.Duration `json:"lock_delay"`
+	MaxHold                     time.Duration `json:"max_hold"`
+	HoldAtLeast                 time.Duration `json:"hold_at_least"`
 }
 
 type object = map[string]any
@@ -48,6 +51,10 @@ func main() {
 			var ctx context.Context
 			ctx, cancels[r.ID] = context.WithCancel(context.Background())
 			go acquire(ctx, r)
+		case "acquire_all":
+			go acquireAll(r)
+		case "list":
+			go list(r)
 		case "cancel":
 			cancels[r.Of]()
 			answer(r, object{}, nil)
@@ -66,15 +73,20 @@ func main() {
 	}
 }
 
-func acquire(ctx context.Context, r request) {
+func (r request) options() leasehold.Options {
 	options := leasehold.Options{
 		TTL: r.TTL * time.Millisecond, Wait: r.Wait * time.Millisecond, LockDelay: r.LockDelay * time.Millisecond,
-		Shared: r.Shared, Slots: r.Slots, Note: r.Note,
+		Notice: r.Notice * time.Millisecond, MaxHold: r.MaxHold * time.Millisecond,
+		HoldAtLeast: r.HoldAtLeast * time.Millisecond, Shared: r.Shared, Slots: r.Slots, Note: r.Note,
 	}
 	if r.Wait < 0 {
 		options.Wait = leasehold.Forever
 	}
-	lease, err := client.Acquire(ctx, r.Resource, options)
+	return options
+}
+
+func acquire(ctx context.Context, r request) {
+	lease, err := client.Acquire(ctx, r.Resource, r.options())
 	if err != nil {
 		answer(r, nil, err)
 		return
@@ -87,8 +99,35 @@ func acquire(ctx context.Context, r request) {
 	if slot, ok := lease.Slot(); ok {
 		fields["slot"] = slot
 	}
+	// Both calls read the clock. After the answer, they could do the work that the library must do by itself.
+	notice, lost := lease.Context().Done(), lease.Lost()
 	answer(r, fields, nil)
-	context.AfterFunc(lease.Context(), func() { write(object{"event": "lost", "of": r.ID}) })
+	<-notice
+	write(object{"event": "notice", "of": r.ID, "remaining": lease.Remaining().Milliseconds()})
+	<-lost
+	write(object{"event": "lost", "of": r.ID})
+}
+
+func acquireAll(r request) {
+	set, err := client.AcquireAll(context.Background(), r.Resources, r.options())
+	if err != nil {
+		answer(r, nil, err)
+		return
+	}
+	var tokens []string
+	for _, lease := range set.Leases() {
+		tokens = append(tokens, strconv.FormatUint(lease.Token(), 10))
+	}
+	answer(r, object{"tokens": tokens}, nil)
+}
+
+func list(r request) {
+	resources, err := client.List(context.Background(), r.Prefix)
+	names := []string{}
+	for _, resource := range resources {
+		names = append(names, resource.Name)
+	}
+	answer(r, object{"resources": names}, err)
 }
 
 func useLease(r request) {
@@ -97,6 +136,8 @@ func useLease(r request) {
 	case "check":
 		err := lease.Check()
 		answer(r, object{"remaining": lease.Remaining().Milliseconds()}, err)
+	case "should_stop":
+		answer(r, object{"should_stop": lease.Context().Err() != nil}, nil)
 	case "release":
 		answer(r, object{}, lease.Release(ctx))
 	case "abandon":
@@ -110,7 +151,10 @@ func useLease(r request) {
 
 func observe(r request) {
 	for holder, err := range client.Observe(context.Background(), r.Resource) {
-		if err != nil {
+		if errors.Is(err, leasehold.ErrUnavailable) {
+			write(object{"event": "unavailable", "of": r.ID, "message": err.Error()})
+			continue
+		} else if err != nil {
 			log.Print(err)
 			return
 		}

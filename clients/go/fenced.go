@@ -1,0 +1,217 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"strconv"
+)
+
+// A Mutation is a change of one key, for [FencedStore.Write]. A key has 1 to 1,024 bytes of UTF-8, and a value at most
+// 1 MiB.
+type Mutation struct {
+	operation string
+	key       string
+	value     []byte
+	expected  *uint64
+}
+
+// Put returns a mutation that sets a value.
+func Put(key string, value []byte) Mutation {
+	return Mutation{operation: "put", key: key, value: value}
+}
+
+// Delete returns a mutation that removes a key. A missing key is no error.
+func Delete(key string) Mutation { return Mutation{operation: "delete", key: key} }
+
+// Append returns a mutation that adds bytes to the end of a value, and creates a missing key.
+func Append(key string, value []byte) Mutation {
+	return Mutation{operation: "append", key: key, value: value}
+}
+
+// Expecting returns the mutation with a condition: the key must have this [Entry.Version], or must not exist if version
+// is 0. Otherwise the whole write fails with [ErrVersionMismatch].
+func (m Mutation) Expecting(version uint64) Mutation {
+	m.expected = &version
+	return m
+}
+
+// toWire copies the value, because an attempt can outlive its call.
+func (m Mutation) toWire() (map[string]any, error) {
+	if m.operation == "" {
+		return nil, badField("a mutation", "the zero value", "the result of leasehold.Put, Delete or Append")
+	}
+	change := map[string]string{"key": m.key}
+	if len(m.value) > 0 {
+		change["value"] = base64.StdEncoding.EncodeToString(m.value)
+	}
+	message := map[string]any{m.operation: change}
+	if m.expected != nil {
+		message["expectedVersion"] = strconv.FormatUint(*m.expected, 10)
+	}
+	return message, checkText("the key", m.key)
+}
+
+// A FencedStore reads and writes the keys of one resource, and sends a fencing token with each request. Once the store
+// has seen a larger token, each call fails with [ErrStaleToken]. Each slot has its own keys, and a shared lease allows
+// only reads. It is safe for concurrent use.
+type FencedStore struct {
+	store *Store
+	lease *Lease       // nil for a grant that was passed on
+	grant func() Grant // a function, because a renewal can bring a new proof
+}
+
+// Fenced returns the handle for the keys of a lease. It works after notice, and fails with [ErrLost] once the lease is
+// over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
+func (s *Store) Fenced(lease *Lease) *FencedStore { return &FencedStore{s, lease, lease.Grant} }
+
+// FencedBy returns the handle for a token that was passed on. Its writes have no numbers, because other processes may
+// use the same token. So the client retries a write only if it was surely not applied.
+//
+// An error has the reason BAD_FIELD.
+func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
+	switch _, err := hex.DecodeString(grant.Proof); {
+	case grant.FencedAs == "":
+		return nil, badField("Grant.FencedAs", "empty", "the name of a resource or slot, as Lease.Grant sets it")
+	case grant.Token == 0:
+		return nil, badField("Grant.Token", 0, "1 or more, as Lease.Grant sets it")
+	case err != nil:
+		return nil, badField("Grant.Proof", "not hex", "nothing, or hex digits, as Lease.Grant sets them")
+	}
+	return &FencedStore{store: s, grant: func() Grant { return grant }}, nil
+}
+
+// Get is like [Store.Get], but the store refuses smaller tokens from now on. So no earlier holder can change the value
+// after the read, which makes read-modify-write safe.
+func (f *FencedStore) Get(ctx context.Context, key string) (Entry, error) {
+	if err := f.check(); err != nil {
+		return Entry{}, err
+	}
+	return f.store.get(ctx, f.request(), key)
+}
+
+// List is like [Store.List], with the protection of [FencedStore.Get].
+func (f *FencedStore) List(ctx context.Context, prefix string) ([]Entry, error) {
+	if err := f.check(); err != nil {
+		return nil, err
+	}
+	return f.store.list(ctx, f.request(), prefix)
+}
+
+// Put is [FencedStore.Write] with one [Put].
+func (f *FencedStore) Put(ctx context.Context, key string, value []byte) (version uint64, err error) {
+	return f.Write(ctx, Put(key, value))
+}
+
+// Delete is [FencedStore.Write] with one [Delete].
+func (f *FencedStore) Delete(ctx context.Context, key string) (version uint64, err error) {
+	return f.Write(ctx, Delete(key))
+}
+
+// Append is [FencedStore.Write] with one [Append].
+func (f *FencedStore) Append(ctx context.Context, key string, value []byte) (version uint64, err error) {
+	return f.Write(ctx, Append(key, value))
+}
+
+// Write applies up to 1,000 mutations atomically, and returns the new version of the changed keys. Without mutations,
+// it only makes the store refuse smaller tokens.
+//
+// After [ErrUnavailable], [ErrClosed] or the error of ctx, the write may have been applied, or may still be. With
+// [Store.Fenced], it is never applied after a later write. After every other error, the data is unchanged.
+func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version uint64, err error) {
+	request, err := f.writeRequest(mutations...)
+	if err != nil {
+		return 0, err
+	}
+	write := &call{method: "Write"}
+	if f.lease == nil {
+		write.mayRetry = func() bool { return write.unsettled == 0 }
+		return f.send(ctx, write, request)
+	}
+	select {
+	case f.lease.writing <- struct{}{}:
+		defer func() { <-f.lease.writing }()
+	case <-ctx.Done():
+		return 0, cmp.Or(f.check(), interrupted(ctx, nil))
+	}
+	if err := f.check(); err != nil {
+		return 0, err
+	}
+	f.lease.sequence++
+	request.Sequence = f.lease.sequence
+	write.mayRetry = func() bool { return f.check() == nil }
+	return f.send(ctx, write, request)
+}
+
+// Once calls work, unless the store has recorded this run as done. It reports whether it has called work. The run is a
+// name such as a date, and its record is the key "once/" followed by run.
+//
+// Work that fails is not recorded. If the process dies between the work and the record, the next holder does the work
+// again. So work must return an error if it stops early.
+func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Context) error) (hasRun bool, err error) {
+	key := "once/" + run
+	record, err := f.writeRequest(Put(key, []byte("done")))
+	if err != nil {
+		return false, err
+	}
+	if entry, err := f.Get(ctx, key); err != nil || entry.Version != 0 {
+		return false, err
+	}
+	if err := f.check(); err != nil {
+		return false, err
+	}
+	if err := work(ctx); err != nil {
+		return true, err
+	}
+	// The record is sent even after a loss, because the store accepts it until the next holder has looked for it. It
+	// needs no sequence, because repeating it does no harm.
+	record.Proof = f.request().Proof
+	_, err = f.send(context.WithoutCancel(ctx), &call{method: "Write"}, record)
+	return true, err
+}
+
+// check only lets a call fail early. The store's check of the token is the one that protects the data.
+func (f *FencedStore) check() error {
+	if f.lease == nil {
+		return nil
+	}
+	return f.lease.Check()
+}
+
+func (f *FencedStore) request() storeRequest {
+	grant := f.grant()
+	proof, _ := hex.DecodeString(grant.Proof) // It comes from a lease, or has passed FencedBy.
+	return storeRequest{Resource: grant.FencedAs, Token: grant.Token, ClusterID: grant.ClusterID, Proof: proof}
+}
+
+func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) {
+	request := f.request()
+	if f.grant().Shared {
+		return request, badField("the lease", "shared",
+			"an exclusive lease or a slot, because a shared lease allows only reads")
+	}
+	for _, mutation := range mutations {
+		message, err := mutation.toWire()
+		if err != nil {
+			return request, err
+		}
+		request.Mutations = append(request.Mutations, message)
+	}
+	return request, nil
+}
+
+// send runs a write. It returns a refusal only if no attempt can have been applied.
+func (f *FencedStore) send(ctx context.Context, write *call, request storeRequest) (uint64, error) {
+	response, err := f.store.send(ctx, write, request)
+	switch failure, isOwn := err.(*Error); {
+	case !isOwn || failure.Is(ErrClosed):
+	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
+	// These refusals use up the sequence, so all attempts get the same answer.
+	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
+		err = newError("OUTCOME_UNKNOWN", "a write got no answer, and its retry was refused: %s", failure.Message)
+	case write.unsettled == 0 && failure.isFault():
+		err = cmp.Or(f.check(), err)
+	}
+	return response.Revision, err
+}

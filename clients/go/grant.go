@@ -1,0 +1,48 @@
+package leasehold
+
+import (
+	"encoding/hex"
+	"os"
+	"regexp"
+	"strconv"
+)
+
+// A Grant is a token that is passed on to another process, for [Store.FencedBy]. It cannot renew or end its lease, and
+// does not know whether the lease is valid. Its JSON is the same in the libraries for all languages.
+type Grant struct {
+	FencedAs  string `json:"fenced_as"` // see [Lease.FencedAs]
+	Token     uint64 `json:"token"`
+	ClusterID string `json:"cluster_id"` // may be empty, unless the store checks proofs
+	Proof     string `json:"proof"`      // [Lease.Proof] in hex; keep it out of logs
+	Shared    bool   `json:"shared"`     // a shared lease allows only reads
+}
+
+// Grant returns the data that another process needs to write under this lease.
+func (l *Lease) Grant() Grant {
+	return Grant{l.fencedAs, l.token, l.clusterID, hex.EncodeToString(l.Proof()), l.options.Shared}
+}
+
+var slotSuffix = regexp.MustCompile(`#[0-9]+$`)
+
+// GrantFromEnv returns the grant of the "leasehold lock" that runs this process. A script may also set only
+// LEASEHOLD_RESOURCE and LEASEHOLD_TOKEN. Without these two, the error has the reason BAD_FIELD.
+func GrantFromEnv() (Grant, error) {
+	const advice = "; set it, or run this program under `leasehold lock`"
+	resource, digits := os.Getenv("LEASEHOLD_RESOURCE"), os.Getenv("LEASEHOLD_TOKEN")
+	if resource == "" {
+		return Grant{}, badField("LEASEHOLD_RESOURCE", "empty", "the name of a resource"+advice)
+	}
+	token, err := strconv.ParseUint(digits, 10, 64)
+	if err != nil || token == 0 {
+		return Grant{}, badField("LEASEHOLD_TOKEN", strconv.Quote(digits), "a fencing token"+advice)
+	}
+	grant := Grant{
+		FencedAs: resource, Token: token,
+		ClusterID: os.Getenv("LEASEHOLD_CLUSTER_ID"), Proof: os.Getenv("LEASEHOLD_PROOF"),
+	}
+	// If a script has set another resource, these variables belong to an outer "leasehold lock".
+	if fencedAs := os.Getenv("LEASEHOLD_FENCED_AS"); slotSuffix.ReplaceAllString(fencedAs, "") == resource {
+		grant.FencedAs, grant.Shared = fencedAs, os.Getenv("LEASEHOLD_KIND") == "shared"
+	}
+	return grant, nil
+}

@@ -1,0 +1,111 @@
+package leaseholdtest
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+)
+
+const (
+	takeOverTimeout = time.Minute
+	pollInterval    = 10 * time.Millisecond
+)
+
+// A resourceState is the output of "leasehold get".
+type resourceState struct {
+	claim       // the oldest lease
+	Slots       int
+	OtherLeases []claim `json:"other_leases"`
+	LockDelays  []claim `json:"lock_delays"`
+	Queue       []claim
+	QueueLength int `json:"queue_length"`
+}
+
+type claim struct {
+	Holder string
+	Token  json.Number
+}
+
+// TakeOver ends the leases and lock-delays of a resource by force, and returns the lease of a rival. The store has seen
+// the rival's token, so it refuses the old one. Release the lease to let the application go on.
+//
+// As after a long pause, the old holder does not know of its loss. It finds out with its next renewal, within a third
+// of its ttl. Clients that already wait get the lease and lose it in turn, because the rival cannot overtake them. Of
+// a semaphore, the rival gets the lowest free slot.
+//
+// TakeOver calls [testing.T.Fatal] if it fails.
+func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
+	c.t.Helper()
+	name := "rival/" + rand.Text()
+	rival := c.newClient(leasehold.Config{Endpoints: []string{c.node}, Holder: name})
+	first := c.read(resource)
+	// A lease can end by itself before it is forced. So this error matters only if the rival gets no lease.
+	var forceErr error
+	if first.Slots > 0 {
+		forceErr = c.forceRelease(resource, first, name) // The rival could get a free slot without a wait.
+	}
+	var lease *leasehold.Lease
+	options := leasehold.Options{Wait: takeOverTimeout, Slots: first.Slots}
+	acquired := make(chan error, 1)
+	go func() {
+		var err error
+		lease, err = rival.Acquire(c.t.Context(), resource, options)
+		acquired <- err
+	}()
+	for {
+		select {
+		case err := <-acquired:
+			if err != nil {
+				c.must(errors.Join(err, forceErr))
+			}
+			_, err = c.Store.Fenced(lease).Write(c.t.Context())
+			c.must(err)
+			return lease
+		case <-time.After(pollInterval):
+		}
+		// The rival queues first, so that the old holder cannot return before it. A long queue may hide the rival.
+		state, isRival := c.read(resource), func(waiter claim) bool { return waiter.Holder == name }
+		if slices.ContainsFunc(state.Queue, isRival) || state.QueueLength > len(state.Queue) {
+			forceErr = c.forceRelease(resource, state, name)
+		}
+	}
+}
+
+func (c *Cluster) read(resource string) (state resourceState) {
+	c.t.Helper()
+	output, err := c.run("get", "--", resource)
+	c.must(err)
+	c.must(json.Unmarshal(output, &state))
+	return state
+}
+
+// forceRelease ends the leases and lock-delays in state, except the rival's.
+func (c *Cluster) forceRelease(resource string, state resourceState, rival string) (failures error) {
+	for _, lease := range slices.Concat([]claim{state.claim}, state.OtherLeases, state.LockDelays) {
+		if lease.Token != "" && lease.Holder != rival {
+			_, err := c.run("force-release", "--token", lease.Token.String(), "--work-stopped",
+				"--reason", "a test takes over", "--", resource)
+			failures = errors.Join(failures, err)
+		}
+	}
+	return failures
+}
+
+// run returns the JSON output of a CLI command, which bypasses the relay.
+func (c *Cluster) run(arguments ...string) ([]byte, error) {
+	command := exec.Command(c.binary, append([]string{"--output", "json"}, arguments...)...)
+	var log bytes.Buffer
+	command.Env, command.Stderr = append(command.Environ(), "LEASEHOLD_ENDPOINTS="+c.node), &log
+	output, err := command.Output()
+	if err != nil {
+		return nil, fmt.Errorf("%v: %w: %s%s", command, err, output, &log)
+	}
+	return output, nil
+}

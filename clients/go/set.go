@@ -1,0 +1,140 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+)
+
+// A LeaseSet has the leases of [Client.AcquireAll]. It is safe for concurrent use.
+type LeaseSet struct {
+	leases []*Lease
+	ctx    context.Context
+}
+
+// AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] counts for
+// all of them together, and a repeated name counts once.
+//
+// The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients take
+// their resources in byte order. After an error, the unused leases end without a lock-delay.
+func (c *Client) AcquireAll(ctx context.Context, resources []string, options Options) (*LeaseSet, error) {
+	if len(resources) == 0 {
+		return nil, badField("the number of resources", 0, "at least 1")
+	}
+	leases, err := c.acquireAll(ctx, slices.Compact(slices.Sorted(slices.Values(resources))), options)
+	if err != nil {
+		return nil, err
+	}
+	return &LeaseSet{leases, withLeases(context.Background(), leases...)}, nil
+}
+
+// acquireAll returns a lease without notice for each resource.
+func (c *Client) acquireAll(ctx context.Context, resources []string, options Options) ([]*Lease, error) {
+	err := options.check()
+	for _, resource := range resources {
+		err = cmp.Or(err, checkText("the resource", resource))
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	isOpen := c.open.Err() == nil
+	if isOpen {
+		c.claims.Add(1)
+		defer c.claims.Done()
+	}
+	c.mu.Unlock()
+	if !isOpen {
+		return nil, closed()
+	}
+	ctx, unbind := bind(ctx, c.open)
+	defer unbind()
+
+	for began := time.Now(); ; {
+		leases, err := c.acquireEach(ctx, resources, options, began)
+		if err == nil && handOverAll(leases) {
+			return leases, nil
+		}
+		_ = endAll(ctx, leases, (*Lease).discard) // Without an answer, the releases go on in the background.
+		if err != nil {
+			return nil, err
+		}
+		// A lease got notice during the wait for another. The client starts again, because the order must hold.
+		if limit := cmp.Or(options.Wait, c.config.Timeout); time.Since(began) >= limit {
+			return nil, newError("WAIT_OVER", "%q were not held together within %v", resources, limit)
+		}
+	}
+}
+
+// acquireEach also returns the leases that it has got before an error.
+func (c *Client) acquireEach(
+	ctx context.Context, resources []string, options Options, began time.Time,
+) (leases []*Lease, err error) {
+	for _, resource := range resources {
+		lease, err := c.acquire(ctx, resource, options, max(options.Wait-time.Since(began), 0))
+		if err != nil {
+			return leases, err
+		}
+		leases = append(leases, lease)
+	}
+	return leases, nil
+}
+
+func handOverAll(leases []*Lease) bool {
+	for _, lease := range leases {
+		if !lease.handOver() {
+			return false
+		}
+	}
+	return true
+}
+
+// endAll ends the leases concurrently, so that they share one timeout.
+func endAll(ctx context.Context, leases []*Lease, end func(*Lease, context.Context) error) error {
+	failures := make([]error, len(leases))
+	var running sync.WaitGroup
+	for i, lease := range leases {
+		running.Add(1)
+		go func() {
+			defer running.Done()
+			failures[i] = end(lease, ctx)
+		}()
+	}
+	running.Wait()
+	return errors.Join(failures...)
+}
+
+// Leases returns the leases, in byte order of their resources.
+func (s *LeaseSet) Leases() []*Lease { return slices.Clone(s.leases) }
+
+// Get returns the lease on a resource, or nil if the set has none.
+func (s *LeaseSet) Get(resource string) *Lease {
+	for _, lease := range s.leases {
+		if lease.resource == resource {
+			return lease
+		}
+	}
+	return nil
+}
+
+// Check returns nil if all leases are valid now, and otherwise the first error of [Lease.Check].
+func (s *LeaseSet) Check() error {
+	for _, lease := range s.leases {
+		if err := lease.Check(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Context returns a context that ends as soon as the [Lease.Context] of one lease does, with the same cause.
+func (s *LeaseSet) Context() context.Context { return s.ctx }
+
+// Release calls [Lease.Release] for all leases, and joins their errors.
+func (s *LeaseSet) Release(ctx context.Context) error { return endAll(ctx, s.leases, (*Lease).Release) }
+
+// Abandon calls [Lease.Abandon] for all leases, and joins their errors.
+func (s *LeaseSet) Abandon(ctx context.Context) error { return endAll(ctx, s.leases, (*Lease).Abandon) }

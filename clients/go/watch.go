@@ -1,0 +1,165 @@
+package leasehold
+
+import (
+	"context"
+	"encoding/binary"
+	"io"
+	"net/http"
+	"time"
+)
+
+// After this much silence, the node of a watch is stuck, because a watch reports its progress every 5 s.
+const watchSilenceMax = 12 * time.Second
+
+// A watcher follows one resource across failures, and publishes the results for Observe.
+type watcher struct {
+	client   *Client
+	resource string
+	publish  func(observation)
+
+	last     *observation // nil before the first
+	deadline time.Time    // for the next working watch
+	node     *node        // of the last watch
+}
+
+// run returns when ctx ends, or after it has published a final error.
+func (w *watcher) run(ctx context.Context) {
+	w.restartTimeout()
+	for faults := 1; ; faults++ {
+		began := time.Now()
+		fault := detailsOf(w.follow(ctx))
+		switch {
+		case ctx.Err() != nil:
+			return
+		case !fault.Is(ErrUnavailable):
+			w.report(observation{err: fault})
+			return
+		case !time.Now().Before(w.deadline):
+			failure := newError(fault.Reason, "the observer cannot follow %s: %s", w.resource, fault.Message)
+			failure.Metadata = fault.Metadata
+			w.report(observation{err: failure})
+			w.restartTimeout()
+		case time.Since(began) > time.Second:
+			faults = 1
+		}
+		sleep(ctx, backoff(faults, fault))
+	}
+}
+
+func (w *watcher) restartTimeout() { w.deadline = time.Now().Add(w.client.config.Timeout) }
+
+// timeout returns the limit for a request. It is never very short, because a timeout would then hide the real cause.
+func (w *watcher) timeout() time.Duration {
+	return max(time.Until(w.deadline), w.client.config.Timeout/10)
+}
+
+// report publishes each error, and each holder that differs from the last result.
+func (w *watcher) report(result observation) {
+	if w.last == nil || *w.last != result {
+		w.last = &result
+		w.publish(result)
+	}
+}
+
+// follow reads the resource, and watches it on the same node until the watch ends. Each call begins at another node,
+// because a node can answer reads while it has no room for a watch.
+func (w *watcher) follow(ctx context.Context) error {
+	if err := w.client.gets.enter(ctx, "Get", w.timeout()); err != nil {
+		return err
+	}
+	read, err := w.client.get(ctx, w.resource, w.timeout(), w.node)
+	w.client.gets.leave()
+	if err != nil {
+		return err
+	}
+	w.node = read.link.node
+	var current observation
+	if lease := read.response.State.Lease; lease != nil && isExclusive(lease.Kind) {
+		current.holder = *lease.holder()
+	}
+	// After an error, a holder announces the recovery. So it must wait for the first message of the watch.
+	if w.last == nil || w.last.err == nil {
+		w.report(current)
+	}
+	request, hasWorked := watchRequest{w.resource, read.response.Revision, true}, false
+	fault := read.link.watch(ctx, read.clusterID, request, w.timeout(), func(message watchResponse) {
+		if !hasWorked {
+			hasWorked = true
+			w.report(current)
+		}
+		w.reportEvents(message)
+	})
+	if hasWorked {
+		w.restartTimeout()
+	}
+	if fault.Is(ErrUnavailable) {
+		return fault
+	}
+	// A refusal such as REVISION_NOT_RETAINED is not final. The next read meets every refusal that is.
+	return newError("UNREACHABLE", "%s has refused the watch: %s", w.node, fault.Message)
+}
+
+func (w *watcher) reportEvents(message watchResponse) {
+	for _, event := range message.Events {
+		if event.Token == 0 || !isExclusive(event.LeaseKind) {
+			continue
+		}
+		switch event.Kind {
+		case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
+			w.report(observation{holder: Holder{Name: event.Holder, Token: event.Token, Note: event.Note}})
+		case "EVENT_KIND_RELEASED", "EVENT_KIND_EXPIRED":
+			w.report(observation{})
+		}
+	}
+}
+
+// watch passes the messages of a watch to receive, and returns why the watch has ended. The timeout is for the first
+// message.
+func (l *link) watch(
+	ctx context.Context, clusterID string, request watchRequest, timeout time.Duration, receive func(watchResponse),
+) (failure *Error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timeout = min(timeout, watchSilenceMax)
+	silence := time.AfterFunc(timeout, cancel)
+	defer func() {
+		if silence.Stop(); ctx.Err() != nil {
+			failure = l.node.silence(timeout)
+		}
+		l.finished(false)
+	}()
+	content := encode(request)
+	envelope := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(content))), content...)
+	header := http.Header{"Content-Type": {"application/connect+json"}}
+	body, failure := l.send(ctx, leaseService.path+"Watch", clusterID, header, envelope)
+	if failure != nil {
+		return failure
+	}
+	defer body.Close()
+	for {
+		message, failure := l.readEnvelope(body)
+		if failure != nil {
+			return failure
+		}
+		receive(message)
+		timeout = watchSilenceMax
+		silence.Reset(timeout)
+	}
+}
+
+// readEnvelope reads one message of a stream: a byte of flags, the length in four bytes, and the JSON.
+func (l *link) readEnvelope(body io.Reader) (message watchResponse, failure *Error) {
+	var head [5]byte
+	if _, err := io.ReadFull(body, head[:]); err != nil {
+		return message, l.node.broken(err)
+	}
+	content := io.LimitReader(body, int64(binary.BigEndian.Uint32(head[1:])))
+	switch failure = l.read(io.NopCloser(content), &message); {
+	case failure != nil:
+	case message.Error != nil:
+		failure = l.node.refused(message.Error)
+	case head[0] != 0:
+		failure = newError("UNREACHABLE", "%s has ended the watch", l.node)
+	}
+	return message, failure
+}
