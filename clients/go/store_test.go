@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	leasehold "example.com/leasehold/clients/go"
 )
@@ -135,6 +136,15 @@ func TestStoresOfTwoDatabasesAreNeverUsedTogether(t *testing.T) {
 	lease := acquire(t, client, resource, leasehold.Options{})
 	must(t, errorOf(store.Fenced(lease).Put(t.Context(), "a", nil)))
 	relays[0].switchTo(other)
+	waitFor(t, "a refusal of the other store", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		_, err := store.Get(ctx, resource, "a")
+		if err == nil {
+			t.Fatal("the other database has answered")
+		}
+		return strings.Contains(err.Error(), "database")
+	})
 	relays[1].switchTo(own)
 	if entry, err := store.Get(t.Context(), resource, "a"); err != nil || entry.Token != lease.Token() {
 		t.Fatalf("got %v and %v", entry, err)
