@@ -11,31 +11,41 @@ While `Lease.check` succeeds, the cluster has granted the resource to no conflic
 paused right after a check, and then write too late. So send `Lease.token` with every write, and let the storage refuse
 old tokens. `Store` does that, and so does the fence for PostgreSQL.
 
-`AsyncClient` and `AsyncStore` are the same for asyncio.
+`AsyncClient` and `AsyncStore` are the same for asyncio. `leasehold_client.testing` has a cluster for your tests.
 """
 
-from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncStore
-from ._blocking import Client, FencedStore, Lease, Store
-from ._errors import Error, Held, LeaseLost, Refused, StaleToken, Unavailable
-from ._shared import Holder
+from ._arguments import Options
+from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncStore
+from ._blocking import Client, FencedStore, Lease, LeaseSet, Store
+from ._errors import Error, Held, LeaseLost, Refused, StaleToken, Unavailable, VersionMismatch
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, grant_from_environment
 
 __all__ = [
     "Acquisition",
     "AsyncClient",
     "AsyncFencedStore",
     "AsyncLease",
+    "AsyncLeaseSet",
     "AsyncStore",
     "Client",
+    "Entry",
     "Error",
     "FencedStore",
+    "Grant",
     "Held",
     "Holder",
     "Lease",
     "LeaseLost",
+    "LeaseSet",
+    "Mutation",
+    "Options",
     "Refused",
+    "ResourceStatus",
     "StaleToken",
     "Store",
     "Unavailable",
+    "VersionMismatch",
+    "grant_from_environment",
 ]
 
 # Tracebacks and `help` then show the public names.

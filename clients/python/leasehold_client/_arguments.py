@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
 import reprlib
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import TypeAlias
+from typing import TypeAlias, TypedDict
 
 Duration: TypeAlias = float | timedelta
 File: TypeAlias = str | os.PathLike[str]
@@ -34,6 +35,36 @@ def seconds(name: str, value: object, expected: str = "seconds or a timedelta") 
     return number
 
 
+def texts(name: str, value: object, expected: str) -> list[str]:
+    if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
+        raise wrong_type(name, value, expected)
+    return [text(f"{name}[{at}]", item) for at, item in enumerate(value)]
+
+
+def time_limit(timeout: Duration | None) -> float:
+    return math.inf if timeout is None else seconds("timeout", timeout)
+
+
+def integer(name: str, value: object, least: int, most: int = 2**64 - 1) -> int:
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise wrong_type(name, value, "an int")
+    if not least <= value <= most:
+        raise ValueError(f"{name}: got {value}, expected {least} to {most:,}")
+    return value
+
+
+def flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise wrong_type(name, value, "True or False")
+    return value
+
+
+def known_keys(name: str, given: Iterable[str], allowed: Iterable[str]) -> None:
+    for key in given:
+        if key not in allowed:
+            raise TypeError(f"{name}: got {key!r}, expected one of {', '.join(allowed)}")
+
+
 def _file(name: str, value: object) -> str | None:
     if value is None:
         return os.environ.get(f"LEASEHOLD_{name.upper()}") or None
@@ -48,9 +79,7 @@ def addresses(name: str, value: str | Iterable[str] | None, variable: str) -> li
         raise ValueError(f'no {name} given: pass "HOST:PORT,..." or set {variable}')
     if isinstance(value, str):
         return [address.strip() for address in value.split(",")]
-    if isinstance(value, bytes) or not isinstance(value, Iterable):
-        raise wrong_type(name, value, '"HOST:PORT,..." or a list of "HOST:PORT"')
-    return [text(f"{name}[{at}]", address) for at, address in enumerate(value)]
+    return texts(name, value, '"HOST:PORT,..." or a list of "HOST:PORT"')
 
 
 class Settings:
@@ -60,12 +89,14 @@ class Settings:
         self,
         addresses: list[str],
         timeout: Duration,
-        ca: File | None,
-        cert: File | None,
-        key: File | None,
-        bearer_file: File | None,
+        ca: File | None = None,
+        cert: File | None = None,
+        key: File | None = None,
+        bearer_file: File | None = None,
+        cluster_id: str = "",
     ) -> None:
         self.addresses = addresses
+        self.cluster_id = text("cluster_id", cluster_id)
         self.timeout = seconds("timeout", timeout)
         self.ca = _file("ca", ca)
         self.cert = _file("cert", cert)
@@ -83,32 +114,36 @@ class Settings:
             raise ValueError("cert and key belong together: give both, or none")
 
 
-class Request:
-    """The arguments of an acquire."""
+class Options(TypedDict, total=False):
+    """The keyword arguments of `acquire`, `acquire_all` and `locked`. `Client.acquire` describes them."""
 
-    def __init__(
-        self,
-        resource: str,
-        ttl: Duration | None,
-        wait: Duration,
-        shared: bool,
-        slots: int | None,
-        lock_delay: Duration,
-        note: str,
-    ) -> None:
-        self.resource = text("resource", resource)
-        self.ttl = None if ttl is None else seconds("ttl", ttl)
-        self.wait = seconds("wait", wait, "seconds or a timedelta, or math.inf to wait for ever")
-        self.shared = shared
-        self.slots = slots
-        self.lock_delay = seconds("lock_delay", lock_delay)
-        self.note = text("note", note)
-        if not isinstance(shared, bool):
-            raise wrong_type("shared", shared, "True or False")
-        if slots is not None:
-            if isinstance(slots, bool) or not isinstance(slots, int):
-                raise wrong_type("slots", slots, "an int or None")
-            if not 1 <= slots <= 1_000_000:
-                raise ValueError(f"slots: got {slots}, expected 1 to 1,000,000")
-            if shared:
-                raise ValueError("got shared and slots, expected only one: a lease is shared, or it holds a slot")
+    ttl: Duration | None
+    wait: Duration
+    shared: bool
+    slots: int | None
+    lock_delay: Duration
+    hold_at_least: Duration
+    notice: Duration | None
+    max_hold: Duration | None
+    note: str
+
+
+class Request:
+    """Checked `Options`, with their defaults."""
+
+    def __init__(self, options: Options) -> None:
+        def optional_seconds(name: str) -> float | None:
+            return None if options.get(name) is None else seconds(name, options.get(name))
+
+        known_keys("option", options, Options.__annotations__)
+        self.ttl = optional_seconds("ttl")
+        self.wait = seconds("wait", options.get("wait", 0), "seconds or a timedelta, or math.inf to wait for ever")
+        self.shared = flag("shared", options.get("shared", False))
+        self.slots = None if options.get("slots") is None else integer("slots", options["slots"], 1, 1_000_000)
+        self.lock_delay = seconds("lock_delay", options.get("lock_delay", 0))
+        self.hold_at_least = seconds("hold_at_least", options.get("hold_at_least", 0))
+        self.notice = optional_seconds("notice")
+        self.max_hold = optional_seconds("max_hold")
+        self.note = text("note", options.get("note", ""))
+        if self.shared and self.slots:
+            raise ValueError("got shared and slots, expected only one: a lease is shared, or it holds a slot")

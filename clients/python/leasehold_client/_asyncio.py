@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
+from contextvars import ContextVar
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from . import _native
-from ._arguments import Duration, Request, text
-from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseStore, Holder, logging_failure
+from . import _decorator, _native
+from ._arguments import Duration, Options, Request, text, time_limit
+from ._block import AsyncBlock
+from ._native import Call
+from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
 from ._waiting import complete
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+P = ParamSpec("P")
+T = TypeVar("T")
+AnyOwner = TypeVar("AnyOwner", bound=Owner)
+
+_current: ContextVar[AsyncLease] = ContextVar("lease")
 
 
 class AsyncClient(BaseClient):
@@ -18,17 +31,7 @@ class AsyncClient(BaseClient):
     Every call can be cancelled at any time.
     """
 
-    def acquire(
-        self,
-        resource: str,
-        *,
-        ttl: Duration | None = None,
-        wait: Duration = 0,
-        shared: bool = False,
-        slots: int | None = None,
-        lock_delay: Duration = 0,
-        note: str = "",
-    ) -> Acquisition:
+    def acquire(self, resource: str, **options: Unpack[Options]) -> Acquisition[AsyncLease]:
         """Acquires a lease, with the arguments and errors of `Client.acquire`. Use it with `async with` or `await`.
 
             async with client.acquire("jobs/report", wait=600) as lease:
@@ -36,14 +39,44 @@ class AsyncClient(BaseClient):
 
         A cancellation ends the claim, even if the cluster has just granted it.
         """
-        return Acquisition(self._acquire(Request(resource, ttl, wait, shared, slots, lock_delay, note)))
+        return Acquisition(_take(self._acquire(resource, options), AsyncLease))
 
-    async def _acquire(self, request: Request) -> AsyncLease:
-        return AsyncLease(await complete(self._native.acquire(request)))
+    def acquire_all(self, resources: Iterable[str], **options: Unpack[Options]) -> Acquisition[AsyncLeaseSet]:
+        """Acquires all resources or none. See `Client.acquire_all`. Use it with `async with` or `await`."""
+        return Acquisition(_take(self._acquire_all(resources, options), AsyncLeaseSet))
+
+    def locked(
+        self, resource: str | Callable[..., str], **options: Unpack[Options]
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+        """Returns a decorator that runs each call of an `async def` function under a lease. See `Client.locked`."""
+        request = Request(options)
+
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+            _decorator.check_function(function, is_async=True)
+            name = _decorator.naming(resource, function)
+
+            async def run(*args: P.args, **kwargs: P.kwargs) -> T:
+                call = self._native.acquire(name(*args, **kwargs), request)
+                async with Acquisition(_take(call, AsyncLease)) as lease:
+                    with _decorator.setting(_current, lease):
+                        return await function(*args, **kwargs)
+
+            return _decorator.wrap(function, run)
+
+        return decorate
+
+    @staticmethod
+    def current_lease() -> AsyncLease:
+        """Returns the lease of the innermost `locked` function in this task, or raises `LookupError`."""
+        return _decorator.current(_current)
 
     async def get(self, resource: str) -> list[Holder]:
         """Returns the holders of a resource. See `Client.get`."""
         return [Holder(*holder) for holder in await complete(self._native.get(text("resource", resource)))]
+
+    async def list(self, prefix: str = "") -> list[ResourceStatus]:
+        """Returns all resources in use whose names start with `prefix`. See `Client.list`."""
+        return statuses(await complete(self._native.list(text("prefix", prefix))))
 
     def observe(self, resource: str) -> AsyncIterator[Holder | None]:
         """Follows the holder of an exclusive lease, with `async for`. See `Client.observe`."""
@@ -59,12 +92,21 @@ class AsyncClient(BaseClient):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with logging_failure("a client's leases"):
+        with logging_failure("a client's leases", kind):
             await self.close()
 
 
+async def _take(call: Call[list[_native.Lease]], owner: type[AnyOwner]) -> AnyOwner:
+    try:
+        return owner(await complete(call))
+    except BaseException:
+        # A signal handler can also raise just after the grant.
+        _native.discard(call.result or [])
+        raise
+
+
 class _Observer(AsyncIterator[Holder | None]):
-    """Not a generator, because a cancelled step would end that."""
+    """Not a generator, because an error or a cancelled step would end that."""
 
     def __init__(self, native: _native.Observer) -> None:
         self._native = native
@@ -74,48 +116,51 @@ class _Observer(AsyncIterator[Holder | None]):
         return None if holder is None else Holder(*holder)
 
 
-class AsyncLease(BaseLease):
-    """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
-
-    A loss does not cancel the task that holds the lease. Call `check`, or await `wait_lost` beside the work.
-    """
+class _AsyncOwner(Owner, AsyncBlock):
+    async def wait_notice(self, timeout: Duration | None = None) -> bool:
+        """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first."""
+        return await complete(_native.wait_notice(self._natives, time_limit(timeout)))
 
     async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lease is lost or released, and returns True. Returns False if `timeout` passes first."""
-        return await complete(self._wait_lost(timeout))
-
-    async def set_note(self, note: str) -> None:
-        """Replaces the note that other clients see. See `Lease.set_note`."""
-        await complete(self._set_note(note))
+        return await complete(_native.wait_lost(self._natives, time_limit(timeout)))
 
     async def release(self) -> None:
         """Ends the lease without its lock-delay. See `Lease.release`. If cancelled, it goes on in the background."""
-        if call := self._end(work_stopped=True):
-            await complete(call)
+        await complete(_native.end(self._natives, work_stopped=True))
 
     async def abandon(self) -> None:
         """Like `release`, but the lock-delay applies. Use it if a request of the work may still be under way."""
-        if call := self._end(work_stopped=False):
-            await complete(call)
+        await complete(_native.end(self._natives, work_stopped=False))
 
-    async def __aenter__(self) -> AsyncLease:
+    async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if call := self._leave(kind):
-            with logging_failure(self.resource):
-                await complete(call)
+
+class AsyncLease(BaseLease, _AsyncOwner):
+    """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
+
+    Neither notice nor a loss cancels the holder's task. Call `should_stop`, or await `wait_notice` beside the work.
+    """
+
+    async def set_note(self, note: str) -> None:
+        """Replaces the note that other clients see. See `Lease.set_note`."""
+        await complete(self._native.set_note(text("note", note)))
 
 
-class Acquisition(Coroutine[Any, Any, AsyncLease]):
-    """The result of `AsyncClient.acquire`: a coroutine that also works with `async with`."""
+class AsyncLeaseSet(BaseLeaseSet[AsyncLease], _AsyncOwner):
+    """`LeaseSet` for asyncio."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, AsyncLease]) -> None:
+    _lease_class = AsyncLease
+
+
+class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyOwner]):
+    """The result of `AsyncClient.acquire` and `acquire_all`: a coroutine that also works with `async with`."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, AnyOwner]) -> None:
         self._coroutine = coroutine
 
-    def __await__(self) -> Generator[Any, None, AsyncLease]:
+    def __await__(self) -> Generator[Any, None, AnyOwner]:
         return self._coroutine.__await__()
 
     def send(self, value: Any, /) -> Any:
@@ -127,35 +172,71 @@ class Acquisition(Coroutine[Any, Any, AsyncLease]):
     def close(self) -> None:
         self._coroutine.close()
 
-    async def __aenter__(self) -> AsyncLease:
-        self._lease = await self._coroutine
-        return self._lease
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._lease.__aexit__(kind, error, traceback)
+    async def __aenter__(self) -> AnyOwner:
+        owner = await self._coroutine
+        self._natives = owner._natives
+        return owner
 
 
 class AsyncStore(BaseStore):
     """`Store` for asyncio."""
 
-    def fenced(self, lease: AsyncLease) -> AsyncFencedStore:
+    def fenced(self, lease: AsyncLease | Grant) -> AsyncFencedStore:
         """Returns the keys of the lease's resource or slot. Each request for them carries the lease's token."""
         return AsyncFencedStore(self, lease)
 
+    async def get(self, resource: str, key: str) -> bytes | None:
+        """Reads a value without a lease. Returns None if there is none. The holder can change it at any time."""
+        entry = await self.entry(resource, key)
+        return None if entry is None else entry.value
+
+    async def entry(self, resource: str, key: str) -> Entry | None:
+        """Like `get`, but with the version."""
+        row = await complete(self._native.get(text("resource", resource), text("key", key)))
+        return row and Entry(*row)
+
+    async def list(self, resource: str, prefix: str = "") -> list[Entry]:
+        """Reads all keys that start with `prefix`, without a lease."""
+        rows = await complete(self._native.list(text("resource", resource), text("prefix", prefix)))
+        return [Entry(*row) for row in rows]
+
 
 class AsyncFencedStore(BaseFencedStore):
-    """`FencedStore` for asyncio, with the same errors. A cancelled write may be applied, but not after a later one."""
+    """`FencedStore` for asyncio, with the same errors. A cancelled write may be applied, as after `Unavailable`."""
 
     async def get(self, key: str) -> bytes | None:
         """Returns a value, or None if there is none. No earlier holder can change it after this read."""
-        return await complete(self._get(key))
+        entry = await self.entry(key)
+        return None if entry is None else entry.value
 
-    async def put(self, key: str, value: bytes | str) -> None:
-        """Sets a value. A str is stored as UTF-8."""
-        await complete(self._put(key, value))
+    async def entry(self, key: str) -> Entry | None:
+        """Like `get`, but with the version."""
+        row = await complete(self._native.get(text("key", key)))
+        return row and Entry(*row)
 
-    async def delete(self, key: str) -> None:
-        """Removes a key, if it exists."""
-        await complete(self._delete(key))
+    async def list(self, prefix: str = "") -> list[Entry]:
+        """Like `entry`, for all keys that start with `prefix`."""
+        return [Entry(*row) for row in await complete(self._native.list(text("prefix", prefix)))]
+
+    async def put(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
+        """Sets a value, and returns its version. `Mutation` describes the arguments."""
+        return await self.write(Mutation.put(key, value, expected_version=expected_version))
+
+    async def append(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
+        """Adds bytes to the end of a value, and returns its version."""
+        return await self.write(Mutation.append(key, value, expected_version=expected_version))
+
+    async def delete(self, key: str, *, expected_version: int | None = None) -> int:
+        """Removes a key, if it exists. Returns the version of this write."""
+        return await self.write(Mutation.delete(key, expected_version=expected_version))
+
+    async def write(self, *mutations: Mutation) -> int:
+        """Applies all mutations or none. Returns the new version of the changed keys."""
+        return await complete(self._write(mutations))
+
+    async def once(self, run: str, work: Callable[[], Awaitable[object]]) -> bool:
+        """Awaits `work()`, unless the store has recorded this run as done. See `FencedStore.once`."""
+        if record := await complete(self._native.once(text("run", run))):
+            await work()
+            await complete(record)
+        return record is not None

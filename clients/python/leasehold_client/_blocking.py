@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
 from types import TracebackType
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from . import _native
-from ._arguments import Duration, Request, text
-from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseStore, Holder, logging_failure
+from . import _decorator, _native
+from ._arguments import Duration, Options, Request, text, time_limit
+from ._block import Block
+from ._native import Call
+from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
 from ._waiting import block_on
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+P = ParamSpec("P")
+T = TypeVar("T")
+AnyOwner = TypeVar("AnyOwner", bound=Owner)
+
+_current: ContextVar[Lease] = ContextVar("lease")
 
 
 class Client(BaseClient):
@@ -20,17 +34,7 @@ class Client(BaseClient):
     Leaving `with` closes the client. A program that releases its leases need not close it.
     """
 
-    def acquire(
-        self,
-        resource: str,
-        *,
-        ttl: Duration | None = None,
-        wait: Duration = 0,
-        shared: bool = False,
-        slots: int | None = None,
-        lock_delay: Duration = 0,
-        note: str = "",
-    ) -> Lease:
+    def acquire(self, resource: str, **options: Unpack[Options]) -> Lease:
         """Acquires a lease, and renews it in the background until it is released or lost.
 
             with client.acquire("jobs/report", wait=600) as lease:
@@ -46,12 +50,18 @@ class Client(BaseClient):
             resource: The name to lock, such as "jobs/report".
             ttl: How long the lease lasts without a renewal, so how long others wait for a dead holder. It does not
                 limit the work. Default: 30 s, or the cluster's `ttl_max` if that is less.
-            wait: How long to wait in the queue, which is first come, first served. 0 fails at once if the resource
-                is held. `math.inf` waits for ever, also while the cluster cannot be reached.
+            wait: How long to wait in the queue, which is first come, first served. The default, 0, fails at once if
+                the resource is held. `math.inf` waits for ever, also while the cluster cannot be reached.
             shared: Asks for a lease for reading. Any number of clients can hold one, but never beside a writer.
             slots: Asks for one of this many slots, as of a semaphore. All clients should name the same count.
             lock_delay: How long the resource stays closed after the lease has ended in any way but a release. This
                 gives late writes time to arrive at data that cannot check tokens.
+            hold_at_least: Keeps the resource closed until this long after the grant, even after a release. Then a
+                short job runs on only one of the hosts that start it. Not allowed with `wait` or `shared`.
+            notice: The holder gets notice when only this much of the validity is left: see `Lease.should_stop`.
+                Default: a tenth of the ttl. At most a third.
+            max_hold: A limit for work that hangs. This long after the call returns, the holder gets notice and the
+                renewals stop. The lease stays valid for the rest of its ttl. Default: no limit.
             note: A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
 
         Raises:
@@ -60,14 +70,46 @@ class Client(BaseClient):
             Unavailable: The cluster gave no definite answer in time.
             ValueError: An argument is not allowed.
         """
-        call = self._native.acquire(Request(resource, ttl, wait, shared, slots, lock_delay, note))
-        try:
-            return Lease(block_on(call))
-        except BaseException:
-            # A signal handler can also raise just after the grant.
-            if call.result:
-                call.result.end(work_stopped=True)
-            raise
+        return _take(self._acquire(resource, options), Lease)
+
+    def acquire_all(self, resources: Iterable[str], **options: Unpack[Options]) -> LeaseSet:
+        """Acquires all resources or none, with the options and errors of `acquire`. `wait` counts for all together.
+
+        Each client takes the resources in byte order of their names, so two such calls cannot deadlock.
+        """
+        return _take(self._acquire_all(resources, options), LeaseSet)
+
+    def locked(
+        self, resource: str | Callable[..., str], **options: Unpack[Options]
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        """Returns a decorator that runs each call of a function in `with self.acquire(resource, **options)`.
+
+            @client.locked("account/{account_id}", wait=60)
+            def pay(account_id, amount):
+                write(amount, token=client.current_lease().token)
+
+        `resource` is a format string over the function's parameters, or a function with the same parameters. Put this
+        decorator below that of a task queue. Generators are refused, because they run after their call has returned.
+        """
+        request = Request(options)
+
+        def decorate(function: Callable[P, T]) -> Callable[P, T]:
+            _decorator.check_function(function, is_async=False)
+            name = _decorator.naming(resource, function)
+
+            def run(*args: P.args, **kwargs: P.kwargs) -> T:
+                call = self._native.acquire(name(*args, **kwargs), request)
+                with _take(call, Lease) as lease, _decorator.setting(_current, lease):
+                    return _decorator.finished(function(*args, **kwargs))
+
+            return _decorator.wrap(function, run)
+
+        return decorate
+
+    @staticmethod
+    def current_lease() -> Lease:
+        """Returns the lease of the innermost `locked` function in this thread or greenlet, or raises `LookupError`."""
+        return _decorator.current(_current)
 
     def get(self, resource: str) -> list[Holder]:
         """Returns the holders of a resource, oldest first and at most 101. The list is empty if there is none.
@@ -78,14 +120,19 @@ class Client(BaseClient):
         """
         return [Holder(*holder) for holder in block_on(self._native.get(text("resource", resource)))]
 
+    def list(self, prefix: str = "") -> list[ResourceStatus]:
+        """Returns all resources in use whose names start with `prefix`, in byte order. Raises the errors of `get`."""
+        return statuses(block_on(self._native.list(text("prefix", prefix))))
+
     def observe(self, resource: str) -> Iterator[Holder | None]:
         """Follows the holder of an exclusive lease, such as the leader of an election.
 
         The endless iterator first yields the current holder, or None if there is none. Then it waits for each change:
         another holder, another note, or None. After a long outage it skips to the current holder.
 
-        The iterator raises the errors of `get`. After the first result, it waits out an outage without an error, and
-        logs it like `acquire`.
+        The iterator raises the errors of `get`. `Unavailable` means that it could not follow for the client's
+        `timeout`, so the last holder may be out of date. Go on with the same iterator: it raises again after each
+        further `timeout`, and yields the current holder after the outage.
         """
         return _Observer(self._native.observe(text("resource", resource)))
 
@@ -105,8 +152,17 @@ class Client(BaseClient):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        with logging_failure("a client's leases"):
+        with logging_failure("a client's leases", kind):
             self.close()
+
+
+def _take(call: Call[list[_native.Lease]], owner: type[AnyOwner]) -> AnyOwner:
+    try:
+        return owner(block_on(call))
+    except BaseException:
+        # A signal handler can also raise just after the grant.
+        _native.discard(call.result or [])
+        raise
 
 
 class _Observer(Iterator[Holder | None]):
@@ -118,7 +174,36 @@ class _Observer(Iterator[Holder | None]):
         return None if holder is None else Holder(*holder)
 
 
-class Lease(BaseLease):
+class _BlockingOwner(Owner, Block):
+    def wait_notice(self, timeout: Duration | None = None) -> bool:
+        """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first.
+
+            while not lease.wait_notice(timeout=5):
+                lead()
+        """
+        return block_on(_native.wait_notice(self._natives, time_limit(timeout)))
+
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lease is lost or released, and returns True. Returns False if `timeout` passes first."""
+        return block_on(_native.wait_lost(self._natives, time_limit(timeout)))
+
+    def release(self) -> None:
+        """Ends the lease, and says that its work has stopped. So the next holder need not wait for the lock-delay.
+
+        The lease is lost from the start of this call. A repeated release reports a loss only if the first one did.
+
+        Raises:
+            LeaseLost: The lease had ended in another way, so a part of the work may have run without it.
+            Unavailable: The cluster gave no answer in time. The client keeps trying until the lease has expired.
+        """
+        block_on(_native.end(self._natives, work_stopped=True))
+
+    def abandon(self) -> None:
+        """Like `release`, but the lock-delay applies. Use it if a request of the work may still be under way."""
+        block_on(_native.end(self._natives, work_stopped=False))
+
+
+class Lease(BaseLease, _BlockingOwner):
     """A lease from `Client.acquire`. Any thread can use it.
 
     Leaving `with` ends the lease:
@@ -127,17 +212,10 @@ class Lease(BaseLease):
     * If the lease was lost meanwhile, it raises `LeaseLost`, because a part of the block ran without the lease.
     * After an exception, it abandons the lease and lets the exception pass.
 
-    Garbage collection and the exit of the program end no lease, because its work may go on. A lease that the program
-    leaves behind expires after its ttl. In a forked child, the lease is lost, and ending it there sends nothing.
+    Keep this object while the work runs. After its garbage collection, the client logs a warning and stops renewing.
+    The lease then expires after its ttl, as it does after the exit of the program. It is not released, because the
+    work may go on. In a forked child, the lease is lost, and ending it there sends nothing.
     """
-
-    def wait_lost(self, timeout: Duration | None = None) -> bool:
-        """Waits until the lease is lost or released, and returns True. Returns False if `timeout` passes first.
-
-            while not lease.wait_lost(timeout=5):
-                lead()
-        """
-        return block_on(self._wait_lost(timeout))
 
     def set_note(self, note: str) -> None:
         """Replaces the note that other clients see. An empty text removes it.
@@ -146,33 +224,16 @@ class Lease(BaseLease):
             LeaseLost: The lease is over.
             Unavailable: The cluster gave no answer in time. The note may still be set.
         """
-        block_on(self._set_note(note))
+        block_on(self._native.set_note(text("note", note)))
 
-    def release(self) -> None:
-        """Ends the lease, and says that its work has stopped. So the next holder need not wait for the lock-delay.
 
-        The lease is lost from the start of this call. If it was lost or released before, the call does nothing.
+class LeaseSet(BaseLeaseSet[Lease], _BlockingOwner):
+    """The leases from `Client.acquire_all`: a mapping from each resource to its `Lease`, in byte order.
 
-        Raises:
-            Unavailable: The cluster gave no answer in time. The client keeps trying until the lease has expired.
-        """
-        if call := self._end(work_stopped=True):
-            block_on(call)
+    The set has notice, or is lost, as soon as one lease is. `with`, `release` and `abandon` end all leases.
+    """
 
-    def abandon(self) -> None:
-        """Like `release`, but the lock-delay applies. Use it if a request of the work may still be under way."""
-        if call := self._end(work_stopped=False):
-            block_on(call)
-
-    def __enter__(self) -> Lease:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if call := self._leave(kind):
-            with logging_failure(self.resource):
-                block_on(call)
+    _lease_class = Lease
 
 
 class Store(BaseStore):
@@ -181,28 +242,76 @@ class Store(BaseStore):
     Threads and forked children can share it, like a `Client`.
     """
 
-    def fenced(self, lease: Lease) -> FencedStore:
+    def fenced(self, lease: Lease | Grant) -> FencedStore:
         """Returns the keys of the lease's resource or slot. Each request for them carries the lease's token."""
         return FencedStore(self, lease)
+
+    def get(self, resource: str, key: str) -> bytes | None:
+        """Reads a value without a lease. Returns None if there is none. The holder can change it at any time."""
+        entry = self.entry(resource, key)
+        return None if entry is None else entry.value
+
+    def entry(self, resource: str, key: str) -> Entry | None:
+        """Like `get`, but with the version."""
+        row = block_on(self._native.get(text("resource", resource), text("key", key)))
+        return row and Entry(*row)
+
+    def list(self, resource: str, prefix: str = "") -> list[Entry]:
+        """Reads all keys that start with `prefix`, without a lease."""
+        rows = block_on(self._native.list(text("resource", resource), text("prefix", prefix)))
+        return [Entry(*row) for row in rows]
 
 
 class FencedStore(BaseFencedStore):
     """Reads and writes under one lease, from `Store.fenced`. Writes keep their order. A shared lease can only read.
 
+    This object keeps its lease from being garbage collected.
+
     Each method can raise:
         StaleToken: The store has seen a newer lease. Nothing was written.
+        VersionMismatch: A key does not have its `expected_version`. Nothing was written.
         LeaseLost: The client already knows that the lease is over. Nothing was written.
-        Unavailable: No answer came in time. A write may still be applied, but never after a later one.
+        Unavailable: No answer came in time. A write may still be applied, but never after a later one. Under a
+            `Grant` it can also be applied after a later one, unless it has an `expected_version`.
     """
 
     def get(self, key: str) -> bytes | None:
         """Returns a value, or None if there is none. No earlier holder can change it after this read."""
-        return block_on(self._get(key))
+        entry = self.entry(key)
+        return None if entry is None else entry.value
 
-    def put(self, key: str, value: bytes | str) -> None:
-        """Sets a value. A str is stored as UTF-8."""
-        block_on(self._put(key, value))
+    def entry(self, key: str) -> Entry | None:
+        """Like `get`, but with the version."""
+        row = block_on(self._native.get(text("key", key)))
+        return row and Entry(*row)
 
-    def delete(self, key: str) -> None:
-        """Removes a key, if it exists."""
-        block_on(self._delete(key))
+    def list(self, prefix: str = "") -> list[Entry]:
+        """Like `entry`, for all keys that start with `prefix`."""
+        return [Entry(*row) for row in block_on(self._native.list(text("prefix", prefix)))]
+
+    def put(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
+        """Sets a value, and returns its version. `Mutation` describes the arguments."""
+        return self.write(Mutation.put(key, value, expected_version=expected_version))
+
+    def append(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
+        """Adds bytes to the end of a value, and returns its version."""
+        return self.write(Mutation.append(key, value, expected_version=expected_version))
+
+    def delete(self, key: str, *, expected_version: int | None = None) -> int:
+        """Removes a key, if it exists. Returns the version of this write."""
+        return self.write(Mutation.delete(key, expected_version=expected_version))
+
+    def write(self, *mutations: Mutation) -> int:
+        """Applies all mutations or none. Returns the new version of the changed keys."""
+        return block_on(self._write(mutations))
+
+    def once(self, run: str, work: Callable[[], object]) -> bool:
+        """Calls `work`, unless the store has recorded this run as done. Returns whether it called `work`.
+
+        `run` names one run of the job, such as its date. The record is the key "once/" followed by `run`. If `work`
+        raises, or the process dies before the record is written, the next holder does the work again.
+        """
+        if record := block_on(self._native.once(text("run", run))):
+            _decorator.finished(work())
+            block_on(record)
+        return record is not None

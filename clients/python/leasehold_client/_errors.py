@@ -1,6 +1,21 @@
-"""The exceptions. The native module raises them too."""
+"""The exceptions and warnings. The native module uses them too."""
 
 from __future__ import annotations
+
+import logging
+
+
+def warn(message: str, *values: object) -> None:
+    # No logger is created at the import, because `logging.config` disables the loggers that exist already.
+    logging.getLogger("leasehold_client").warning(message, *values)
+
+
+def warn_unreachable(resource: str) -> None:
+    warn(
+        "the lease on %s was garbage collected without a release, so it is no longer renewed and expires after its "
+        "ttl; use `with`, or keep the lease until you release it",
+        resource,
+    )
 
 
 class Error(Exception):
@@ -25,12 +40,17 @@ class Refused(Error):
 class Held(Refused):
     """The lease was not acquired, because the resource is not free.
 
-    The reason is "HELD" without a wait, "WAIT_OVER" after one, or "IN_LOCK_DELAY".
+    The reason is "HELD" without a wait, "WAIT_OVER" after one, or "IN_LOCK_DELAY". The metadata has "holder" and
+    "token" if this client may see them, and "same_client" if this client is the holder.
     """
 
 
 class StaleToken(Refused):
     """The store has seen the token of a newer lease. Nothing was written. Stop the work."""
+
+
+class VersionMismatch(Refused):
+    """A key does not have its `expected_version`. Nothing was written. Read the key again."""
 
 
 class Unavailable(Error):

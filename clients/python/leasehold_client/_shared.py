@@ -2,71 +2,43 @@
 
 from __future__ import annotations
 
-import logging
-import math
 import os
 import socket
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import partial
-from typing import Generic, Literal, NoReturn, TypeVar
+from typing import Literal, NoReturn, TypeVar
 
 from . import _arguments, _native
-from ._arguments import Duration, File, Settings, seconds, text, wrong_type
-from ._errors import Error, LeaseLost
+from ._arguments import Duration, File, Options, Request, Settings, text, texts, wrong_type
+from ._connection import Connection
+from ._errors import Error, LeaseLost, warn
 from ._native import Call
-
-Native = TypeVar("Native", _native.Client, _native.Store)
-
-os.register_at_fork(after_in_child=_native.count_fork)
-
-
-@dataclass(frozen=True)
-class Holder:
-    """A holder of a resource, when it was read. It may have lost its lease since.
-
-    Attributes:
-        name: The name that the holder gave itself, for people to read.
-        token: The fencing token of its lease.
-        note: Its text for other clients, such as its address. Empty if there is none.
-        slot: The number of its slot, or None for other kinds of leases.
-    """
-
-    name: str
-    token: int
-    note: str
-    slot: int | None
+from ._native import Lease as NativeLease
+from ._values import Grant, Holder, Mutation, ResourceStatus, checked_grant
 
 
 @contextmanager
-def logging_failure(ended: str) -> Iterator[None]:
-    """For the end of `with`, where an error would hide the result or the exception of the block."""
+def logging_failure(ended: str, passing: type[BaseException] | None) -> Iterator[None]:
+    """For the end of `with`. Raises only a loss, and only if that hides no exception of the block."""
     try:
         yield
+    except LeaseLost:
+        if passing is None:
+            raise
     except (Error, OSError) as error:
-        message = "the release of %s is not confirmed, so others may have to wait for the ttl: %s"
-        logging.getLogger("leasehold_client").warning(message, ended, error)
+        warn("the release of %s is not confirmed, so others may have to wait for the ttl: %s", ended, str(error))
 
 
-class _PerProcess(Generic[Native]):
-    """A native client that is created again in each forked child."""
-
-    def __init__(self, create: Callable[[], Native]) -> None:
-        self._create: Callable[[], Native] = create
-        self._by_process: dict[object, Native] = {_native.this_process(): create()}
-
-    def get(self) -> Native:
-        process = _native.this_process()
-        # No lock, because a fork could copy it while it is held. All threads get the same result of `setdefault`.
-        return self._by_process.get(process) or self._by_process.setdefault(process, self._create())
+def statuses(rows: list[_native._Status]) -> list[ResourceStatus]:
+    return [ResourceStatus(name, oldest and Holder(*oldest), holders, queue) for name, oldest, holders, queue in rows]
 
 
-def _create_client(settings: Settings, cluster_id: str, holder: str | None) -> _native.Client:
+def _create_client(holder: str | None, settings: Settings) -> _native.Client:
     if holder is None:
         host = "".join(letter for letter in socket.gethostname() if "!" <= letter <= "~")
         holder = f"{host[:60]}/{os.getpid()}/python"
-    return _native.Client(settings, cluster_id, holder)
+    return _native.Client(settings, holder)
 
 
 class BaseClient:
@@ -99,21 +71,48 @@ class BaseClient:
         Raises:
             ValueError: A setting is missing or not allowed, or a file cannot be used.
         """
-        endpoints = _arguments.addresses("endpoints", endpoints, "LEASEHOLD_ENDPOINTS")
-        settings = Settings(endpoints, timeout, ca, cert, key, bearer_file)
-        cluster_id = os.environ.get("LEASEHOLD_CLUSTER_ID", "") if cluster_id is None else cluster_id
-        holder = None if holder is None else text("holder", holder)
-        self._clients = _PerProcess(partial(_create_client, settings, text("cluster_id", cluster_id), holder))
+
+        def read_settings() -> Settings:
+            nodes = _arguments.addresses("endpoints", endpoints, "LEASEHOLD_ENDPOINTS")
+            cluster = os.environ.get("LEASEHOLD_CLUSTER_ID", "") if cluster_id is None else cluster_id
+            return Settings(nodes, timeout, ca, cert, key, bearer_file, cluster)
+
+        create = partial(_create_client, None if holder is None else text("holder", holder))
+        self._connection = Connection("node", create, read_settings, timeout)
 
     @property
     def _native(self) -> _native.Client:
-        return self._clients.get()
+        return self._connection.get()
+
+    def _acquire(self, resource: str, options: Options) -> Call[list[NativeLease]]:
+        return self._native.acquire(text("resource", resource), Request(options))
+
+    def _acquire_all(self, resources: Iterable[str], options: Options) -> Call[list[NativeLease]]:
+        return self._native.acquire_all(texts("resources", resources, "a list of names"), Request(options))
 
 
-class BaseLease:
-    def __init__(self, native: _native.Lease) -> None:
-        self._native = native
-        self._was_ended = False
+class Owner:
+    """The owner of one lease or several. A lease is renewed only while its native object exists."""
+
+    def __init__(self, natives: list[NativeLease]) -> None:
+        self._natives = natives
+
+    def should_stop(self) -> bool:
+        """Returns whether the holder has notice. If so, save the state of the work, and release.
+
+        Notice comes when at most `notice` of the validity is left, after `max_hold`, and with a loss or a release. It
+        is final. `check` and fenced writes work until the real end. This call reads the clock, and sends nothing.
+        """
+        return any(native.should_stop() for native in self._natives)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a lease cannot be copied or sent to another process: pass `lease.grant()` instead")
+
+
+class BaseLease(Owner):
+    @property
+    def _native(self) -> NativeLease:
+        return self._natives[0]
 
     @property
     def resource(self) -> str:
@@ -149,11 +148,12 @@ class BaseLease:
         return self._native.proof
 
     @property
-    def state(self) -> Literal["held", "uncertain", "lost"]:
+    def state(self) -> Literal["held", "uncertain", "stopping", "lost"]:
         """The state at this moment.
 
         "held": The lease is valid, and the cluster answers renewals.
         "uncertain": The lease is valid, but a renewal is unanswered. Finish current work, and start nothing new.
+        "stopping": The lease is valid, but the holder has notice. See `should_stop`.
         "lost": The lease is over for good. That includes a release.
         """
         return self._native.state()[0]
@@ -171,35 +171,42 @@ class BaseLease:
         Raises:
             LeaseLost: The lease has expired, has been released, or belongs to the parent of this process.
         """
-        if (loss := self._native.loss()) is not None:
-            message = f"the lease on {self.resource} is lost: {loss}"
-            raise LeaseLost(message, "LEASE_LOST", {"resource": self.resource, "token": str(self.token)})
-        return self.token
+        return self._native.check()
+
+    def grant(self) -> Grant:
+        """Returns the token as a dict, with which another process can write. Keep the lease until that one is done."""
+        return self._native.grant()
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} on {self.fenced_as!r}, token {self.token}, {self.state}>"
 
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a lease cannot be copied or sent to another process: pass its token and fenced_as instead")
 
-    def _wait_lost(self, timeout: Duration | None) -> Call[bool]:
-        return self._native.wait_lost(math.inf if timeout is None else seconds("timeout", timeout))
+AnyLease = TypeVar("AnyLease", bound=BaseLease)
 
-    def _set_note(self, note: str) -> Call[object]:
-        self.check()
-        return self._native.set_note(text("note", note))
 
-    def _end(self, *, work_stopped: bool) -> Call[object] | None:
-        self._was_ended = True
-        return self._native.end(work_stopped)
+class BaseLeaseSet(Owner, Mapping[str, AnyLease]):
+    _lease_class: type[AnyLease]
 
-    def _leave(self, error: type[BaseException] | None) -> Call[object] | None:
-        """Ends the lease at the end of `with`. Returns the call to wait for, if there is one."""
-        if error is None and not self._was_ended:
-            self.check()
-        call = self._end(work_stopped=error is None)
-        # The garbage collector closes generators and coroutines, and they must not wait then.
-        return None if error is GeneratorExit else call
+    def __init__(self, natives: list[NativeLease]) -> None:
+        super().__init__(natives)
+        self._leases = {native.resource: self._lease_class([native]) for native in natives}
+
+    def check(self) -> None:
+        """Raises `LeaseLost` unless all leases are valid now."""
+        for native in self._natives:
+            native.check()
+
+    def __getitem__(self, resource: str) -> AnyLease:
+        return self._leases[resource]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._leases)
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {list(self.values())}>"
 
 
 class BaseStore:
@@ -223,28 +230,34 @@ class BaseStore:
         Raises:
             ValueError: A setting is missing or not allowed, or a file cannot be used.
         """
-        addresses = _arguments.addresses("addresses", addresses, "LEASEHOLD_STORE")
-        self._stores = _PerProcess(partial(_native.Store, Settings(addresses, timeout, ca, cert, key, bearer_file)))
+
+        def read_settings() -> Settings:
+            stores = _arguments.addresses("addresses", addresses, "LEASEHOLD_STORE")
+            return Settings(stores, timeout, ca, cert, key, bearer_file)
+
+        self._connection = Connection("store", _native.Store, read_settings, timeout)
+
+    @property
+    def _native(self) -> _native.Store:
+        return self._connection.get()
 
 
 class BaseFencedStore:
-    def __init__(self, store: BaseStore, lease: BaseLease) -> None:
-        if not isinstance(lease, BaseLease):
-            raise wrong_type("lease", lease, "the lease that `acquire` returns, after `await` for an AsyncClient")
-        self._stores = store._stores
-        self._lease = lease
+    def __init__(self, store: BaseStore, lease: BaseLease | Grant) -> None:
+        if not isinstance(lease, (BaseLease, dict)):
+            expected = "the lease that `acquire` returns (after `await` for an AsyncClient), one of a set, or a Grant"
+            raise wrong_type("lease", lease, expected)
+        self._store = store
+        self._lease = lease if isinstance(lease, BaseLease) else checked_grant(lease)
 
-    def _get(self, key: str) -> Call[bytes | None]:
-        self._lease.check()
-        return self._stores.get().get(self._lease._native, text("key", key))
+    @property
+    def _native(self) -> _native.FencedStore:
+        if isinstance(self._lease, BaseLease):
+            return self._store._native.fenced(self._lease._native)
+        return self._store._native.fenced_by(self._lease)
 
-    def _put(self, key: str, value: bytes | str) -> Call[object]:
-        if not isinstance(value, (bytes, str)):
-            raise wrong_type("value", value, "bytes or a str")
-        self._lease.check()
-        value = value.encode() if isinstance(value, str) else value
-        return self._stores.get().put(self._lease._native, text("key", key), value)
-
-    def _delete(self, key: str) -> Call[object]:
-        self._lease.check()
-        return self._stores.get().delete(self._lease._native, text("key", key))
+    def _write(self, mutations: tuple[Mutation, ...]) -> Call[int]:
+        for at, mutation in enumerate(mutations):
+            if not isinstance(mutation, Mutation):
+                raise wrong_type(f"mutations[{at}]", mutation, "a Mutation, such as Mutation.put(key, value)")
+        return self._native.write(mutations)

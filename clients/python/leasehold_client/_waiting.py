@@ -1,75 +1,132 @@
-"""Waits for the calls of the native module.
+"""Waits for the calls of the native module. No call has a thread or a file of its own.
 
-A call is a Rust future. Python polls it, and in between waits for a pipe, which Rust writes to. So signal handlers,
-greenlets and asyncio work as with any other file. An exception during the wait drops the future, which cancels the
-request.
+A call is a Rust future, which Python polls. Between two polls, a thread sleeps on a condition variable. The tasks or
+greenlets of one event loop share a pipe instead, which Rust writes to. An exception during the wait drops the future,
+which cancels the request.
 """
 
 from __future__ import annotations
 
 import atexit
-import logging
 import select
-from typing import TYPE_CHECKING, TypeVar
+import sys
+import threading
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
+from ._errors import warn
 from ._native import Call, Inbox, finish, this_process
-
-if TYPE_CHECKING:
-    import asyncio
 
 T = TypeVar("T")
 
+# Python runs signal handlers only between two sleeps of the main thread.
+_MAIN_THREAD_SLEEP = 0.05
+_OTHER_THREAD_SLEEP = 3600
 
-def _poll(call: Call[T], inbox: Inbox, key: int) -> bool:
+
+def _poll(call: Call[T], inbox: Inbox | None) -> bool:
     """Returns whether the call is over. Logs its warning, because Rust's threads must not call Python."""
-    if call.poll(inbox, key):
+    if call.poll(inbox, id(call)):
         return True
     if warning := call.take_warning():
-        logging.getLogger("leasehold_client").warning("%s; still trying", warning)
+        warn("%s; still trying", warning)
     return False
 
 
-def _wait_until_readable(file: int) -> None:
-    if hasattr(select, "poll"):
-        poller = select.poll()
-        poller.register(file, select.POLLIN)
-        poller.poll()
-    else:
-        # eventlet removes `poll`. Its `select` also takes files above 1,023, unlike that of Python.
-        select.select([file], [], [])
+class _Waiters:
+    """The calls that wait in one event loop. The loop calls `wake` when the inbox is readable."""
+
+    def __init__(self) -> None:
+        self.inbox = Inbox()
+        self.wakers: dict[int, Callable[[], object]] = {}
+        # Removes the inbox from the loop. None while the loop does not watch it.
+        self.unwatch: Callable[[], object] | None = None
+
+    def wake(self, *_: object) -> None:
+        try:
+            keys = self.inbox.take()
+            # In a forked child, each inherited call wakes up and fails.
+            self._wake(list(self.wakers) if keys is None else keys)
+        except BaseException:
+            # A signal handler has raised, so keys may be lost.
+            self._wake(list(self.wakers))
+            raise
+
+    def _wake(self, keys: list[int]) -> None:
+        for key in keys:
+            if waker := self.wakers.get(key):
+                waker()
+
+
+# Weak, because a loop owns its waiters while it watches their inbox.
+_waiters: WeakValueDictionary[object, _Waiters] = WeakValueDictionary()
+
+
+def _waiters_of(loop: object) -> _Waiters:
+    place = (this_process(), id(loop))
+    return _waiters.get(place) or _waiters.setdefault(place, _Waiters())
+
+
+class _Gevent:
+    def __init__(self) -> None:
+        self.hub = self.greenlet = sys.modules["gevent"].get_hub()
+        self.semaphore: Any = import_module("gevent.lock").Semaphore
+
+    def watch(self, file: int, wake: Callable[..., None]) -> Callable[[], object]:
+        readable = 1
+        watcher = self.hub.loop.io(file, readable)
+        watcher.start(wake)
+        return lambda: (watcher.stop(), watcher.close())
+
+
+class _Eventlet:
+    def __init__(self) -> None:
+        self.hub = import_module("eventlet.hubs").get_hub()
+        self.greenlet = self.hub.greenlet
+        self.semaphore: Any = sys.modules["eventlet"].Semaphore
+
+    def watch(self, file: int, wake: Callable[..., None]) -> Callable[[], object]:
+        listener = self.hub.add(self.hub.READ, file, wake, wake, lambda: None)
+        return lambda: self.hub.remove(listener)
+
+
+def _greenlet_loop() -> _Gevent | _Eventlet | None:
+    """Returns this thread's event loop, if gevent or eventlet has patched `select`."""
+    library = select.select.__module__.partition(".")[0]
+    loop = _Gevent() if library == "gevent" else _Eventlet() if library == "eventlet" else None
+    # A signal handler can run in the loop's own greenlet, which cannot switch. It blocks the thread instead.
+    return loop if loop and loop.greenlet is not sys.modules["greenlet"].getcurrent() else None
+
+
+def _block_greenlet(call: Call[T], loop: _Gevent | _Eventlet) -> None:
+    waiters, woken = _waiters_of(loop.hub), loop.semaphore(0)
+    try:
+        waiters.wakers[id(call)] = woken.release
+        waiters.unwatch = waiters.unwatch or loop.watch(waiters.inbox.fileno(), waiters.wake)
+        while not _poll(call, waiters.inbox):
+            woken.acquire()
+    finally:
+        waiters.wakers.pop(id(call), None)
+        # A watched file would keep `gevent.wait()` from returning.
+        if not waiters.wakers and (unwatch := waiters.unwatch) is not None:
+            waiters.unwatch = None
+            unwatch()
 
 
 def block_on(call: Call[T]) -> T:
     """Blocks this thread or greenlet until the call is over."""
     try:
-        # Each call has its own pipe, so that threads, greenlets, signal handlers and forks share nothing.
-        inbox = Inbox()
-        while not _poll(call, inbox, 0):
-            _wait_until_readable(inbox.fileno())
-            inbox.take()
+        if loop := _greenlet_loop():
+            _block_greenlet(call, loop)
+        else:
+            is_main = threading.get_ident() == threading.main_thread().ident
+            while not _poll(call, None):
+                call.sleep(_MAIN_THREAD_SLEEP if is_main else _OTHER_THREAD_SLEEP)
         return call.result
     finally:
         call.cancel()
-
-
-class _Waiters:
-    """The calls that wait in one event loop. They share one pipe, because there can be thousands."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.inbox = Inbox()
-        self.futures: dict[int, asyncio.Future[None]] = {}
-        loop.add_reader(self.inbox.fileno(), self._wake)
-
-    def _wake(self) -> None:
-        for key in self.inbox.take():
-            future = self.futures.get(key)
-            if future is not None and not future.done():
-                future.set_result(None)
-
-
-# Weak, because the loop owns its waiters until it is closed.
-_waiters: WeakValueDictionary[object, _Waiters] = WeakValueDictionary()
 
 
 async def complete(call: Call[T]) -> T:
@@ -77,23 +134,25 @@ async def complete(call: Call[T]) -> T:
     # Not at the top, because asyncio imports ssl, which gevent must patch first.
     import asyncio
 
+    loop, woken = asyncio.get_running_loop(), asyncio.Event()
+    waiters = _waiters_of(loop)
     try:
-        loop, key = asyncio.get_running_loop(), id(call)
-        place = (this_process(), id(loop))
-        waiters = _waiters.get(place) or _waiters.setdefault(place, _Waiters(loop))
-        while not _poll(call, waiters.inbox, key):
-            waiters.futures[key] = loop.create_future()
-            try:
-                await waiters.futures[key]
-            finally:
-                del waiters.futures[key]
+        waiters.wakers[id(call)] = woken.set
+        if not waiters.unwatch:
+            loop.add_reader(waiters.inbox.fileno(), waiters.wake)
+            # The loop removes its readers when it is closed.
+            waiters.unwatch = lambda: None
+        while not _poll(call, waiters.inbox):
+            await woken.wait()
+            woken.clear()
         return call.result
     finally:
         call.cancel()
+        waiters.wakers.pop(id(call), None)
 
 
 @atexit.register
-def _finish() -> None:
+def flush() -> None:
     """Completes the releases and cancellations that are under way. Ends no lease, because daemon threads may work."""
     if call := finish():
         block_on(call)

@@ -1,10 +1,11 @@
-//! Rust futures that Python polls, and the pipe that says when to poll again.
+//! Rust futures that Python polls, and the wakers that say when to poll again.
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Condvar, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
@@ -12,7 +13,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::task::JoinSet;
 
-use crate::error::{Failure, to_python};
+use crate::error::Failure;
 use crate::process::{Local, Process, announce_exit};
 
 /// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
@@ -28,29 +29,38 @@ pub(crate) struct Call {
     running: Local<Mutex<Option<Running>>>,
     result: OnceLock<Py<PyAny>>,
     warning: Warning,
+    thread: Arc<ThreadWaker>,
 }
 
 impl Call {
-    pub(crate) fn new<T>(future: impl Future<Output = Result<T, Failure>> + Send + 'static) -> Self
+    pub(crate) fn new<T, E: Into<PyErr> + Send + 'static>(
+        future: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         Self::with_warning(Warning::default(), future)
     }
 
-    pub(crate) fn with_warning<T>(
+    pub(crate) fn with_warning<T, E: Into<PyErr> + Send + 'static>(
         warning: Warning,
-        future: impl Future<Output = Result<T, Failure>> + Send + 'static,
+        future: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         let future = async move {
             let result = future.await;
-            Box::new(move |py: Python<'_>| result.map_err(to_python)?.into_py_any(py)) as Conversion
+            Box::new(move |py: Python<'_>| result.map_err(Into::<PyErr>::into)?.into_py_any(py))
+                as Conversion
         };
         let future: Running = Box::pin(future);
-        Self { running: Local::new(Mutex::new(Some(future))), result: OnceLock::new(), warning }
+        Self {
+            running: Local::new(Mutex::new(Some(future))),
+            result: OnceLock::new(),
+            warning,
+            thread: Arc::default(),
+        }
     }
 
     /// For a future that uses the network itself. See [`as_task`].
@@ -64,13 +74,18 @@ impl Call {
     }
 }
 
+/// Python has checked that `seconds` is not negative. It may be infinite.
+pub(crate) fn duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+}
+
 /// Completes all deferred work. `None` if this process has no runtime.
 #[pyfunction]
 pub(crate) fn finish() -> Option<Call> {
     let done = announce_exit()?;
     Some(Call::new(async move {
         done.await;
-        Ok(())
+        PyResult::Ok(())
     }))
 }
 
@@ -91,13 +106,19 @@ pub(crate) async fn join<T: 'static>(task: &mut JoinSet<T>) -> T {
 
 #[pymethods]
 impl Call {
-    /// Returns whether the result is there. If not, `key` later arrives in the inbox.
-    fn poll(&self, py: Python<'_>, inbox: &Inbox, key: u64) -> PyResult<bool> {
+    /// Returns whether the result is there. If not, `key` later arrives in the inbox. Without an
+    /// inbox, [`Self::sleep`] returns then.
+    fn poll(&self, py: Python<'_>, inbox: Option<&Inbox>, key: u64) -> PyResult<bool> {
         let convert = {
             let mut running = self.running.get()?.lock();
             let over = || PyRuntimeError::new_err("the call is over");
             let future = running.as_mut().ok_or_else(over)?;
-            let waker = Waker::from(Arc::new(Notice { queue: Arc::clone(inbox.0.get()?), key }));
+            let waker = match inbox {
+                Some(inbox) => {
+                    Waker::from(Arc::new(InboxWaker { queue: Arc::clone(inbox.0.get()?), key }))
+                }
+                None => Waker::from(Arc::clone(&self.thread)),
+            };
             let _entered = Process::current()?.runtime.enter();
             match future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 Poll::Pending => return Ok(false),
@@ -108,6 +129,13 @@ impl Call {
             }
         };
         Ok(self.result.set(convert(py)?).is_ok())
+    }
+
+    /// Blocks this thread until the call should be polled again, or the time is over.
+    fn sleep(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
+        self.running.get()?;
+        py.detach(|| self.thread.sleep(Duration::from_secs_f64(seconds)));
+        Ok(())
     }
 
     #[getter]
@@ -125,6 +153,31 @@ impl Call {
         if let Some(running) = self.running.own() {
             running.lock().take();
         }
+    }
+}
+
+/// Wakes the thread that waits for a call. It uses the standard library, because `parking_lot` keeps
+/// waiting threads in a global table, which a forked child would inherit.
+#[derive(Default)]
+struct ThreadWaker {
+    is_woken: std::sync::Mutex<bool>,
+    changed: Condvar,
+}
+
+const NO_PANIC: &str = "no thread panics under this lock";
+
+impl ThreadWaker {
+    fn sleep(&self, limit: Duration) {
+        let is_woken = self.is_woken.lock().expect(NO_PANIC);
+        let waited = self.changed.wait_timeout_while(is_woken, limit, |is_woken| !*is_woken);
+        *waited.expect(NO_PANIC).0 = false;
+    }
+}
+
+impl Wake for ThreadWaker {
+    fn wake(self: Arc<Self>) {
+        *self.is_woken.lock().expect(NO_PANIC) = true;
+        self.changed.notify_one();
     }
 }
 
@@ -151,24 +204,24 @@ impl Inbox {
         Ok(self.0.get()?.reader.as_raw_fd())
     }
 
-    /// Removes all keys. A forked child gets none, because the byte in the pipe is its parent's.
-    fn take(&self) -> io::Result<Vec<u64>> {
-        let Some(queue) = self.0.own() else { return Ok(Vec::new()) };
+    /// Removes all keys. A forked child gets `None`, because the byte in the pipe is its parent's.
+    fn take(&self) -> io::Result<Option<Vec<u64>>> {
+        let Some(queue) = self.0.own() else { return Ok(None) };
         let keys = std::mem::take(&mut *queue.keys.lock());
         if !keys.is_empty() {
             (&queue.reader).read_exact(&mut [0])?;
         }
-        Ok(keys)
+        Ok(Some(keys))
     }
 }
 
-/// The waker of one call.
-struct Notice {
+/// Wakes the task or greenlet that waits for a call.
+struct InboxWaker {
     queue: Arc<Queue>,
     key: u64,
 }
 
-impl Wake for Notice {
+impl Wake for InboxWaker {
     fn wake(self: Arc<Self>) {
         let mut keys = self.queue.keys.lock();
         keys.push(self.key);

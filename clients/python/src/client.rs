@@ -1,4 +1,4 @@
-//! The client of the lease cluster, its leases and its observers.
+//! The client of the lease cluster, and its observers.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,25 +6,26 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::types::{ClaimAnswer, Fault, Note, Refusal, Standing, with_causes};
-use leasehold_client::{self as library, ClientConfig, Error, LeaseGuard, LeaseState};
+use leasehold_client::types::{ClaimAnswer, Note, Refusal, Standing, with_causes};
+use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
 use leasehold_client::{TlsConnector, TlsFiles};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use crate::call::{Call, join};
+use crate::call::{Call, duration, join};
 use crate::error::{Failure, to_python};
-use crate::process::{Deferred, Local, Process};
+use crate::lease::{Lease, Shared};
+use crate::process::{Local, Process};
 use crate::servers::Servers;
 
 /// The attributes of `Settings` in Python.
 #[derive(FromPyObject)]
 pub(crate) struct Settings {
     addresses: Vec<String>,
+    cluster_id: String,
     timeout: f64,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -36,6 +37,7 @@ impl Settings {
     pub(crate) fn into_config(self) -> PyResult<ClientConfig> {
         let mut config = ClientConfig {
             endpoints: self.addresses,
+            cluster_id: self.cluster_id,
             request_timeout: duration(self.timeout),
             clock: Arc::new(SuspendableClock),
             ..ClientConfig::default()
@@ -53,18 +55,38 @@ impl Settings {
 /// The attributes of `Request` in Python.
 #[derive(FromPyObject)]
 struct Request {
-    resource: String,
     ttl: Option<f64>,
     wait: f64,
     shared: bool,
     slots: Option<u32>,
     lock_delay: f64,
+    hold_at_least: f64,
+    notice: Option<f64>,
+    max_hold: Option<f64>,
     note: String,
 }
 
-/// Python has checked that `seconds` is not negative. It may be infinite.
-fn duration(seconds: f64) -> Duration {
-    Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+impl Request {
+    fn apply<T>(&self, acquire: AcquireBuilder<T>) -> AcquireBuilder<T> {
+        let mut acquire = acquire
+            .wait(duration(self.wait))
+            .lock_delay(duration(self.lock_delay))
+            .hold_at_least(duration(self.hold_at_least))
+            .note(&self.note);
+        if let Some(ttl) = self.ttl {
+            acquire = acquire.ttl(duration(ttl));
+        }
+        if let Some(notice) = self.notice {
+            acquire = acquire.notice(duration(notice));
+        }
+        if let Some(max_hold) = self.max_hold {
+            acquire = acquire.max_hold(duration(max_hold));
+        }
+        if let Some(count) = self.slots {
+            acquire = acquire.slots(count);
+        }
+        if self.shared { acquire.shared() } else { acquire }
+    }
 }
 
 /// Name, token, note and slot.
@@ -78,56 +100,24 @@ fn holder(lease: &ClaimAnswer, note: &Note) -> Option<Holder> {
 #[pyclass(frozen)]
 pub(crate) struct Client(Local<Arc<Shared>>);
 
-/// Shared by a client, its acquires and its leases.
-struct Shared {
-    client: library::Client,
-    servers: Arc<Servers>,
-    /// Completes the releases and cancellations that are under way at the exit.
-    flush: OnceLock<Deferred>,
-}
-
 #[pymethods]
 impl Client {
     #[new]
-    fn new(settings: Settings, cluster_id: String, holder: String) -> PyResult<Self> {
-        let config = ClientConfig { cluster_id, holder, ..settings.into_config()? };
+    fn new(settings: Settings, holder: String) -> PyResult<Self> {
+        let config = ClientConfig { holder, ..settings.into_config()? };
         let servers = Servers::new(ServerKind::Node, &config);
         let client = library::Client::new(config).map_err(to_python)?;
         Ok(Self(Local::new(Arc::new(Shared { client, servers, flush: OnceLock::new() }))))
     }
 
-    fn acquire(&self, request: Request) -> PyResult<Call> {
-        let (shared, process) = (Arc::clone(self.0.get()?), Process::current()?);
-        shared.flush.get_or_init(|| {
-            let client = shared.client.clone();
-            // After a failure, the claims end with their ttl.
-            process.defer(async move { _ = client.flush().await })
-        });
-        let (servers, wait) = (Arc::clone(&shared.servers), duration(request.wait));
-        let mut acquire = (shared.client.acquire(&request.resource))
-            .wait(wait)
-            .lock_delay(duration(request.lock_delay))
-            .note(&request.note);
-        if let Some(ttl) = request.ttl {
-            acquire = acquire.ttl(duration(ttl));
-        }
-        if let Some(count) = request.slots {
-            acquire = acquire.slots(count);
-        }
-        if request.shared {
-            acquire = acquire.shared();
-        }
-        let resource = request.resource;
-        let lease = async move {
-            match Arc::clone(&shared.servers).explain(acquire.into_future()).await {
-                Err(Failure { error: error @ Error::Refused(Refusal::WaitOver), .. }) => {
-                    let message = format!("{resource} was not acquired within {wait:?}");
-                    Err(Failure { error, message })
-                }
-                guard => Ok(Lease::new(guard?, shared)),
-            }
-        };
-        Ok(if wait.is_zero() { Call::new(lease) } else { servers.long_call(lease) })
+    fn acquire(&self, resource: &str, request: Request) -> PyResult<Call> {
+        let acquire = request.apply(self.0.get()?.client.acquire(resource));
+        self.claim(&request, async move { Ok(vec![acquire.await?]) })
+    }
+
+    fn acquire_all(&self, resources: Vec<String>, request: Request) -> PyResult<Call> {
+        let acquire = request.apply(self.0.get()?.client.acquire_all(resources));
+        self.claim(&request, async move { Ok(acquire.await?.into_iter().collect()) })
     }
 
     fn get(&self, resource: String) -> PyResult<Call> {
@@ -137,6 +127,17 @@ impl Client {
             let oldest = status.lease.iter().map(|lease| holder(lease, &status.note));
             let others = status.other_leases.iter().map(|other| holder(&other.lease, &other.note));
             Ok(oldest.chain(others).flatten().collect::<Vec<_>>())
+        })))
+    }
+
+    fn list(&self, prefix: String) -> PyResult<Call> {
+        let (client, servers) = (self.0.get()?.client.clone(), self.servers()?);
+        Ok(Call::spawn(servers.explain(async move {
+            let rows = client.list(&prefix).await?.resources.into_iter().map(|status| {
+                let oldest = status.lease.and_then(|lease| holder(&lease, &status.note));
+                (status.resource.to_string(), oldest, status.holders, status.queue_length)
+            });
+            Ok(rows.collect::<Vec<_>>())
         })))
     }
 
@@ -152,9 +153,42 @@ impl Client {
 }
 
 impl Client {
+    fn claim(
+        &self,
+        request: &Request,
+        guards: impl Future<Output = Result<Vec<LeaseGuard>, Error>> + Send + 'static,
+    ) -> PyResult<Call> {
+        let (shared, process) = (Arc::clone(self.0.get()?), Process::current()?);
+        shared.flush.get_or_init(|| {
+            let client = shared.client.clone();
+            // After a failure, the claims end with their ttl.
+            process.defer(async move { _ = client.flush().await })
+        });
+        let leases = async move {
+            let lease = |guard| Lease::new(guard, Arc::clone(&shared));
+            match Arc::clone(&shared.servers).explain(guards).await {
+                Ok(guards) => Ok(guards.into_iter().map(lease).collect::<Vec<_>>()),
+                Err(failure) => Err(mention_own_lease(&shared.client, failure).await),
+            }
+        };
+        Ok(if request.wait == 0.0 { Call::new(leases) } else { self.servers()?.long_call(leases) })
+    }
+
     fn servers(&self) -> PyResult<Arc<Servers>> {
         Ok(Arc::clone(&self.0.get()?.servers))
     }
+}
+
+/// Adds to `HELD` that the client holds the resource itself. The library does so for `WAIT_OVER`.
+async fn mention_own_lease(client: &library::Client, mut failure: Failure) -> Failure {
+    if matches!(failure.error, Error::Refused(Refusal::Held { .. }))
+        && let Some(resource) = failure.metadata.get("resource")
+        && client.holds(resource).await
+    {
+        failure.message += "; this client holds it itself, and leases are not reentrant";
+        failure.metadata.insert("same_client".into(), "true".into());
+    }
+    failure
 }
 
 type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
@@ -167,7 +201,7 @@ pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc
 impl Observer {
     fn next(&self) -> PyResult<Call> {
         let (observer, task, servers) = self.0.get()?.clone();
-        Ok(Arc::clone(&servers).long_call(servers.explain(async move {
+        Ok(Call::new(servers.explain(async move {
             let mut task = task.lock().await;
             if task.is_empty() {
                 task.spawn(async move { observer.lock().await.next().await });
@@ -175,110 +209,6 @@ impl Observer {
             Ok(join(&mut task).await?.map(|leader| -> Holder {
                 (leader.holder.to_string(), leader.token.get(), leader.note.to_string(), None)
             }))
-        })))
-    }
-}
-
-/// The fields are copies, because a forked child must not touch the guard.
-#[pyclass(frozen)]
-pub(crate) struct Lease {
-    #[pyo3(get)]
-    resource: String,
-    #[pyo3(get)]
-    token: u64,
-    #[pyo3(get)]
-    fenced_as: String,
-    #[pyo3(get)]
-    slot: Option<u32>,
-    #[pyo3(get)]
-    cluster_id: String,
-    held: Local<Arc<Held>>,
-}
-
-struct Held {
-    guard: LeaseGuard,
-    shared: Arc<Shared>,
-}
-
-impl Held {
-    /// Unlike [`LeaseGuard::lost`], this needs no timer for each lease. The client's task reads the
-    /// clock for all of them.
-    async fn lost(&self) {
-        // Cannot fail, because the guard has the sender.
-        let _ = self.guard.changes().wait_for(|state| !state.may_act()).await;
-    }
-}
-
-impl Lease {
-    fn new(guard: LeaseGuard, shared: Arc<Shared>) -> Self {
-        let held = Arc::new(Held { guard, shared });
-        // Keeps the guard, because garbage collection must not end a lease whose work may go on.
-        let kept = Arc::clone(&held);
-        tokio::spawn(async move { kept.lost().await });
-        Self {
-            resource: held.guard.resource().to_owned(),
-            token: held.guard.token().get(),
-            fenced_as: held.guard.fenced_as().to_owned(),
-            slot: held.guard.slot(),
-            cluster_id: held.guard.cluster_id().to_owned(),
-            held: Local::new(held),
-        }
-    }
-
-    /// The guard, or `None` in a forked child.
-    pub(crate) fn guard(&self) -> Option<&LeaseGuard> {
-        self.held.own().map(|held| &held.guard)
-    }
-}
-
-#[pymethods]
-impl Lease {
-    #[getter]
-    fn proof(&self) -> Option<Vec<u8>> {
-        Some(self.guard()?.proof()?.as_bytes().to_vec())
-    }
-
-    /// The name of the state, and the seconds that are left.
-    fn state(&self) -> (&'static str, f64) {
-        match self.guard().map(LeaseGuard::state) {
-            Some(LeaseState::Held { remaining }) => ("held", remaining.as_secs_f64()),
-            Some(LeaseState::Uncertain { remaining }) => ("uncertain", remaining.as_secs_f64()),
-            Some(LeaseState::Lost { .. }) | None => ("lost", 0.0),
-        }
-    }
-
-    /// Why the lease is lost, or `None` while it is valid.
-    fn loss(&self) -> Option<String> {
-        match self.guard() {
-            Some(guard) => guard.check().err().map(|reason| reason.to_string()),
-            None => Some("it belongs to the process from which this one was forked".into()),
-        }
-    }
-
-    fn wait_lost(&self, seconds: f64) -> Call {
-        let held = self.held.own().cloned();
-        Call::new(async move {
-            let Some(held) = held.filter(|held| held.guard.check().is_ok()) else {
-                return Ok(true);
-            };
-            Ok(timeout(duration(seconds), held.lost()).await.is_ok() || held.guard.check().is_err())
-        })
-    }
-
-    fn set_note(&self, note: String) -> PyResult<Call> {
-        let held = Arc::clone(self.held.get()?);
-        let servers = Arc::clone(&held.shared.servers);
-        Ok(Call::spawn(servers.explain(async move { held.guard.set_note(&note).await })))
-    }
-
-    /// Ends the lease now. The call only waits for the answer. `None` if the lease is lost, because
-    /// the client then ends it by itself.
-    fn end(&self, work_stopped: bool) -> Option<Call> {
-        let held = self.held.own().filter(|held| held.guard.check().is_ok())?;
-        let (answer, limit) = (held.guard.end(work_stopped), held.shared.servers.timeout);
-        Some(Call::new(Arc::clone(&held.shared.servers).explain(async move {
-            let why = || format!("the release got no answer within {limit:?}");
-            timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
         })))
     }
 }

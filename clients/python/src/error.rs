@@ -1,6 +1,7 @@
 //! The Python exceptions for the errors of the library.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 
 use leasehold_client::Error;
 use leasehold_client::types::{Refusal, StoreRefusal};
@@ -14,28 +15,36 @@ mod python {
     pyo3::import_exception!(leasehold_client._errors, Refused);
     pyo3::import_exception!(leasehold_client._errors, StaleToken);
     pyo3::import_exception!(leasehold_client._errors, Unavailable);
+    pyo3::import_exception!(leasehold_client._errors, VersionMismatch);
 }
 
 type Arguments = (String, &'static str, HashMap<String, String>);
 
-/// An error of the library, with the message for Python.
+/// An error of the library, with the message and the metadata for Python.
 pub(crate) struct Failure {
     pub(crate) error: Error,
     pub(crate) message: String,
+    pub(crate) metadata: HashMap<String, String>,
 }
 
 impl<E: Into<Error>> From<E> for Failure {
     fn from(error: E) -> Self {
         let error = error.into();
-        Self { message: error.to_string(), error }
+        Self { message: error.to_string(), metadata: error.metadata(), error }
+    }
+}
+
+impl From<Failure> for PyErr {
+    fn from(failure: Failure) -> Self {
+        to_python(failure)
     }
 }
 
 pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
-    let Failure { error, message } = failure.into();
+    let Failure { error, message, metadata } = failure.into();
     let create: fn(Arguments) -> PyErr = match &error {
         Error::BadField(_) => return PyValueError::new_err(message),
-        Error::Refused(Refusal::Held { .. } | Refusal::WaitOver | Refusal::InLockDelay { .. }) => {
+        Error::WaitOver(_) | Error::Refused(Refusal::Held { .. } | Refusal::InLockDelay { .. }) => {
             python::Held::new_err
         }
         Error::Lost(_) | Error::Refused(Refusal::Ended { .. } | Refusal::NotHolder { .. }) => {
@@ -44,15 +53,22 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
         Error::Store(StoreRefusal::StaleToken { .. } | StoreRefusal::BelowFloor { .. }) => {
             python::StaleToken::new_err
         }
+        Error::Store(StoreRefusal::VersionMismatch { .. }) => python::VersionMismatch::new_err,
         Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,
         Error::Fault(_) => python::Unavailable::new_err,
         _ => python::Error::new_err,
     };
-    create((message, error.reason(), error.metadata()))
+    create((message, error.reason(), metadata))
 }
 
 /// The exception for a call that was under way during a fork, in the child.
 pub(crate) fn inherited() -> PyErr {
     let message = "this call began before a fork, and belongs to the parent process; call again";
     python::Error::new_err((message, "FORKED"))
+}
+
+pub(crate) fn lost(resource: &str, token: u64, why: impl Display) -> PyErr {
+    let message = format!("the lease on {resource} is lost: {why}");
+    let metadata = HashMap::from([("resource", resource.to_owned()), ("token", token.to_string())]);
+    python::LeaseLost::new_err((message, "LEASE_LOST", metadata))
 }

@@ -1,12 +1,15 @@
 //! The native module of the Python package: the Rust client library, with its futures as
 //! [`call::Call`]s. `leasehold_client/_native.pyi` has its Python types.
 //!
-//! Two rules keep it simple. No method waits, so none releases the GIL. And Rust's threads never
+//! Two rules keep it simple. Only `Call::sleep` waits and releases the GIL. And Rust's threads never
 //! call Python, so renewals need no GIL, and the interpreter can exit at any time.
 
+mod block;
 mod call;
 mod client;
 mod error;
+mod grant;
+mod lease;
 mod process;
 mod servers;
 mod store;
@@ -14,11 +17,17 @@ mod store;
 #[pyo3::pymodule]
 mod _native {
     #[pymodule_export]
+    use crate::block::{Block, Exit};
+    #[pymodule_export]
     use crate::call::{Call, Inbox, finish};
     #[pymodule_export]
-    use crate::client::{Client, Lease, Observer, suspend};
+    use crate::client::{Client, Observer, suspend};
+    #[pymodule_export]
+    use crate::grant::grant_from_environment;
+    #[pymodule_export]
+    use crate::lease::{Lease, discard, end, wait_lost, wait_notice};
     #[pymodule_export]
     use crate::process::{count_fork, this_process};
     #[pymodule_export]
-    use crate::store::Store;
+    use crate::store::{FencedStore, Store};
 }

@@ -64,7 +64,7 @@ impl Servers {
             Some(problem) => format!("{problem}; the request may have taken effect"),
             None => format!("{fault} (at {})", self.addresses.join(", ")),
         };
-        Err(Failure { error: fault.into(), message })
+        Err(Failure { message, ..fault.into() })
     }
 
     /// A call that may outlast an outage. After the timeout, it warns of one.

@@ -3,14 +3,46 @@
 use std::sync::Arc;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::{self as library, StoreClient};
+use leasehold_client::{self as library, Error, StoreClient};
 use pyo3::prelude::*;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
-use crate::call::Call;
-use crate::client::{Lease, Settings};
-use crate::error::{inherited, to_python};
+use crate::call::{Call, join};
+use crate::client::Settings;
+use crate::error::to_python;
+use crate::grant::Grant;
+use crate::lease::Lease;
 use crate::process::{Local, Process};
 use crate::servers::Servers;
+
+/// Key, value, version and token.
+fn entry(entry: library::Entry) -> (String, Vec<u8>, u64, u64) {
+    (entry.key, entry.value.to_vec(), entry.version, entry.token)
+}
+
+/// The attributes of `Mutation` in Python.
+#[derive(FromPyObject)]
+struct Mutation {
+    key: String,
+    value: Option<Vec<u8>>,
+    appends: bool,
+    expected_version: Option<u64>,
+}
+
+impl From<Mutation> for library::Mutation {
+    fn from(Mutation { key, value, appends, expected_version }: Mutation) -> Self {
+        let mutation = match value {
+            Some(value) if appends => Self::append(key, value),
+            Some(value) => Self::put(key, value),
+            None => Self::delete(key),
+        };
+        match expected_version {
+            Some(version) => mutation.expecting(version),
+            None => mutation,
+        }
+    }
+}
 
 #[pyclass(frozen)]
 pub(crate) struct Store(Local<(StoreClient, Arc<Servers>)>);
@@ -28,28 +60,78 @@ impl Store {
         Ok(Self(Local::new((store, servers))))
     }
 
-    fn get(&self, lease: &Lease, key: String) -> PyResult<Call> {
-        let (fenced, servers) = self.fenced(lease)?;
-        let value = async move { Ok(fenced.get(&key).await?.map(|entry| entry.value.to_vec())) };
-        Ok(Call::spawn(servers.explain(value)))
+    fn get(&self, resource: String, key: String) -> PyResult<Call> {
+        let (store, servers) = self.0.get()?.clone();
+        let read = async move { Ok(store.get(&resource, &key, None).await?.entry.map(entry)) };
+        Ok(Call::spawn(servers.explain(read)))
     }
 
-    fn put(&self, lease: &Lease, key: String, value: &[u8]) -> PyResult<Call> {
-        let ((fenced, servers), value) = (self.fenced(lease)?, value.to_vec());
-        Ok(Call::new(servers.explain(async move { fenced.put(&key, value).await.map(drop) })))
+    fn list(&self, resource: String, prefix: String) -> PyResult<Call> {
+        let (store, servers) = self.0.get()?.clone();
+        Ok(Call::spawn(servers.explain(async move {
+            let entries = store.list(&resource, &prefix, None).await?;
+            Ok(entries.into_iter().map(entry).collect::<Vec<_>>())
+        })))
     }
 
-    fn delete(&self, lease: &Lease, key: String) -> PyResult<Call> {
-        let (fenced, servers) = self.fenced(lease)?;
-        Ok(Call::new(servers.explain(async move { fenced.delete(&key).await.map(drop) })))
+    fn fenced(&self, lease: &Lease) -> PyResult<FencedStore> {
+        let _entered = Process::current()?.runtime.enter();
+        let (store, servers) = self.0.get()?;
+        Ok(FencedStore(Local::new((store.fenced(lease.valid()?.guard()), Arc::clone(servers)))))
+    }
+
+    fn fenced_by(&self, grant: Grant) -> PyResult<FencedStore> {
+        let (store, servers) = self.0.get()?;
+        let fenced = grant.try_into().and_then(|grant| store.fenced_by(&grant));
+        Ok(FencedStore(Local::new((fenced.map_err(to_python)?, Arc::clone(servers)))))
     }
 }
 
-impl Store {
-    /// All handles of one lease share its queue of writes, so each call can have its own.
-    fn fenced(&self, lease: &Lease) -> PyResult<(library::FencedStore, Arc<Servers>)> {
-        let _entered = Process::current()?.runtime.enter();
-        let (store, servers) = self.0.get()?;
-        Ok((store.fenced(lease.guard().ok_or_else(inherited)?), Arc::clone(servers)))
+/// All handles of one lease share its queue of writes, so each call can have its own handle.
+#[pyclass(frozen)]
+pub(crate) struct FencedStore(Local<(library::FencedStore, Arc<Servers>)>);
+
+#[pymethods]
+impl FencedStore {
+    fn get(&self, key: String) -> PyResult<Call> {
+        let (fenced, servers) = self.0.get()?.clone();
+        Ok(Call::spawn(servers.explain(async move { Ok(fenced.get(&key).await?.map(entry)) })))
+    }
+
+    fn list(&self, prefix: String) -> PyResult<Call> {
+        let (fenced, servers) = self.0.get()?.clone();
+        Ok(Call::spawn(servers.explain(async move {
+            Ok(fenced.list(&prefix).await?.into_iter().map(entry).collect::<Vec<_>>())
+        })))
+    }
+
+    /// Writes keep the order of their first polls, because the runtime starts tasks in order.
+    fn write(&self, mutations: Vec<Mutation>) -> PyResult<Call> {
+        let (fenced, servers) = self.0.get()?.clone();
+        let mutations = mutations.into_iter().map(Into::into).collect();
+        Ok(Call::spawn(servers.explain(async move { Ok(fenced.write(mutations).await?.revision) })))
+    }
+
+    /// The result is `None` if the run is done. Otherwise it is a second call, which records the
+    /// run. Python does the work between the two.
+    fn once(&self, run: String) -> PyResult<Call> {
+        let (fenced, servers) = self.0.get()?.clone();
+        let ((begin, begun), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        // The channels fail only after Python has dropped its call. Nothing is recorded then.
+        let work = async move {
+            let _ = begin.send(());
+            finished.await.map_err(|_| Error::Closed)
+        };
+        Ok(Call::new(async move {
+            let mut task = JoinSet::new();
+            task.spawn(servers.explain(async move { fenced.once(&run, work).await }));
+            if begun.await.is_err() {
+                return join(&mut task).await.map(|_| None);
+            }
+            Ok(Some(Call::new(async move {
+                let _ = finish.send(());
+                join(&mut task).await
+            })))
+        }))
     }
 }

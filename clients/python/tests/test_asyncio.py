@@ -69,7 +69,7 @@ def test_timeouts_that_race_with_grants_leave_nothing_behind(client, resource):
 
 
 def test_an_acquire_that_is_left_in_a_closed_loop_is_cancelled(cluster, client, resource):
-    client.acquire(resource)
+    _held = client.acquire(resource)
     loop = asyncio.new_event_loop()
     loop.create_task(AsyncClient().acquire(resource, ttl=300, wait=math.inf))
     loop.run_until_complete(asyncio.sleep(0))

@@ -1,6 +1,6 @@
 """The blocking API. `tests/conformance` tests the protocol below it."""
 
-import gc
+import asyncio
 import itertools
 import math
 import os
@@ -24,9 +24,11 @@ def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
         with pytest.raises(Held, match='is held by "test"') as refusal:
             Client(cluster_id=lease.cluster_id).acquire(resource)
         assert (refusal.value.reason, refusal.value.metadata["resource"]) == ("HELD", resource)
-        with pytest.raises(Held, match=f"{resource} was not acquired within 10ms") as refusal:
-            client.acquire(resource, wait=0.01)
-        assert refusal.value.reason == "WAIT_OVER"
+        assert "same_client" not in refusal.value.metadata
+        for wait, reason in ((0, "HELD"), (0.01, "WAIT_OVER")):
+            with pytest.raises(Held, match=f"{resource} .*not reentrant$") as refusal:
+                client.acquire(resource, wait=wait)
+            assert (refusal.value.reason, refusal.value.metadata["same_client"]) == (reason, "true")
         assert not lease.wait_lost(0.01)
     assert (lease.state, lease.remaining, lease.wait_lost()) == ("lost", 0, True)
     with pytest.raises(LeaseLost, match=f"the lease on {resource} is lost: this process released"):
@@ -135,14 +137,6 @@ def test_threads_that_share_a_client_lose_no_increment(client, resource):
         assert sorted(threads.map(increment, range(48))) == list(range(48))
 
 
-def test_garbage_collection_ends_no_lease(client, resource):
-    token = Client().acquire(resource, ttl=3).token
-    gc.collect()
-    with pytest.raises(Held):
-        client.acquire(resource, wait=4)
-    assert client.get(resource)[0].token == token
-
-
 def test_a_client_that_is_not_closed_leaves_no_open_file(start):
     program = start("""
         def use():
@@ -177,7 +171,7 @@ def test_a_lease_is_renewed_beside_a_call_that_holds_the_gil(start):
 
 
 def test_ctrl_c_ends_a_wait_and_leaves_no_claim(cluster, client, resource, start):
-    client.acquire(resource)
+    _held = client.acquire(resource)
     program = start("""
         signal.signal(signal.SIGINT, signal.default_int_handler)
         Client().acquire(resource, ttl=300, wait=math.inf)
@@ -197,7 +191,7 @@ def test_an_interrupt_after_any_step_of_an_acquire_leaves_no_lease(client, resou
         steps = itertools.count()
         try:
             sys.setprofile(interrupt)
-            client.acquire(resource, wait=20, lock_delay=600)
+            _held = client.acquire(resource, wait=20, lock_delay=600)
             sys.setprofile(None)
             break
         except KeyboardInterrupt:
@@ -206,7 +200,7 @@ def test_an_interrupt_after_any_step_of_an_acquire_leaves_no_lease(client, resou
 
 
 def test_a_signal_handler_can_close_the_client_for_which_its_thread_waits(cluster, client, resource, start):
-    client.acquire(resource)
+    _held = client.acquire(resource)
     program = start("""
         client = Client()
         signal.signal(signal.SIGTERM, lambda *_: client.close())
@@ -273,6 +267,38 @@ def test_greenlets_run_while_others_wait_and_can_be_interrupted(start, library):
     program.finish()
 
 
+@pytest.mark.parametrize("library", ["threads", *GREENLETS])
+def test_a_waiting_call_has_no_thread_or_file_of_its_own(start, library):
+    program = start(f"""
+        {GREENLETS.get(library, "")}
+        import resource as limits
+        lease, results = Client().acquire(resource), []
+        limits.setrlimit(limits.RLIMIT_NOFILE, (50, 50))
+        waiters = [threading.Thread(target=lambda: results.append(lease.wait_notice())) for _ in range(200)]
+        for waiter in waiters:
+            waiter.start()
+        lease.set_note("all wait")
+        assert not results and len(os.listdir("/proc/self/task")) < {210 if library == "threads" else 10}
+        lease.release()
+        for waiter in waiters:
+            waiter.join()
+        assert results == [True] * 200
+    """)
+    program.finish()
+
+
+def test_a_signal_handler_in_the_hub_of_gevent_can_release(start):
+    program = start(f"""
+        {GREENLETS["gevent"]}
+        import gevent
+        lease = Client().acquire(resource)
+        signal.signal(signal.SIGTERM, lambda *_: print(lease.release(), type(gevent.getcurrent()).__name__))
+        gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
+        assert lease.wait_lost() and gevent.wait()
+    """)
+    assert program.finish() == "None Hub\n"
+
+
 def test_no_cluster_is_unavailable_and_the_error_can_be_pickled():
     address = f"127.0.0.1:{free_port()}"
     with pytest.raises(Unavailable, match=address) as raised:
@@ -294,6 +320,16 @@ BAD = {
     "client.acquire('a', slots=-1)": "ValueError: slots: got -1, expected 1 to 1,000,000",
     "client.acquire('a', slots=2, shared=True)": "ValueError: got shared and slots, expected only one",
     "client.acquire('a', note='a\\nb')": "ValueError: note: got ",
+    "client.acquire('a', timeout=1)": "TypeError: option: got 'timeout', expected one of ttl, wait, ",
+    "client.acquire('a', ttl=3, notice=2)": "ValueError: notice: got ",
+    "client.acquire_all('ab')": "TypeError: resources: got 'ab' (str), expected a list of names",
+    "client.acquire_all([])": "ValueError: resources: got none",
+    "client.locked('a/{id}')(lambda key: 0)": "ValueError: resource: got {id}, expected a parameter of <lambda>(key)",
+    "client.locked('a')(lambda: (yield))": "TypeError: locked: <lambda> is a generator",
+    "client.locked('a')(asyncio.sleep)": "TypeError: locked: sleep is async: use AsyncClient.locked",
+    "client.locked('e')(lambda: asyncio.sleep(0))()": "TypeError: sleep is async, so it has not run",
+    "Store().fenced({'fenced_as': 'a', 'token': '7'})": "TypeError: token: got '7' (str), expected an int",
+    "Store().fenced({'fenced_as': 'a', 'token': 7}).write([])": "TypeError: mutations[0]: got [] (list)",
     "Client('host')": 'ValueError: endpoints[0]: got "host", expected host:port',
     "Client([('host', 1)])": "TypeError: endpoints[0]: got ('host', 1) (tuple), expected a str",
     "Client(timeout=0)": "ValueError: timeout: got 0, expected 0.001 to 3600 seconds",

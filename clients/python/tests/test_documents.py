@@ -1,12 +1,14 @@
 """Runs the Python programs of the documents exactly as they are written there."""
 
+import os
 import sys
 import textwrap
 
 from servers import start_primary
-from testkit import ROOT, run
+from testkit import ROOT, attempt, run, wait_for
 
 RECIPES = (ROOT / "docs/recipes.md").read_text()
+GUIDE = (ROOT / "clients/python/README.md").read_text()
 
 
 def blocks(document):
@@ -14,18 +16,52 @@ def blocks(document):
 
 
 def copy_recipe(folder, file):
-    [recipe] = [block for block in blocks(RECIPES) if block.startswith(f"# {file}")]
+    [recipe] = [block for block in blocks(RECIPES + GUIDE) if block.startswith(f"# {file}")]
     (folder / file).write_text(recipe)
 
 
 def test_the_examples_run_and_have_strict_types(folder):
     documents = [(ROOT / path).read_text() for path in ("README.md", "docs/clients.md", "clients/python/README.md")]
     examples = {block for document in documents for block in blocks(document) if "leasehold_client" in block}
+    # A block that begins with the name of its file has a test of its own.
+    examples = {block for block in examples if not block.startswith("# ")}
     assert len(examples) >= 2
     for number, example in enumerate(sorted(examples)):
         (folder / f"example_{number}.py").write_text(example)
         run(sys.executable, f"example_{number}.py", cwd=folder)
     run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=folder)
+
+
+def test_the_test_of_the_guide_passes_with_the_fence_and_fails_without_it(folder):
+    copy_recipe(folder, "report.py")
+    copy_recipe(folder, "test_report.py")
+    place = {"cwd": folder, "env": {name: os.environ[name] for name in ("PATH", "LEASEHOLD_BINARY")}}
+    assert "2 passed" in run(sys.executable, "-m", "pytest", **place)
+    lines = (folder / "report.py").read_text().splitlines()
+    (folder / "report.py").write_text("\n".join(line for line in lines if "# the fence" not in line))
+    assert "assert ('old',) == ('new',)" in attempt(sys.executable, "-m", "pytest", "-x", **place).stdout
+
+
+def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(folder, start):
+    copy_recipe(folder, "tasks.py")
+    start("""
+        from tasks import app, client, import_feed, store
+        app.conf.task_always_eager = True
+        assert import_feed.name == "tasks.import_feed" and "feed_id" in str(raises(TypeError, import_feed.delay))
+        with client.acquire("feeds/7"):
+            raises(Held, import_feed.delay(7).get)
+        import_feed.delay(pages=2, feed_id=7).get()
+        assert len(store.list("feeds/7")) == 2 and not client.get("feeds/7")
+    """).finish()
+
+
+def test_the_gevent_service_leads_again_after_a_loss(cluster, folder, client, start):
+    copy_recipe(folder, "service.py")
+    service = start("import service")
+    service.expect("leader: 10.0.0.7:8080")
+    cluster.run("force-release", "api", "--token", client.get("api")[0].token, "--reason", "test")
+    wait_for(lambda: service.output().count("leader: 10.0.0.7:8080") >= 2, "a second term", service)
+    assert "no longer the leader" in service.output()
 
 
 def test_a_scheduled_job_runs_once_although_one_timer_fires_late(folder, client, start):

@@ -23,7 +23,7 @@ def test_a_child_does_not_end_the_lease_of_its_parent(start, ending):
                 {ending}
     """)
     output = program.finish()
-    reports_loss = ending in ("client.close()", "pass")
+    reports_loss = ending != "sys.exit()"
     assert f"status {int(reports_loss)}" in output and ("LeaseLost: the lease on" in output) == reports_loss
 
 
@@ -122,8 +122,8 @@ def test_a_child_that_inherits_a_wait_does_not_take_its_grant(cluster, client, r
         def fork(*_):
             # The child returns to the wait, and has ended before the parent does.
             if child := os.fork():
-                print("forked")
                 assert os.waitpid(child, 0)[1] == 0
+                print("forked")
         signal.signal(signal.SIGUSR1, fork)
         try:
             Client().acquire(resource, wait=math.inf).release()
@@ -135,16 +135,16 @@ def test_a_child_that_inherits_a_wait_does_not_take_its_grant(cluster, client, r
     program.send_signal(signal.SIGUSR1)
     program.expect("forked")
     first.release()
-    assert program.finish().endswith("FORKED\ngranted\n")
+    assert program.finish().endswith("FORKED\nforked\ngranted\n")
 
 
 def test_a_child_does_not_keep_the_lease_of_its_dead_parent(client, resource, start):
     program = start("""
         client = Client()
-        client.acquire(resource, ttl=2)
+        lease = client.acquire(resource, ttl=2)
         if os.fork():
             os._exit(0)
-        client.acquire(resource + "/child")
+        own = client.acquire(resource + "/child")
         print("held")
         input()
         print("alive")

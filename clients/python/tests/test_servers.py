@@ -53,6 +53,7 @@ def test_a_store_with_grant_keys_accepts_the_proof_of_a_lease(secured):
     context.load_cert_chain(tls["cert"], tls["key"])
     with Client(node, timeout=60, **tls).acquire("a", ttl=300) as lease:
         Store(store, timeout=60, **tls).fenced(lease).put("key", "value")
+        Store(store, timeout=60, **tls).fenced(lease.grant()).put("key", "passed on")
         proof = base64.b64encode(lease.proof).decode()
         write = {"resource": "a", "token": str(lease.token), "clusterId": lease.cluster_id, "proof": proof}
         url = f"https://{store}/leasehold.store.v1.StoreService/Write"

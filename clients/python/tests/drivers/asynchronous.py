@@ -4,23 +4,30 @@ import asyncio
 import json
 import sys
 
-from leasehold_client import AsyncClient, AsyncLease, _native
-from protocol import Message, answering, describe, options, send, send_leader
+from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, Unavailable, _native
+from protocol import Message, answering, describe, options, send, send_leader, send_notice
 
 
 async def main() -> None:
     client = AsyncClient()
     leases: dict[int, AsyncLease] = {}
+    sets: dict[int, AsyncLeaseSet] = {}
     tasks: dict[int, asyncio.Task[None]] = {}
     watchers: list[asyncio.Task[None]] = []
 
     async def watch(of: int) -> None:
+        await leases[of].wait_notice()
+        send_notice(of, leases[of])
         await leases[of].wait_lost()
         send({"event": "lost", "of": of})
 
     async def observe(request: Message) -> None:
-        async for leader in client.observe(request["resource"]):
-            send_leader(request["id"], leader)
+        leaders = client.observe(request["resource"])
+        while True:
+            try:
+                send_leader(request["id"], await anext(leaders))
+            except Unavailable:
+                send({"event": "unavailable", "of": request["id"]})
 
     async def serve(request: Message) -> None:
         of = request["of" if "of" in request else "id"]
@@ -30,6 +37,13 @@ async def main() -> None:
                     leases[of] = await client.acquire(**options(request))
                     answer |= describe(leases[of])
                     watchers.append(asyncio.create_task(watch(of)))
+                case "acquire_all":
+                    sets[of] = await client.acquire_all(**options(request))
+                    answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
+                case "list":
+                    answer["resources"] = [status.resource for status in await client.list(request["prefix"])]
+                case "should_stop":
+                    answer["should_stop"] = leases[of].should_stop()
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])

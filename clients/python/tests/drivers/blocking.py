@@ -8,26 +8,29 @@ from typing import Any
 import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
-from gevent.lock import Semaphore
-from leasehold_client import Client, Lease, _native
-from protocol import Message, answering, describe, options, send, send_leader
+from leasehold_client import Client, Lease, LeaseSet, Unavailable, _native
+from protocol import Message, answering, describe, options, send, send_leader, send_notice
 
 
 def main() -> None:
     client = Client()
     leases: dict[int, Lease] = {}
+    sets: dict[int, LeaseSet] = {}
     acquires: dict[int, Any] = {}
-    # Each blocking call has a pipe, and a process cannot have one for each of 10,000 leases.
-    watchers = Semaphore(100)
 
     def watch(of: int) -> None:
-        with watchers:
-            leases[of].wait_lost()
+        leases[of].wait_notice()
+        send_notice(of, leases[of])
+        leases[of].wait_lost()
         send({"event": "lost", "of": of})
 
     def observe(request: Message) -> None:
-        for leader in client.observe(request["resource"]):
-            send_leader(request["id"], leader)
+        leaders = client.observe(request["resource"])
+        while True:
+            try:
+                send_leader(request["id"], next(leaders))
+            except Unavailable:
+                send({"event": "unavailable", "of": request["id"]})
 
     def serve(request: Message) -> None:
         of = request["of" if "of" in request else "id"]
@@ -38,6 +41,13 @@ def main() -> None:
                     leases[of] = client.acquire(**options(request))
                     answer |= describe(leases[of])
                     gevent.spawn(watch, of)
+                case "acquire_all":
+                    sets[of] = client.acquire_all(**options(request))
+                    answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
+                case "list":
+                    answer["resources"] = [status.resource for status in client.list(request["prefix"])]
+                case "should_stop":
+                    answer["should_stop"] = leases[of].should_stop()
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])

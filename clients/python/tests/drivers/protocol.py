@@ -18,14 +18,19 @@ def send(message: Message) -> None:
 
 
 def options(request: Message) -> Message:
-    durations = {name: request[name] / 1000 for name in ("ttl", "wait", "lock_delay") if name in request}
-    others = {name: request[name] for name in ("resource", "shared", "slots", "note") if name in request}
-    return durations | others | ({"wait": math.inf} if request["wait"] == -1 else {})
+    names = ("ttl", "wait", "lock_delay", "notice", "max_hold", "hold_at_least")
+    durations = {name: request[name] / 1000 for name in names if name in request}
+    others = {name: request[name] for name in ("resource", "resources", "shared", "slots", "note") if name in request}
+    return durations | others | ({"wait": math.inf} if request.get("wait") == -1 else {})
 
 
 def describe(lease: Lease | AsyncLease) -> Message:
     remaining = int(lease.remaining * 1000)
     return {"token": str(lease.token), "fenced_as": lease.fenced_as, "slot": lease.slot, "remaining": remaining}
+
+
+def send_notice(of: int, lease: Lease | AsyncLease) -> None:
+    send({"event": "notice", "of": of, "remaining": int(lease.remaining * 1000)})
 
 
 def send_leader(of: int, leader: Holder | None) -> None:
@@ -40,6 +45,8 @@ def answering(request: Message, cancellation: type[BaseException]) -> Iterator[M
         yield answer
     except Error as error:
         answer |= {"error": "LOST" if isinstance(error, LeaseLost) else error.reason, "message": str(error)}
+    except ValueError as error:
+        answer |= {"error": "BAD_FIELD", "message": str(error)}
     except cancellation:
         answer["error"] = "CANCELLED"
     except Exception:

@@ -1,0 +1,72 @@
+"""`__exit__` and `__aexit__` for leases.
+
+A signal handler can raise before the first line of a Python method, as Celery's soft time limit does. The traceback
+would then keep the lease alive. So the lease must end in native code. But that code must not call Python for the wait,
+because CPython ends daemon threads by unwinding their stacks, which crashes in a Rust frame.
+
+So these two methods are classes: the native constructor ends the leases and returns, and then Python waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from types import MethodType
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+from ._shared import Owner, logging_failure
+from ._waiting import block_on, complete
+
+
+class _Method:
+    """Binds a class to an object, as Python binds a function."""
+
+    def __init__(self, method: type) -> None:
+        self._method = method
+
+    def __get__(self, owner: object, _: object = None) -> Callable[..., object]:
+        return self._method if owner is None else MethodType(self._method, owner)
+
+
+class _Exit(_native.Exit):
+    def __init__(self, owner: Owner, passing: type[BaseException] | None, *_: object) -> None:
+        self.logging_failure = logging_failure(", ".join(lease.resource for lease in owner._natives), passing)
+        # The garbage collector closes generators and coroutines, and they must not wait then.
+        self.waits = passing is not GeneratorExit
+
+
+class _BlockingExit(_Exit):
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        if self.waits:
+            with self.logging_failure:
+                block_on(self.call)
+
+    def __bool__(self) -> bool:
+        """Lets the exception of the block pass."""
+        return False
+
+
+class _AsyncExit(_Exit):
+    def __await__(self) -> Generator[Any, None, None]:
+        if self.waits:
+            with self.logging_failure:
+                yield from complete(self.call).__await__()
+
+
+class Block(_native.Block):
+    """Gives `with` to a class that has its leases in `_natives`."""
+
+    if TYPE_CHECKING:
+        def __exit__(self, *error: object) -> None: ...
+    else:
+        __exit__ = _Method(_BlockingExit)
+
+
+class AsyncBlock:
+    """Gives the end of `async with` to a class that has its leases in `_natives`."""
+
+    if TYPE_CHECKING:
+        async def __aexit__(self, *error: object) -> None: ...
+    else:
+        __aexit__ = _Method(_AsyncExit)

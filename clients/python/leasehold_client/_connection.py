@@ -1,0 +1,52 @@
+"""The native client behind a `Client` or a `Store`. A fork replaces it, and so does a test cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, Literal, TypeVar
+from weakref import WeakSet
+
+from . import _native
+from ._arguments import Duration, Settings
+
+Native = TypeVar("Native")
+
+os.register_at_fork(after_in_child=_native.count_fork)
+
+
+class Connection(Generic[Native]):
+    instances: ClassVar[WeakSet[Connection[Any]]] = WeakSet()
+    # Set by the pytest plugin, because pytest imports the application before a test cluster exists.
+    defers_errors: ClassVar[bool] = False
+
+    def __init__(
+        self,
+        server: Literal["node", "store"],
+        create: Callable[[Settings], Native],
+        read_settings: Callable[[], Settings],
+        timeout: Duration,
+    ) -> None:
+        self.server = server
+        self.settings: Settings | None = None
+        self._create = create
+        self._read_settings = read_settings
+        self._timeout = timeout
+        self._by_process: dict[object, Native] = {}
+        try:
+            self.get()
+        except ValueError:
+            if not self.defers_errors:
+                raise
+        self.instances.add(self)
+
+    def get(self) -> Native:
+        self.settings = self.settings or self._read_settings()
+        process = _native.this_process()
+        # No lock, because a fork could copy it while it is held. All threads get the same result of `setdefault`.
+        return self._by_process.get(process) or self._by_process.setdefault(process, self._create(self.settings))
+
+    def redirect(self, address: str) -> None:
+        """Sends all later calls to a server of a test cluster."""
+        self.settings = Settings([address], self._timeout)
+        self._by_process = {}

@@ -1,0 +1,77 @@
+"""The parts that `Client.locked` and `AsyncClient.locked` have in common."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import re
+import string
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import ParamSpec, TypeVar
+
+from ._arguments import text, wrong_type
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def check_function(function: Callable[..., object], *, is_async: bool) -> None:
+    if not inspect.isfunction(function) and not inspect.ismethod(function):
+        raise wrong_type("locked", function, 'a function: write @client.locked("NAME") directly above `def`')
+    name, inner = function.__qualname__, inspect.unwrap(function)
+    if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+        raise TypeError(f"locked: {name} is a generator, so it would run after the release: call `acquire` inside it")
+    if inspect.iscoroutinefunction(function) != is_async:
+        kind, client = ("not async", "Client") if is_async else ("async", "AsyncClient")
+        raise TypeError(f"locked: {name} is {kind}: use {client}.locked")
+
+
+def finished(result: T) -> T:
+    """Refuses the result of blocking work if it is a coroutine, because that work has not run yet."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"{result.__qualname__} is async, so it has not run: use AsyncClient and AsyncStore")
+    return result
+
+
+def naming(resource: str | Callable[..., str], function: Callable[..., object]) -> Callable[..., str]:
+    """Returns a function from the arguments of a call to the name of its resource."""
+    if callable(resource):
+        return lambda *args, **kwargs: text("resource", resource(*args, **kwargs))
+    signature = inspect.signature(function)
+    for _, field, _, _ in string.Formatter().parse(text("resource", resource)):
+        if field is not None and re.split(r"[.\[]", field)[0] not in signature.parameters:
+            raise ValueError(f"resource: got {{{field}}}, expected a parameter of {function.__name__}{signature}")
+
+    def name(*args: object, **kwargs: object) -> str:
+        call = signature.bind(*args, **kwargs)
+        call.apply_defaults()
+        return resource.format_map(call.arguments)
+
+    return name
+
+
+def wrap(function: Callable[..., object], wrapper: Callable[P, T]) -> Callable[P, T]:
+    functools.update_wrapper(wrapper, function)
+    # Celery checks the arguments of a task with `getfullargspec`, which ignores `__wrapped__`.
+    wrapper.__signature__ = inspect.signature(function)  # type: ignore[attr-defined]
+    return wrapper
+
+
+@contextmanager
+def setting(variable: ContextVar[T], lease: T) -> Iterator[None]:
+    previous = variable.set(lease)
+    try:
+        yield
+    finally:
+        # The garbage collector closes a coroutine in another context.
+        if variable.get(None) is lease:
+            variable.reset(previous)
+
+
+def current(variable: ContextVar[T]) -> T:
+    if (lease := variable.get(None)) is None:
+        raise LookupError("no `locked` function runs in this thread, greenlet or task: pass the lease as an argument")
+    return lease

@@ -1,0 +1,135 @@
+"""The plain data that calls take and return."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypedDict
+
+from . import _native
+from ._arguments import flag, integer, known_keys, text, wrong_type
+
+
+@dataclass(frozen=True)
+class Holder:
+    """A holder of a resource, when it was read. It may have lost its lease since.
+
+    Attributes:
+        name: The name that the holder gave itself, for people to read.
+        token: The fencing token of its lease.
+        note: Its text for other clients, such as its address. Empty if there is none.
+        slot: The number of its slot, or None for other kinds of leases.
+    """
+
+    name: str
+    token: int
+    note: str
+    slot: int | None
+
+
+@dataclass(frozen=True)
+class ResourceStatus:
+    """An item of `Client.list`.
+
+    Attributes:
+        resource: The name of the resource.
+        holder: Its oldest holder, or None if there is none.
+        holders: The number of its holders.
+        queue_length: The number of claims that wait for it.
+    """
+
+    resource: str
+    holder: Holder | None
+    holders: int
+    queue_length: int
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A key of the store with its value.
+
+    Attributes:
+        version: Grows with each change of the key. Pass it as `expected_version` to make a write conditional.
+        token: The fencing token of the last change.
+    """
+
+    key: str
+    value: bytes
+    version: int
+    token: int
+
+
+@dataclass(frozen=True)
+class Mutation:
+    """A change of one key, for `FencedStore.write`. Create it with `put`, `append` or `delete`.
+
+    With `expected_version`, the whole write is refused unless the key has this version. 0 means that the key must not
+    exist. A str is stored as UTF-8.
+    """
+
+    key: str
+    value: bytes | None
+    appends: bool
+    expected_version: int | None
+
+    def __post_init__(self) -> None:
+        text("key", self.key)
+        if self.expected_version is not None:
+            integer("expected_version", self.expected_version, 0)
+
+    @classmethod
+    def put(cls, key: str, value: bytes | str, *, expected_version: int | None = None) -> Mutation:
+        """Sets a value."""
+        return cls(key, _encode(value), appends=False, expected_version=expected_version)
+
+    @classmethod
+    def append(cls, key: str, value: bytes | str, *, expected_version: int | None = None) -> Mutation:
+        """Adds bytes to the end of a value."""
+        return cls(key, _encode(value), appends=True, expected_version=expected_version)
+
+    @classmethod
+    def delete(cls, key: str, *, expected_version: int | None = None) -> Mutation:
+        """Removes a key, if it exists."""
+        return cls(key, None, appends=False, expected_version=expected_version)
+
+
+def _encode(value: object) -> bytes:
+    if not isinstance(value, (bytes, str)):
+        raise wrong_type("value", value, "bytes or a str")
+    return value.encode() if isinstance(value, str) else value
+
+
+class _RequiredOfGrant(TypedDict):
+    fenced_as: str
+    token: int
+
+
+class Grant(_RequiredOfGrant, total=False):
+    """A token that was passed on, for `Store.fenced`. It is a plain dict, so it can be sent as JSON.
+
+    It comes from `Lease.grant`, from `grant_from_environment`, or by hand: `Grant(fenced_as="jobs/a", token=7)`.
+    `proof` is in hex. A grant does not renew its lease, and does not know whether the lease has ended.
+    """
+
+    cluster_id: str
+    proof: str
+    shared: bool
+
+
+def grant_from_environment() -> Grant:
+    """Returns the grant of the `leasehold lock` that runs this program.
+
+    Raises:
+        ValueError: LEASEHOLD_RESOURCE or LEASEHOLD_TOKEN is missing, or a variable is not valid.
+    """
+    return _native.grant_from_environment()
+
+
+def checked_grant(grant: Grant) -> Grant:
+    known_keys("grant", grant, Grant.__annotations__)
+    return Grant(
+        fenced_as=text("fenced_as", grant.get("fenced_as")),
+        token=integer("token", grant.get("token"), 1),
+        cluster_id=text("cluster_id", grant.get("cluster_id", "")),
+        proof=text("proof", grant.get("proof", "")),
+        shared=flag("shared", grant.get("shared", False)),
+    )

@@ -1,0 +1,157 @@
+"""A real cluster for the tests of an application. The pytest fixture `leasehold` is a new `Cluster` for each test."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+from .. import Client, Lease, Store
+from .._connection import Connection
+from .._shared import logging_failure
+from .._waiting import block_on, flush
+
+__all__ = ["Cluster"]
+
+# In seconds. It is long, because the machines that run tests are often busy.
+_TIMEOUT = 60
+
+
+class Cluster:
+    """One node and one store, which run within `with Cluster() as cluster`. Use one cluster at a time.
+
+    The block replaces all LEASEHOLD_* variables, so new clients and child processes use this cluster. The clients and
+    stores that exist already are redirected to it, whatever their settings are. They never return to those settings,
+    because a thread that outlives its test must not reach production. The servers also end if this process is killed.
+
+    Attributes:
+        endpoints: The address of the node for the application, as in LEASEHOLD_ENDPOINTS.
+        store: The address of the store, as in LEASEHOLD_STORE.
+    """
+
+    endpoints: str
+    store: str
+
+    def __enter__(self) -> Cluster:
+        self._binary = _find_binary()
+        self._rivals: list[tuple[Client, Lease]] = []
+        with ExitStack() as cleanup:
+            cleanup.callback(_replace_variables, _replace_variables({}))
+            command = [sys.executable, "-I", str(Path(__file__).with_name("_relay.py")), self._binary]
+            # In its own session, so that the cluster still serves the test's cleanup after Ctrl-C.
+            self._relay = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+            )
+            cleanup.callback(self._relay.communicate, "stop\n")
+            self.endpoints, self._node, self.store = self._read_answer().split()
+            os.environ.update(
+                LEASEHOLD_ENDPOINTS=self.endpoints, LEASEHOLD_STORE=self.store, LEASEHOLD_BINARY=self._binary
+            )
+            for connection in list(Connection.instances):
+                connection.redirect(self.endpoints if connection.server == "node" else self.store)
+            self._cleanup = cleanup.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._cleanup:
+            # An open client would keep calling the stopped node, and delay the exit of this process.
+            self.reconnect()
+            for connection in list(Connection.instances):
+                if connection.settings and connection.settings.addresses in ([self.endpoints], [self._node]):
+                    with logging_failure("a client's leases", None):
+                        block_on(connection.get().close())
+            flush()
+
+    def cut_off(self) -> None:
+        """Disconnects the application's clients from the node, also in child processes. They still reach the store."""
+        self._tell_relay("cut")
+
+    def reconnect(self) -> None:
+        """Ends `cut_off`. The clients connect again by themselves."""
+        self._tell_relay("reconnect")
+
+    def take_over(self, resource: str) -> Lease:
+        """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival.
+
+        The store has already seen the rival's token. The old holder may not know of its loss yet, as after a pause.
+        Claims that wait before the rival are granted and ended in turn. Of a semaphore, the rival takes slot 0.
+        The rival keeps its lease until you release it or the test ends, also during `cut_off`.
+        """
+        name = f"rival-{len(self._rivals) + 1}"
+        rival = Client(self._node, holder=name, timeout=_TIMEOUT)
+        # Raises the usual errors for a bad name.
+        rival.get(resource)
+        slots = 1 if any(claim["slots"] for claim in self._claims(resource)) else None
+        with ThreadPoolExecutor() as threads:
+            # The rival queues, because otherwise an application that acquires in a loop could always be faster.
+            acquire = threads.submit(rival.acquire, resource, wait=_TIMEOUT, slots=slots)
+            self._end_others(resource, name)
+            while not acquire.done():
+                self._end_others(resource, name)
+        lease = acquire.result()
+        self._rivals.append((rival, lease))
+        Store(self.store, timeout=_TIMEOUT).fenced(lease).write()
+        return lease
+
+    def _claims(self, resource: str) -> list[dict[str, Any]]:
+        """Returns the leases and the lock-delays."""
+        answer = self._run("get", "--", resource)
+        if answer.returncode:
+            raise RuntimeError(f"the test cluster cannot read {resource}: {answer.stderr}")
+        status = json.loads(answer.stdout)
+        return [claim for claim in (status, *status["other_leases"], *status["lock_delays"]) if claim["token"]]
+
+    def _end_others(self, resource: str, rival: str) -> None:
+        for token in {claim["token"] for claim in self._claims(resource) if claim["holder"] != rival}:
+            force = ["force-release", f"--token={token}", "--reason=take_over in a test"]
+            # The first form is refused while readers share their token with a lock-delay. Both fail if the lease has
+            # ended meanwhile.
+            if self._run(*force, "--work-stopped", "--", resource).returncode:
+                self._run(*force, "--", resource)
+
+    def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [self._binary, f"--endpoints={self._node}", f"--timeout={_TIMEOUT}s", "--output=json", *arguments]
+        return subprocess.run(command, capture_output=True, text=True)
+
+    def _tell_relay(self, command: str) -> None:
+        print(command, file=self._relay.stdin, flush=True)
+        self._read_answer()
+
+    def _read_answer(self) -> str:
+        assert self._relay.stdout
+        answer: str = self._relay.stdout.readline()
+        if not answer:
+            raise RuntimeError(f"`{self._binary} dev` has ended: see its stderr, and use the version of this package")
+        return answer
+
+
+def _replace_variables(new: dict[str, str]) -> dict[str, str]:
+    """Replaces all LEASEHOLD_* variables, and returns the old ones."""
+    old = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("LEASEHOLD_")}
+    os.environ.update(new)
+    return old
+
+
+def _find_binary() -> str:
+    if named := os.environ.get("LEASEHOLD_BINARY"):
+        if found := shutil.which(named):
+            return os.path.abspath(found)
+        raise FileNotFoundError(f"LEASEHOLD_BINARY: got {named!r}, expected the path of the `leasehold` executable")
+    # The wheel comes first, because PATH lacks a virtual environment that is not activated.
+    installed = []
+    with suppress(metadata.PackageNotFoundError):
+        installed = [str(file.locate()) for file in metadata.files("leasehold-cli") or [] if file.name == "leasehold"]
+    for candidate in (*installed, "leasehold"):
+        if found := shutil.which(candidate):
+            return os.path.abspath(found)
+    raise FileNotFoundError(
+        "the `leasehold` executable was not found: install the wheel leasehold_cli of the release, put the executable "
+        "on PATH, or set LEASEHOLD_BINARY to its path"
+    )

@@ -1,0 +1,40 @@
+//! The native parts of `with`. `leasehold_client/_block.py` explains why they are native.
+
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::call::Call;
+use crate::lease::end;
+
+/// A base class with `__enter__`.
+#[pyclass(frozen, subclass)]
+pub(crate) struct Block;
+
+#[pymethods]
+impl Block {
+    #[new]
+    #[pyo3(signature = (*_arguments))]
+    fn new(_arguments: &Bound<'_, PyTuple>) -> Self {
+        Self
+    }
+
+    fn __enter__(this: Bound<'_, Self>) -> Bound<'_, Self> {
+        this
+    }
+}
+
+/// A base class whose constructor takes the arguments of `__exit__`, and ends the owner's leases.
+#[pyclass(frozen, subclass, get_all)]
+pub(crate) struct Exit {
+    call: Py<Call>,
+}
+
+#[pymethods]
+impl Exit {
+    #[new]
+    #[pyo3(signature = (owner, *error))]
+    fn new(owner: &Bound<'_, PyAny>, error: &Bound<'_, PyTuple>) -> PyResult<Self> {
+        let call = end(owner.getattr("_natives")?.extract()?, error.get_item(0)?.is_none());
+        Ok(Self { call: Py::new(owner.py(), call)? })
+    }
+}

@@ -1,0 +1,211 @@
+//! Leases. The functions take a list, so that they serve one lease and a set alike.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::{join_all, select_all};
+use leasehold_client::types::Fault;
+use leasehold_client::{Error, LeaseGuard, LeaseState, internal};
+use pyo3::prelude::*;
+use tokio::time::timeout;
+
+use crate::call::{Call, duration};
+use crate::error::{Failure, lost};
+use crate::grant::Grant;
+use crate::process::{Deferred, Local};
+use crate::servers::Servers;
+
+/// Shared by a client, its acquires and its leases.
+pub(crate) struct Shared {
+    pub(crate) client: leasehold_client::Client,
+    pub(crate) servers: Arc<Servers>,
+    /// Completes the releases and cancellations that are under way at the exit.
+    pub(crate) flush: OnceLock<Deferred>,
+}
+
+/// The fields are copies, because a forked child must not touch the guard.
+#[pyclass(frozen)]
+pub(crate) struct Lease {
+    #[pyo3(get)]
+    resource: String,
+    #[pyo3(get)]
+    token: u64,
+    #[pyo3(get)]
+    fenced_as: String,
+    #[pyo3(get)]
+    slot: Option<u32>,
+    #[pyo3(get)]
+    cluster_id: String,
+    held: Local<Arc<Held>>,
+}
+
+/// A guard whose drop only stops the renewals, because the work may go on without the object.
+pub(crate) struct Held {
+    guard: Option<LeaseGuard>,
+    shared: Arc<Shared>,
+}
+
+impl Held {
+    pub(crate) fn guard(&self) -> &LeaseGuard {
+        self.guard.as_ref().expect("only the drop takes the guard")
+    }
+
+    /// Ends the lease now. The future only waits for the answer.
+    fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let (answer, servers) = (self.guard().end(work_stopped), Arc::clone(&self.shared.servers));
+        let limit = servers.timeout;
+        servers.explain(async move {
+            let why = || format!("the release got no answer within {limit:?}");
+            timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
+        })
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if let Some(guard) = self.guard.take_if(|guard| guard.check().is_ok()) {
+            guard.leave();
+        }
+    }
+}
+
+impl Lease {
+    pub(crate) fn new(guard: LeaseGuard, shared: Arc<Shared>) -> Self {
+        Self {
+            resource: guard.resource().to_owned(),
+            token: guard.token().get(),
+            fenced_as: guard.fenced_as().to_owned(),
+            slot: guard.slot(),
+            cluster_id: guard.cluster_id().to_owned(),
+            held: Local::new(Arc::new(Held { guard: Some(guard), shared })),
+        }
+    }
+
+    /// The guard, or `None` in a forked child.
+    fn guard(&self) -> Option<&LeaseGuard> {
+        self.held.own().map(|held| held.guard())
+    }
+
+    /// Raises `LeaseLost` in a forked child.
+    fn own(&self) -> PyResult<&Arc<Held>> {
+        let why = "it belongs to the process from which this one was forked";
+        self.held.own().ok_or_else(|| lost(&self.resource, self.token, why))
+    }
+
+    /// Raises `LeaseLost` unless the lease is valid now.
+    pub(crate) fn valid(&self) -> PyResult<&Arc<Held>> {
+        let held = self.own()?;
+        held.guard().check().map_err(|why| lost(&self.resource, self.token, why))?;
+        Ok(held)
+    }
+}
+
+/// Warns of a valid lease, except during the exit of the interpreter. A `__del__` would run Python
+/// code for every lease, and Python ignores what a signal handler raises there.
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.valid().is_err() {
+            return;
+        }
+        Python::try_attach(|py| {
+            let passing = PyErr::take(py);
+            let warned = (py.import("leasehold_client._errors"))
+                .and_then(|errors| errors.call_method1("warn_unreachable", (&self.resource,)));
+            if let Err(error) = warned {
+                error.write_unraisable(py, None);
+            }
+            if let Some(error) = passing {
+                error.restore(py);
+            }
+        });
+    }
+}
+
+#[pymethods]
+impl Lease {
+    #[getter]
+    fn proof(&self) -> Option<Vec<u8>> {
+        Some(self.guard()?.proof()?.as_bytes().to_vec())
+    }
+
+    fn grant(&self) -> PyResult<Grant> {
+        Ok(self.own()?.guard().grant().into())
+    }
+
+    /// The name of the state, and the seconds that are left.
+    fn state(&self) -> (&'static str, f64) {
+        match self.guard().map(LeaseGuard::state) {
+            Some(LeaseState::Held { remaining }) => ("held", remaining.as_secs_f64()),
+            Some(LeaseState::Uncertain { remaining }) => ("uncertain", remaining.as_secs_f64()),
+            Some(LeaseState::Stopping { remaining }) => ("stopping", remaining.as_secs_f64()),
+            Some(LeaseState::Lost { .. }) | None => ("lost", 0.0),
+        }
+    }
+
+    fn should_stop(&self) -> bool {
+        self.guard().is_none_or(LeaseGuard::should_stop)
+    }
+
+    fn check(&self) -> PyResult<u64> {
+        self.valid().map(|_| self.token)
+    }
+
+    fn set_note(&self, note: String) -> PyResult<Call> {
+        let held = Arc::clone(self.valid()?);
+        let servers = Arc::clone(&held.shared.servers);
+        Ok(Call::spawn(servers.explain(async move { held.guard().set_note(&note).await })))
+    }
+}
+
+pub(crate) type Leases<'py> = Vec<PyRef<'py, Lease>>;
+
+fn own_all(leases: &Leases<'_>) -> PyResult<Vec<Arc<Held>>> {
+    leases.iter().map(|lease| lease.own().cloned()).collect()
+}
+
+#[pyfunction]
+pub(crate) fn wait_notice(leases: Leases<'_>, seconds: f64) -> Call {
+    wait_for_any(&leases, seconds, |state| state.should_stop())
+}
+
+#[pyfunction]
+pub(crate) fn wait_lost(leases: Leases<'_>, seconds: f64) -> Call {
+    wait_for_any(&leases, seconds, |state| matches!(state, LeaseState::Lost { .. }))
+}
+
+/// Needs no timer for each lease, because the client's task reads the clock for all of them.
+fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bool) -> Call {
+    let leases = own_all(leases).ok();
+    Call::new(async move {
+        let Some(leases) = leases else { return PyResult::Ok(true) };
+        let is_reached = || leases.iter().any(|held| wanted(&held.guard().state()));
+        if !is_reached() {
+            let mut changes: Vec<_> = leases.iter().map(|held| held.guard().changes()).collect();
+            let any = select_all(changes.iter_mut().map(|it| Box::pin(it.wait_for(wanted))));
+            // The clock decides in both cases, because a timer can fire late.
+            let _ = timeout(duration(seconds), any).await;
+        }
+        Ok(is_reached())
+    })
+}
+
+/// Ends the leases now. The call waits for the answers, and reports a loss before any other error.
+#[pyfunction]
+pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
+    let names: Vec<_> = leases.iter().map(|lease| (lease.resource.clone(), lease.token)).collect();
+    let answers = own_all(&leases).map(|all| join_all(all.iter().map(|it| it.end(work_stopped))));
+    Call::new(async move {
+        let answers = answers?.await;
+        for (answer, (resource, token)) in answers.iter().zip(names) {
+            if let Err(Failure { error: Error::Lost(why), .. }) = answer {
+                return Err(lost(&resource, token, why));
+            }
+        }
+        Ok(answers.into_iter().collect::<Result<(), _>>()?)
+    })
+}
+
+/// Ends leases that the application never got.
+#[pyfunction]
+pub(crate) fn discard(leases: Leases<'_>) {
+    leases.iter().filter_map(|lease| lease.guard()).for_each(|it| drop(internal::discard(it)));
+}

@@ -1,0 +1,66 @@
+"""Conditions, runs and grants. Each test with the fixture `api` runs with the blocking store and with asyncio."""
+
+import asyncio
+import json
+import sys
+
+import pytest
+from leasehold_client import AsyncStore, Entry, Grant, Mutation, StaleToken, Store, VersionMismatch
+from leasehold_client import grant_from_environment
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def api(request):
+    """A store, and the function that completes its calls."""
+    return (Store(), lambda result: result) if request.param == "blocking" else (AsyncStore(), asyncio.run)
+
+
+def test_a_write_with_a_wrong_version_changes_nothing(api, client, resource):
+    store, run = api
+    with client.acquire(resource) as lease:
+        fenced = store.fenced(lease)
+        first = run(fenced.put("a", "1", expected_version=0))
+        entry = Entry("a", b"12", run(fenced.append("a", "2", expected_version=first)), lease.token)
+        with pytest.raises(VersionMismatch):
+            run(fenced.write(Mutation.put("b", ""), Mutation.delete("a", expected_version=first)))
+        assert (run(fenced.list()), run(fenced.entry("a")), run(fenced.list("b"))) == ([entry], entry, [])
+    assert run(store.list(resource)) == [entry]
+    assert (run(store.get(resource, "a")), run(store.get(resource, "b"))) == (b"12", None)
+
+
+def test_once_repeats_only_a_run_that_failed(api, client, resource):
+    store, run = api
+    work = (lambda: None) if isinstance(store, Store) else (lambda: asyncio.sleep(0))
+    with client.acquire(resource) as lease:
+        with pytest.raises(ZeroDivisionError):
+            run(store.fenced(lease).once("today", lambda: 1 / 0))
+        assert run(store.fenced(lease).once("today", work))
+        assert not run(store.fenced(lease).once("today", lambda: 1 / 0))
+
+
+def test_a_grant_writes_until_the_store_has_seen_a_later_one(api, client, resource):
+    store, run = api
+    with client.acquire(resource) as lease:
+        fenced = store.fenced(json.loads(json.dumps(lease.grant())))
+        run(fenced.put("key", "first"))
+    with client.acquire(resource) as lease:
+        assert run(store.fenced(Grant(fenced_as=resource, token=lease.token)).get("key")) == b"first"
+    with pytest.raises(StaleToken):
+        run(fenced.put("key", "late"))
+
+
+def test_concurrent_writes_keep_their_order(client, resource):
+    async def main(fenced):
+        await asyncio.gather(*(fenced.append("log", bytes([number])) for number in range(200)))
+        assert await fenced.get("log") == bytes(range(200))
+
+    with client.acquire(resource) as lease:
+        asyncio.run(main(AsyncStore().fenced(lease)))
+
+
+def test_a_program_under_lock_writes_with_the_grant_in_its_environment(cluster, resource):
+    source = "from leasehold_client import *; Store().fenced(grant_from_environment()).put('key', 'value')"
+    cluster.run("lock", resource, "--slots", 2, "--", sys.executable, "-c", source)
+    assert Store().get(f"{resource}#0", "key") == b"value"
+    with pytest.raises(ValueError, match="LEASEHOLD_"):
+        grant_from_environment()

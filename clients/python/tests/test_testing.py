@@ -1,0 +1,70 @@
+"""The test cluster. It runs in programs of their own, because it redirects all clients of its process."""
+
+from pathlib import Path
+
+import pytest
+from leasehold_client.testing import Cluster
+from testkit import wait_for
+
+
+def test_a_test_cluster_replaces_the_real_one_and_can_cut_off_and_take_over(client, resource, start):
+    program = start("""
+        import subprocess
+        from concurrent.futures import ThreadPoolExecutor
+        from leasehold_client.testing import Cluster
+        client, store = Client(timeout=60), Store(os.environ["LEASEHOLD_STORE"])
+        os.environ.update(LEASEHOLD_CA="missing.pem", LEASEHOLD_CLUSTER_ID="production")
+        before = dict(os.environ)
+        with ThreadPoolExecutor() as threads, Cluster() as cluster:
+            for name, options in dict(readers=dict(shared=True), pool=dict(slots=2)).items():
+                dead, live = (client.acquire(name, lock_delay=600, **options) for _ in range(2))
+                dead.abandon()
+                assert cluster.take_over(name).token > live.token
+                raises(LeaseLost, live.release)
+
+            lease, short = client.acquire(resource, ttl=300, lock_delay=600), client.acquire("short", ttl=2)
+            threads.submit(client.acquire, resource, ttl=300, wait=math.inf, lock_delay=600)
+            while not client.list(resource)[0].queue_length:
+                pass
+            cluster.cut_off()
+            store.fenced(lease).put("key", "value")
+            rival = cluster.take_over(resource)
+            raises(StaleToken, lambda: store.fenced(lease).put("key", "late"))
+            assert subprocess.call([os.environ["LEASEHOLD_BINARY"], "--timeout=1s", "get", resource]) == 69
+            assert short.wait_lost(60)
+            cluster.reconnect()
+            assert client.get(resource)[0].token == rival.check()
+        assert os.environ == before and raises(Error, lambda: client.acquire("later")).reason == "CLOSED"
+    """)
+    with client.acquire(resource):
+        program.finish()
+
+
+def test_a_killed_test_leaves_no_server_although_its_forked_child_lives(start):
+    def descendants(pid):
+        children = [it for file in Path(f"/proc/{pid}").glob("task/*/children") for it in file.read_text().split()]
+        return children + [descendant for child in children for descendant in descendants(child)]
+
+    program = start("""
+        from leasehold_client.testing import Cluster
+        with Cluster():
+            print("started")
+            input()
+            if os.fork():
+                os.kill(os.getpid(), signal.SIGKILL)
+            sys.stdin.read()
+            os._exit(0)
+    """)
+    program.expect("started")
+    servers = descendants(program.pid)
+    assert len(servers) >= 4
+    program.go_on()
+    wait_for(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in servers), "the end of the servers")
+    program.stdin.close()
+
+
+@pytest.mark.parametrize("binary, message", [("missing", "LEASEHOLD_BINARY: got 'missing'"), ("false", "has ended")])
+def test_a_wrong_executable_is_explained(monkeypatch, binary, message):
+    monkeypatch.setenv("LEASEHOLD_BINARY", binary)
+    with pytest.raises((FileNotFoundError, RuntimeError), match=message), Cluster():
+        pass
