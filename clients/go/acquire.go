@@ -205,7 +205,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 			return nil, c.mentionOwnLease(resource, c.waitOver(ctx, resource, options.Wait))
 		case failure.Reason == "HELD":
 			return nil, c.mentionOwnLease(resource, failure)
-		case why == "released" && overdue < 0: // An operator has ended the grant before it arrived.
+		case (why == "released" || why == "forced") && overdue < 0: // An operator has ended the grant before it arrived.
 		case hasExpired && overdue < c.config.Timeout:
 		case hasExpired:
 			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired before it arrived", resource)

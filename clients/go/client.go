@@ -128,8 +128,11 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 		if err != nil && c.cluster.ctx.Err() != nil {
 			return false, closed()
 		}
+		if err != nil || answer.response.WasLive {
+			return false, err
+		}
 		// If a second attempt is unsettled, that attempt may have ended the claim.
-		return err == nil && !answer.response.WasLive && cancel.unsettled == 1, err
+		return cancel.unsettled == 1 || c.wasEndedByOthers(requestID, deadline), nil
 	}
 	c.claims.Add(1)
 	go func() {
@@ -145,6 +148,18 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 		}
 	}()
 	return result
+}
+
+// wasEndedByOthers renews a claim that has ended, because the refusal names the cause. Without an answer, it is false.
+func (c *Client) wasEndedByOthers(requestID []byte, deadline time.Time) bool {
+	renewed, err := run[renewResponse](c.cluster.ctx, c.cluster, &call{
+		method: "Renew", deadline: deadline, request: func() any { return renewRequest{[][]byte{requestID}} },
+	})
+	if err != nil || len(renewed.response.Results) != 1 || renewed.response.Results[0].Refused == nil {
+		return false
+	}
+	why := renewed.response.Results[0].Refused.decode().Metadata["why"]
+	return why == "forced" || why == "released"
 }
 
 func (c *cancellation) wait(ctx context.Context) error {

@@ -94,7 +94,7 @@ func TestDoEndsTheContextAndReportsALossWhateverTheWorkReturns(t *testing.T) {
 			matches(t, context.Cause(ctx), leasehold.ErrLost)
 			return result
 		})
-		fails(t, err, "LEASE_LOST", resource, "released")
+		fails(t, err, "LEASE_LOST", resource, "forced")
 		if result != nil {
 			matches(t, err, result)
 		}

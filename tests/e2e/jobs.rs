@@ -184,6 +184,29 @@ async fn kill_after_gives_a_job_its_time_unless_the_lease_is_known_to_be_lost() 
 }
 
 #[tokio::test]
+async fn with_term_cmd_only_a_helper_gets_no_term_and_still_gets_kill() {
+    let cluster = Cluster::start(1).await;
+    let script = format!(
+        "trap 'touch finish' TERM
+        sh -c 'echo helper $$; until [ -e finish ]; do sleep 0.02; done; echo saved; {FOREVER}' &
+        echo token $LEASEHOLD_TOKEN; {FOREVER}"
+    );
+    for (resource, option) in [("forwarded", ""), ("timed-out", " --max-run 3s")] {
+        let arguments =
+            format!("lock {resource} --ttl 1h --kill-after 20m --term-cmd-only{option}");
+        let mut job = Job::start(&cluster, &arguments, &script);
+        let helper = job.pid("helper", 1);
+        if option.is_empty() {
+            job.signal(Signal::TERM);
+        }
+        job.line("saved", 1);
+        force_release(&cluster, resource, &job.line("token", 1));
+        assert_ne!(job.status(), Some(0));
+        assert!(!runs(helper.as_raw_nonzero().get().unsigned_abs()));
+    }
+}
+
+#[tokio::test]
 async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
     let mut cluster = Cluster::start(1).await;
     let script = format!(

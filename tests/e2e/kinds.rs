@@ -39,7 +39,7 @@ async fn until_counts(client: &Client, name: &str, holders: u64, waiting: u64) {
 
 fn reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> &'static str {
     match answer {
-        Err(Error::Refused(refusal)) => Refusal::reason(&refusal),
+        Err(error @ (Error::Refused(_) | Error::WaitOver(_))) => error.reason(),
         other => panic!("not refused: {other:?}"),
     }
 }
@@ -72,9 +72,9 @@ async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
     until_counts(&client, "file", 2, 1).await;
     assert_eq!(reason(reader().await), "HELD");
     let token = old.token();
-    assert!(old.release().await.unwrap());
+    old.release().await.unwrap();
     until_counts(&client, "file", 1, 1).await;
-    assert!(young.release().await.unwrap());
+    young.release().await.unwrap();
     assert!(within(writer).await.unwrap().unwrap().token() > token);
 }
 
@@ -200,7 +200,7 @@ async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
     assert_eq!(client.list("").await.unwrap().resources.len(), 3);
     client.cancel(leases.get("c").unwrap().request_id()).await.unwrap();
     within(leases.lost()).await;
-    leases.release().await.unwrap();
+    assert!(matches!(leases.release().await, Err(Error::Lost(_))));
     assert_eq!(client.list("").await.unwrap().resources, []);
 }
 
@@ -316,9 +316,9 @@ async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_l
     let token = live.token();
     let open = format!("leasehold force-release file --token {token} --reason x --work-stopped");
     assert_eq!(shell(&cluster, &format!("{open} || echo $?")).await, "1");
-    assert!(live.release().await.unwrap(), "the live reader has kept its lease");
+    live.release().await.expect("the live reader has kept its lease");
     assert_eq!(shell(&cluster, &open).await, "released");
-    client.acquire("file").await.unwrap();
+    drop(client.acquire("file").await.unwrap());
 }
 
 #[tokio::test]
@@ -357,7 +357,7 @@ async fn an_observer_warns_when_its_nodes_do_not_answer() {
     let mut leaders = lines(&mut observer);
     assert_eq!(leaders.next().unwrap(), "-\t-\t-");
     cluster.kill(0);
-    wait_for("a warning", || read_to_string(&errors).unwrap().find("reaches no node"));
+    wait_for("a warning", || read_to_string(&errors).unwrap().find("may be out of date"));
     observer.kill().unwrap();
     observer.wait().unwrap();
 }

@@ -175,7 +175,9 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         EventKind::Queued { ttl, .. } => (pb::EventKind::Queued, None, Some(ttl)),
         EventKind::NoteSet { token } => (pb::EventKind::NoteSet, token, None),
         EventKind::Ended { token, why } => match why {
-            EndReason::Released | EndReason::Cancelled => (pb::EventKind::Released, token, None),
+            EndReason::Released | EndReason::Forced | EndReason::Cancelled => {
+                (pb::EventKind::Released, token, None)
+            }
             EndReason::Expired | EndReason::WaitOver => (pb::EventKind::Expired, token, None),
         },
     };
@@ -195,7 +197,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         note: if has_note { event.note.as_str().to_owned() } else { String::new() },
         slots,
         time_ms: 0,
-        is_forced: event.details.is_forced,
+        is_forced: matches!(event.kind, EventKind::Ended { why: EndReason::Forced, .. }),
         proof: None,
     }
 }

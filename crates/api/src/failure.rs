@@ -172,8 +172,13 @@ mod tests {
         let other = ResourceName::new("jobs/daily").expect("within bounds");
         let holder = Holder::new("host/1/worker").expect("within bounds");
         let by = HeldBy { holder, token, held_for_ms: 5, ends_in_ms: 9_995, queue_length: 2 };
-        let reasons =
-            [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
+        let reasons = [
+            EndReason::Released,
+            EndReason::Cancelled,
+            EndReason::Expired,
+            EndReason::WaitOver,
+            EndReason::Forced,
+        ];
         let why = String::from("the reply was lost");
         let key = String::from("k");
         let reached = LimitReached {

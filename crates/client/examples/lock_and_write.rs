@@ -4,20 +4,14 @@
 //! leasehold dev -- cargo run -p leasehold-client --example lock_and_write
 //! ```
 
-use std::env;
 use std::error::Error;
 use std::time::Duration;
 
-use leasehold_client::{Client, ClientConfig, Mutation, StoreClient};
+use leasehold_client::{Client, Mutation, StoreClient};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let endpoints = env::var("LEASEHOLD_ENDPOINTS")?;
-    let store = StoreClient::new(&env::var("LEASEHOLD_STORE")?)?;
-    let client = Client::new(ClientConfig {
-        endpoints: endpoints.split(',').map(str::to_owned).collect(),
-        ..ClientConfig::default()
-    })?;
+    let (client, store) = (Client::from_env()?, StoreClient::from_env()?);
 
     let lease = client
         .acquire("examples/counter")

@@ -5,18 +5,14 @@
 //! leasehold dev -- cargo run -p leasehold-client --example watch_the_lease
 //! ```
 
-use std::env;
 use std::error::Error;
 use std::time::Duration;
 
-use leasehold_client::{Client, ClientConfig, LeaseState};
+use leasehold_client::{Client, LeaseState};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let client = Client::new(ClientConfig {
-        endpoints: env::var("LEASEHOLD_ENDPOINTS")?.split(',').map(str::to_owned).collect(),
-        ..ClientConfig::default()
-    })?;
+    let client = Client::from_env()?;
     let lease = client.acquire("examples/watched").ttl(Duration::from_secs(5)).await?;
     println!("held with token {}", lease.token());
 
@@ -26,13 +22,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
             changed = changes.changed() => changed?,
             interrupted = tokio::signal::ctrl_c() => {
                 interrupted?;
-                println!("released: {}", lease.release().await?);
-                return Ok(());
+                return Ok(lease.release().await?);
             }
         }
         match *changes.borrow_and_update() {
             LeaseState::Held { remaining } => println!("held, {remaining:?} left"),
             LeaseState::Uncertain { remaining } => println!("uncertain, {remaining:?} left"),
+            LeaseState::Stopping { remaining } => println!("asked to stop, {remaining:?} left"),
             LeaseState::Lost { reason } => {
                 println!("lost: {reason}");
                 return Ok(());

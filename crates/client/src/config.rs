@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock};
-use leasehold_net::{Connector, Runtime, TcpConnector, Tokio};
-use leasehold_types::{Address, BadField, ClusterId, Holder};
+use leasehold_net::{Connector, Runtime, TcpConnector, TlsConnector, TlsFiles, Tokio};
+use leasehold_types::{Address, BadField, ClusterId, Holder, with_causes};
 
 use crate::random::{Random, SystemRandom};
 
@@ -47,12 +47,9 @@ pub struct ClientConfig {
 
 impl Default for ClientConfig {
     fn default() -> Self {
-        let cluster_id = std::env::var_os("LEASEHOLD_CLUSTER_ID").unwrap_or_default();
         Self {
             endpoints: Vec::new(),
-            // A value that is not UTF-8 becomes an id that no cluster has, so it cannot switch the
-            // check off.
-            cluster_id: cluster_id.to_string_lossy().into_owned(),
+            cluster_id: variable("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
             holder: format!("pid/{}", std::process::id()),
             request_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
@@ -62,6 +59,59 @@ impl Default for ClientConfig {
             runtime: Arc::new(Tokio),
         }
     }
+}
+
+impl ClientConfig {
+    /// The defaults, with the variables that the CLI reads: `LEASEHOLD_ENDPOINTS`,
+    /// `LEASEHOLD_CLUSTER_ID`, and for TLS `LEASEHOLD_CA`, `LEASEHOLD_CERT`, `LEASEHOLD_KEY` and
+    /// `LEASEHOLD_BEARER_FILE`.
+    ///
+    /// # Errors
+    /// [`BadField`], if there is no endpoint, or a file cannot be used.
+    pub fn from_env() -> Result<Self, BadField> {
+        Self::with_addresses_from("LEASEHOLD_ENDPOINTS")
+    }
+
+    /// Like [`from_env`](Self::from_env), with the addresses in `LEASEHOLD_STORE`.
+    ///
+    /// # Errors
+    /// As for `from_env`.
+    pub fn store_from_env() -> Result<StoreConfig, BadField> {
+        Self::with_addresses_from("LEASEHOLD_STORE")
+    }
+
+    fn with_addresses_from(name: &'static str) -> Result<Self, BadField> {
+        let list = required(name, "HOST:PORT,...; `leasehold dev -- PROGRAM` sets it for a trial")?;
+        let endpoints = list.split(',').map(|address| address.trim().to_owned()).collect();
+        Ok(Self { endpoints, connector: connector_from_env()?, ..Self::default() })
+    }
+}
+
+fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
+    let file = |name| variable(&format!("LEASEHOLD_{name}")).map(Into::into);
+    let files = ["CERT", "KEY", "BEARER_FILE", "CA"].map(file);
+    if files.iter().all(Option::is_none) {
+        return Ok(Arc::new(TcpConnector));
+    }
+    required("LEASEHOLD_CA", "the servers' CA, because a certificate or bearer token needs TLS")?;
+    let [certificate, key, bearer, ca] = files;
+    match TlsConnector::load(&TlsFiles { certificate, key, ca }, bearer) {
+        Ok(tls) => Ok(Arc::new(tls)),
+        Err(error) => {
+            let got = format!("a bad file ({})", with_causes(&error));
+            Err(BadField::new("LEASEHOLD_CA, _CERT, _KEY or _BEARER_FILE", got, "a usable one"))
+        }
+    }
+}
+
+/// An environment variable, unless it is empty. A value that is not UTF-8 counts as set, so that it
+/// cannot switch a check off.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var_os(name).filter(|it| !it.is_empty()).map(|it| it.to_string_lossy().into_owned())
+}
+
+pub(crate) fn required(name: &'static str, allowed: &'static str) -> Result<String, BadField> {
+    variable(name).ok_or_else(|| BadField::new(name, "nothing", allowed))
 }
 
 /// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder`.

@@ -1,11 +1,13 @@
 //! [`Error`], the error of every call of this library.
 
 use std::collections::HashMap;
+use std::fmt;
+use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_types::{
-    AccessRefusal, BadField, Codes, EndReason, Fault, MembersRefusal, Refusal, StoreRefusal,
-    WatchRefusal, exit_code,
+    AccessRefusal, BadField, Codes, EndReason, Fault, FencingToken, Holder, MembersRefusal,
+    Refusal, StoreRefusal, WatchRefusal, exit_code,
 };
 
 /// Why a call failed. A refusal is a definite no, and a fault is no definite answer.
@@ -18,6 +20,9 @@ pub enum Error {
     /// The cluster refused the request. No earlier attempt of an acquire can be granted later.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The resource did not become free within the wait. No attempt can be granted later.
+    #[error("{0}")]
+    WaitOver(Box<WaitOver>),
     /// The store refused the request, and no attempt of it was applied.
     #[error(transparent)]
     Store(#[from] StoreRefusal),
@@ -40,8 +45,10 @@ pub enum Error {
     /// The acquire has ended, because [`Client::close`](crate::Client::close) was called.
     #[error("the client is closed, so it acquires no lease; create a new client")]
     Closed,
-    /// The client itself considers the lease lost.
-    #[error("the lease is lost ({0}), so the request was not applied; acquire a new lease")]
+    /// The lease had ended before the call, so the request was not applied.
+    #[error(
+        "the lease is lost ({0}), so another client may hold the resource; acquire a new lease"
+    )]
     Lost(LostReason),
 }
 
@@ -66,6 +73,7 @@ impl Error {
             Self::Members(refusal) => refusal.into(),
             Self::Denied(refusal) => refusal.into(),
             Self::Fault(fault) => fault.into(),
+            Self::WaitOver(over) => return over.metadata(),
             Self::Closed | Self::Lost(_) => return HashMap::new(),
         };
         problem.metadata()
@@ -80,6 +88,7 @@ impl Error {
             Self::Members(refusal) => refusal.codes(),
             Self::Denied(refusal) => refusal.codes(),
             Self::Fault(fault) => fault.codes(),
+            Self::WaitOver(_) => Refusal::WaitOver.codes(),
             Self::Closed => return ("CLOSED", exit_code::OTHER),
             Self::Lost(_) => return ("LEASE_LOST", exit_code::LEASE_LOST),
         };
@@ -87,7 +96,7 @@ impl Error {
     }
 
     /// Whether this is a fault that can end without an operator.
-    pub(crate) const fn is_outage(&self) -> bool {
+    pub const fn is_outage(&self) -> bool {
         matches!(self, Self::Fault(fault) if !matches!(fault, Fault::OtherCluster { .. }))
     }
 }
@@ -114,6 +123,49 @@ impl From<tonic::Status> for Error {
     }
 }
 
+/// A wait that has failed, and the state of its resource just after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitOver {
+    /// The resource that was not acquired.
+    pub resource: String,
+    /// The wait limit.
+    pub wait: Duration,
+    /// The name and token of the oldest holder. `None` without the permission `inspect`.
+    pub holder: Option<(Holder, FencingToken)>,
+    /// The rest of a lock-delay that closes the resource. It needs the same permission.
+    pub lock_delay_ends_in: Option<Duration>,
+    /// Whether the waiting client holds the resource itself.
+    pub is_same_client: bool,
+}
+
+impl WaitOver {
+    fn metadata(&self) -> HashMap<String, String> {
+        let mut values = HashMap::from([("resource".into(), self.resource.clone())]);
+        if let Some((holder, token)) = &self.holder {
+            values.insert("holder".into(), holder.to_string());
+            values.insert("token".into(), token.to_string());
+        }
+        values.extend(self.is_same_client.then(|| ("same_client".into(), "true".into())));
+        values
+    }
+}
+
+impl fmt::Display for WaitOver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} was not acquired within {:?}", self.resource, self.wait)?;
+        if let Some((holder, token)) = &self.holder {
+            write!(f, ": it is held by {holder} with token {token}")?;
+        } else if let Some(left) = self.lock_delay_ends_in {
+            write!(f, ": its lock-delay lasts another {left:?}")?;
+        }
+        if self.is_same_client {
+            f.write_str("; this client holds it itself, and leases are not reentrant")?;
+        }
+        Ok(())
+    }
+}
+
 /// Why a lease is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
@@ -122,6 +174,9 @@ pub enum LostReason {
     /// background, because the cluster may still have it.
     #[error("no renewal was answered in time")]
     BoundPassed,
+    /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
+    #[error("it was not renewed after its max_hold")]
+    MaxHold,
     /// The cluster reported that the lease has ended.
     #[error("the cluster ended the lease: {0}")]
     Ended(EndReason),

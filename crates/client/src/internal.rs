@@ -8,6 +8,7 @@ use crate::error::Error;
 pub use crate::error::{outcome_unknown, unreadable};
 pub use crate::lease::acquire::TTL_DEFAULT;
 use crate::lease::client::Client;
+use crate::lease::guard::LeaseGuard;
 pub use crate::lease::validity::{Validity, proven_until};
 pub use crate::random::Random;
 use crate::store::client::StoreClient;
@@ -37,4 +38,10 @@ pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
 /// The same client, for the tokens of this cluster.
 pub fn store_of_cluster(store: &StoreClient, cluster_id: ClusterId) -> StoreClient {
     store.clone().with_cluster(Some(cluster_id))
+}
+
+/// Releases a lease whose work has not begun or has failed, so `hold_at_least` does not apply. The
+/// lease ends with this call, and the future only waits for the answer.
+pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + use<> {
+    lease.send_end(true)
 }

@@ -3,14 +3,11 @@
 //!
 //! ```no_run
 //! use std::time::Duration;
-//! use leasehold_client::{Client, ClientConfig, StoreClient};
+//! use leasehold_client::{Client, StoreClient};
 //!
 //! # async fn nightly() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = Client::new(ClientConfig {
-//!     endpoints: vec!["10.0.0.1:7100".into(), "10.0.0.2:7100".into(), "10.0.0.3:7100".into()],
-//!     ..ClientConfig::default()
-//! })?;
-//! let store = StoreClient::new("10.0.0.9:7300")?;
+//! let client = Client::from_env()?; // reads LEASEHOLD_ENDPOINTS
+//! let store = StoreClient::from_env()?; // reads LEASEHOLD_STORE
 //!
 //! let lease = client
 //!     .acquire("jobs/nightly")
@@ -55,22 +52,26 @@
 //! * [`LeaseState::Held`]: the lease is valid, and the cluster answers renewals.
 //! * [`LeaseState::Uncertain`]: the lease is still valid, but a renewal is unanswered. Finish
 //!   current work and start nothing new.
+//! * [`LeaseState::Stopping`]: the lease is still valid, but the holder has
+//!   [notice](LeaseGuard::notice). Save the state of the work, and release the lease.
 //! * [`LeaseState::Lost`]: the lease is over for good. The state contains the reason.
 //!
-//! The client renews each lease when a third of its ttl has passed. So a lease survives if the
-//! cluster has no leader for a little less than two thirds of the ttl.
+//! The client renews each lease when a third of its ttl has passed. So by default a holder gets
+//! no notice if the cluster has no leader for half of the ttl.
 //!
 //! ```no_run
-//! # use leasehold_client::{LeaseGuard, LostReason};
-//! # async fn work(lease: &LeaseGuard) -> Result<(), LostReason> {
+//! # use leasehold_client::{Error, LeaseGuard};
+//! # async fn work(lease: LeaseGuard) -> Result<(), Error> {
 //! # async fn next_step() {}
-//! loop {
-//!     lease.check()?;
+//! # async fn save_state() {}
+//! while !lease.should_stop() {
 //!     tokio::select! {
 //!         () = next_step() => {}
-//!         reason = lease.lost() => return Err(reason),
+//!         () = lease.notice() => {}
 //!     }
 //! }
+//! save_state().await; // with fenced writes, because the lease can be lost
+//! lease.release().await // fails if it was
 //! # }
 //! ```
 //!
@@ -83,8 +84,8 @@
 //! starts another attempt, and a late answer to the first one still counts.
 //!
 //! * [`Error::Fault`] means that there was no definite answer in time.
-//! * [`Error::Refused`] is a definite no. After it, no earlier attempt of the same
-//!   request can take effect any more.
+//! * [`Error::Refused`] and [`Error::WaitOver`] are a definite no. After it, no earlier attempt of
+//!   the same request can take effect any more.
 //!
 //! # Which cluster
 //!
@@ -123,6 +124,7 @@ mod error;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+mod grant;
 #[doc(hidden)]
 pub mod internal;
 mod lease;
@@ -134,7 +136,8 @@ mod tests;
 mod transport;
 
 pub use config::{ClientConfig, StoreConfig};
-pub use error::{Error, LostReason};
+pub use error::{Error, LostReason, WaitOver};
+pub use grant::Grant;
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;

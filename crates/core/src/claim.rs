@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 
 use leasehold_types::{
     Caller, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note,
-    RequestId, ResourceName, Revision, Terms,
+    RequestId, ResourceName, Revision, Terms, WaitLimit,
 };
 
 /// One client's request for a resource, from the moment it is accepted until it ends, or until its
@@ -56,8 +56,10 @@ pub(crate) enum Phase {
     Waiting {
         /// Lease time at which it joined.
         since: LeaseTime,
-        /// Lease time at which the requested wait ends.
-        until: LeaseTime,
+        /// The requested wait, from `since`.
+        wait: WaitLimit,
+        /// The revision of its client's last `Acquire` or renewal.
+        last_contact: Revision,
     },
     /// A lease.
     Held {
@@ -87,7 +89,7 @@ impl Claim {
     /// comes first.
     pub(crate) fn due(&self) -> LeaseTime {
         match self.phase {
-            Phase::Waiting { until, .. } => until.min(self.deadline),
+            Phase::Waiting { since, wait, .. } => since.plus_ms(wait.as_ms()).min(self.deadline),
             Phase::Held { .. } => self.deadline,
             Phase::InLockDelay { until, .. } => until,
         }
@@ -97,7 +99,9 @@ impl Claim {
     /// reason is the wait.
     pub(crate) fn reason_when_due(&self) -> EndReason {
         match self.phase {
-            Phase::Waiting { until, .. } if until <= self.deadline => EndReason::WaitOver,
+            Phase::Waiting { since, wait, .. } if since.plus_ms(wait.as_ms()) <= self.deadline => {
+                EndReason::WaitOver
+            }
             _ => EndReason::Expired,
         }
     }

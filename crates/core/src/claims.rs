@@ -13,6 +13,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::{Entry, EntryRef};
 use leasehold_types::{
     Caller, FencingToken, LeaseKind, LeaseTime, PrincipalName, RequestId, ResourceName, Revision,
+    WaitLimit,
 };
 
 use crate::claim::{Claim, Phase};
@@ -278,12 +279,12 @@ impl Claims {
         self.change(handle, |claim| claim.deadline = claim.deadline.max(deadline));
     }
 
-    /// Extends the wait of a claim, counted from when it joined the queue; never shortens it. Does
-    /// nothing for a lease.
-    pub(crate) fn lengthen_wait(&mut self, handle: Handle, wait_ms: u64) {
+    /// Records a request of a waiting claim's client. It can extend the wait, counted from when the
+    /// claim joined the queue. Does nothing for a lease.
+    pub(crate) fn record_contact(&mut self, handle: Handle, revision: Revision, asked: WaitLimit) {
         self.change(handle, |claim| {
-            if let Phase::Waiting { since, until } = &mut claim.phase {
-                *until = since.plus_ms(wait_ms).max(*until);
+            if let Phase::Waiting { wait, last_contact, .. } = &mut claim.phase {
+                (*wait, *last_contact) = (asked.max(*wait), revision);
             }
         });
     }

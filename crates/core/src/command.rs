@@ -62,10 +62,14 @@ pub enum Command {
         work_stopped: bool,
     },
     /// Ends a claim only if it still waits. A node sends this for a client that has lost its right
-    /// to the resource. The node cannot use `Cancel`, because the claim may be granted meanwhile.
+    /// to the resource, or has disconnected. The node cannot use `Cancel`, because the claim may be
+    /// granted meanwhile.
     Withdraw {
         /// The claim's request id.
         request: RequestId,
+        /// After a disconnect: the revision of the claim's last request on that connection. The
+        /// claim stays if its client has renewed or repeated it later.
+        silent_after: Option<Revision>,
     },
     /// Replaces the note of a claim.
     SetNote {

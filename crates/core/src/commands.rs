@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use leasehold_types::{
     Acquire, Caller, ClaimAnswer, ConnectionTag, EndReason, Event, EventKind, FencingToken, HeldBy,
     LeaseKind, LimitReached, Note, Refusal, Renew, RequestId, ResourceName, Revision, Standing,
-    rule_covers, share_of,
+    WaitLimit, rule_covers, share_of,
 };
 
 use crate::claim::{Claim, Extra, Phase, bytes_of};
@@ -110,7 +110,7 @@ impl LeaseState {
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
         }
-        self.claims.lengthen_wait(handle, acquire.wait.as_ms());
+        self.claims.record_contact(handle, self.counters.revision, acquire.wait);
         Ok(Answer::Claim(self.answer(handle)))
     }
 
@@ -128,9 +128,8 @@ impl LeaseState {
     }
 
     fn join_queue(&mut self, acquire: &Acquire, place: u64, events: &mut Vec<Event>) -> Handle {
-        let since = self.counters.now;
-        let until = since.plus_ms(acquire.wait.as_ms());
-        let handle = self.add_claim(acquire, Phase::Waiting { since, until }, None);
+        let (since, wait, last_contact) = (self.counters.now, acquire.wait, self.counters.revision);
+        let handle = self.add_claim(acquire, Phase::Waiting { since, wait, last_contact }, None);
         let claim = self.claims.get(handle);
         // This event needs no revision of its own. It has the revision of the command, because
         // joining the queue is the command's direct effect.
@@ -248,6 +247,13 @@ impl LeaseState {
         }
         for request in requests {
             let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request));
+            // A node renews for a waiting call. That is no sign of life of the client.
+            if let Ok(handle) = handle
+                && self.claims.get(handle).token().is_none()
+                && *caller != Caller::NODE
+            {
+                self.claims.record_contact(handle, self.counters.revision, WaitLimit::NONE);
+            }
             answers.push(handle.map(|handle| self.renew_claim(handle, counted)));
         }
         Answer::Renewed(answers)
@@ -377,8 +383,7 @@ impl LeaseState {
             if ends == FORCED_ENDS_MAX {
                 return Answer::ReleasedPart { up_to };
             }
-            last = Some(self.end(handle, EndReason::Released, work_stopped, events));
-            events.last_mut().expect("an end has an event").details.is_forced = true;
+            last = Some(self.end(handle, EndReason::Forced, work_stopped, events));
             ends += 1;
         }
         if let Some(removed) = &last {
@@ -431,13 +436,24 @@ impl LeaseState {
         Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
 
-    pub(crate) fn withdraw(&mut self, request: &RequestId, events: &mut Vec<Event>) -> Answer {
-        match self.claims.with_request(request).map(|handle| self.claims.get(handle)) {
-            Some(claim) if claim.token().is_none() => {
-                self.cancel(request, (claim.caller, claim.connection), false, events)
-            }
-            _ => Answer::Cancelled { ended: None },
-        }
+    pub(crate) fn withdraw(
+        &mut self,
+        request: &RequestId,
+        silent_after: Option<Revision>,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        let is_meant = |handle: &Handle| match self.claims.get(*handle).phase {
+            Phase::Waiting { last_contact, .. } => silent_after.is_none_or(|it| last_contact <= it),
+            Phase::Held { .. } | Phase::InLockDelay { .. } => false,
+        };
+        let Some(handle) = self.claims.with_request(request).filter(is_meant) else {
+            return Answer::Cancelled { ended: None };
+        };
+        // After an expiry, a living client queues again by itself.
+        let why = if silent_after.is_some() { EndReason::Expired } else { EndReason::Cancelled };
+        let removed = self.end(handle, why, false, events);
+        self.let_in_after(&removed, events);
+        Answer::Cancelled { ended: Some(None) }
     }
 
     pub(crate) fn let_in_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {

@@ -328,8 +328,8 @@ mod tests {
                 claim(state, 4).phase = Phase::Held { token, since: LeaseTime(201) };
             }),
             (I1, "a wait that is over", |state| {
-                let since = LeaseTime(0);
-                claim(state, 2).phase = Phase::Waiting { since, until: LeaseTime(200) };
+                let (since, wait) = (LeaseTime(0), WaitLimit::from_ms(200).expect("a wait"));
+                claim(state, 2).phase = Phase::Waiting { since, wait, last_contact: Revision(1) };
             }),
             (I1, "ends that are ahead of time", |state| {
                 state.counters.ends_left = Some((LeaseTime(201), Revision(1)));

@@ -180,7 +180,7 @@ impl LeaseState {
         let named = match command {
             Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
             Command::Cancel { request, .. }
-            | Command::Withdraw { request }
+            | Command::Withdraw { request, .. }
             | Command::SetNote { request, .. } => self.claims.with_request(request),
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
                 self.claims.with_token(*token)
@@ -227,7 +227,9 @@ impl LeaseState {
             Command::Cancel { request, caller, connection, work_stopped } => {
                 Ok(self.cancel(request, (*caller, *connection), *work_stopped, events))
             }
-            Command::Withdraw { request } => Ok(self.withdraw(request, events)),
+            Command::Withdraw { request, silent_after } => {
+                Ok(self.withdraw(request, *silent_after, events))
+            }
             Command::SetNote { request, note, sequence, author } => {
                 self.set_note(request, note, *sequence, author.as_ref(), events)
             }
@@ -290,7 +292,6 @@ impl LeaseState {
                 // Both are at most a day.
                 ttl_ms: ttl_ms as u32,
                 lock_delay_ms: lock_delay_ms as u32,
-                is_forced: false,
             };
         }
         events.push(event);

@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn eight_callers_leave_room_for_a_ninth_and_for_a_holder_with_their_address() {
-        let quota = Quota::new(WATCHES, STREAMS_PER_CLIENT);
+        let quota = Quota::new(WATCHES.with(1_000), STREAMS_PER_CLIENT);
         let take = |caller, is_holder| quota.take(Caller::from_number(caller), is_holder, 1).ok();
         let all_of = |caller| std::iter::from_fn(move || take(caller, false));
         let mut permits: Vec<_> = (0..8).flat_map(all_of).collect();

@@ -78,7 +78,7 @@ macro_rules! node_limits {
 // The settings of a node.
 node_limits! {
     CONNECTIONS connections_max = 10_000, "open connections", ALL, 1 => 1_000_000;
-    STREAMS_PER_CONNECTION streams_per_connection_max = 10_000,
+    STREAMS_PER_CONNECTION streams_per_connection_max = 22_000,
         "open calls on one connection", CALLER, 1 => 1_000_000;
     /// A renewal of 5,000 request ids must fit.
     MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER, 256 * KIB => 64 * MIB;
@@ -89,7 +89,7 @@ node_limits! {
         "unanswered requests on one session", CALLER, 1 => MANY;
     SESSION_RENEWALS session_renewals_max = 64,
         "unanswered renewals on one session", CALLER, 1 => 10_000;
-    WATCHES watches_max = 1_000, "open watches", ALL, 1 => MANY;
+    WATCHES watches_max = 22_000, "open watches", ALL, 1 => MANY;
     /// Above it, a client learns of a change with its next renewal.
     SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL, 1 => MANY;
     /// Waiting Acquire calls, sessions and watches are each counted alone.

@@ -29,6 +29,8 @@ const READS_AT_ONCE: usize = 64;
 const LARGE_ANSWERS_AT_ONCE: usize = 2;
 /// The memory of a waiting call, in addition to that of any call.
 const WAITING_BYTES: usize = 4 << 10;
+/// The same for a watch.
+const WATCH_BYTES: usize = 6 << 10;
 
 /// Which checks a call gets after those of its cluster and its right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +52,8 @@ pub(crate) struct Admission {
     sessions: Pool,
     watches: Quota,
     waiting_calls: Quota,
+    /// Without a permit, the waiting claim of a disconnected client stays until it expires.
+    pub(crate) withdrawals: Quota,
     /// A session without a permit goes on, but does not push the events of further claims.
     pub(crate) subscriptions: Quota,
     pub(crate) read_turns: FairSemaphore,
@@ -68,6 +72,7 @@ impl Admission {
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
             waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
+            withdrawals: Quota::new(limits.waiting_calls_max(), limits.waiting_calls_max()),
             subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
             read_turns: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
             large_answer_turns: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
@@ -134,7 +139,7 @@ impl Admission {
 
     pub(crate) fn permit_watch(&self, context: &Context) -> Result<QuotaPermit, Fault> {
         let permit = context.take(&self.watches, 1)?;
-        context.call.add_overhead(STREAM_BYTES)?;
+        context.call.add_overhead(WATCH_BYTES)?;
         Ok(permit)
     }
 

@@ -21,6 +21,7 @@ mod calls;
 mod client_threads;
 mod config;
 mod daemon;
+mod disconnects;
 mod error;
 mod grpc;
 mod history;

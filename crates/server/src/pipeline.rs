@@ -22,7 +22,9 @@ use leasehold_types::{
     AccessRefusal, BadField, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME, Holder, Name, Refusal,
     RequestId, ResourceName, Revision, Standing,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, Policy};
@@ -92,6 +94,8 @@ pub(crate) struct Pipeline {
     pub(crate) timing: TimingSection,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
+    /// When a watch has last confirmed that this node is up to date.
+    pub(crate) confirmed_at: Mutex<Instant>,
     pub(crate) cluster_name: Name,
     pub(crate) incarnation: u64,
     /// The settings of a cluster that this node initialises.
@@ -235,7 +239,7 @@ impl Pipeline {
         context: &Context,
         request: RequestId,
     ) -> Result<Proposal, Fault> {
-        self.node.propose(context.source(), Command::Withdraw { request })
+        self.node.propose(context.source(), Command::Withdraw { request, silent_after: None })
     }
 
     /// The number of a request's connection, from an offset that differs for each node and start.

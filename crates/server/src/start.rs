@@ -241,6 +241,7 @@ fn pipeline(
         admission: Admission::new(node.clone(), stopping.clone(), &config.limits),
         timing: config.timing.clone(),
         leaderless_max: config.timing.of_raft().barrier_deadline,
+        confirmed_at: node.runtime().now().into(),
         cluster_name: config.cluster_name.clone(),
         incarnation,
         settings: config.cluster.clone(),

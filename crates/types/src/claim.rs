@@ -134,8 +134,6 @@ pub struct EventDetails {
     pub ttl_ms: u32,
     /// For the end of a lease: the lock-delay that begins now.
     pub lock_delay_ms: u32,
-    /// For the end of a lease: whether an operator has ended it.
-    pub is_forced: bool,
 }
 
 /// What happened to a claim.

@@ -56,15 +56,16 @@ table! {
             /// Whether the existing claims are for slots.
             has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but the resource stays closed for its lock-delay.
-        #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; wait \
-                 for it", .remaining_ms.div_ceil(1_000))]
+        /// The lease has ended, but the resource stays closed for its lock-delay. It has no time for
+        /// a retry, because a job with `hold_at_least` would then run twice.
+        #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; skip \
+                 the work, or wait", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
             /// The resource asked for.
             resource: ResourceName,
             /// Milliseconds of lease time left.
             remaining_ms: u64,
-        } => "IN_LOCK_DELAY", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
+        } => "IN_LOCK_DELAY", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
         /// The requested ttl is longer than the cluster's setting `ttl_max`.
         #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter \
                  ttl and renew the lease, or raise the setting `ttl_max`",
@@ -193,15 +194,17 @@ pub enum EndReason {
     Released,
     /// Cancelled by its request id.
     Cancelled,
-    /// Its deadline passed without a renewal.
+    /// Its deadline passed without a renewal, or its client disconnected while it waited.
     Expired,
     /// Its requested wait time passed.
     WaitOver,
+    /// An operator has ended the lease.
+    Forced,
 }
 
 impl EndReason {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Released, Self::Cancelled, Self::Expired, Self::WaitOver];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Released, Self::Cancelled, Self::Expired, Self::WaitOver, Self::Forced];
 }
 
 impl core::fmt::Display for EndReason {
@@ -211,6 +214,7 @@ impl core::fmt::Display for EndReason {
             Self::Cancelled => "cancelled",
             Self::Expired => "expired",
             Self::WaitOver => "wait over",
+            Self::Forced => "forced",
         })
     }
 }

@@ -308,7 +308,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "quota-watches",
         is_variant: true,
-        does: "eight addresses open 1,500 watches each; then another client opens one",
+        does: "eight addresses open 3,000 watches each; then another client opens one",
         from: Origin::EightAddresses,
         least: &[("requests", 500)],
         strike: |target| Box::pin(quotas::take_all_watches(target)),

@@ -1,18 +1,15 @@
 //! The driver of the Rust library. `tests/conformance/README.md` has the protocol.
 
 use std::collections::HashMap;
-use std::env;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_client::{
-    Client, ClientConfig, Error, LeaseGuard, LeaseState, LostReason, TlsConnector, TlsFiles,
-};
+use leasehold_client::{AcquireBuilder, Client, ClientConfig, Error, LeaseGuard, LeaseSet};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::{Notify, RwLock, watch};
+use tokio::sync::Notify;
 
 /// The machine's clocks, plus the time of all `suspend` requests.
 #[derive(Debug, Default)]
@@ -29,10 +26,8 @@ impl Clock for SuspendedClock {
 #[derive(Default)]
 struct Claim {
     cancel: Notify,
-    /// A release consumes the guard.
-    guard: RwLock<Option<LeaseGuard>>,
-    /// The library's last word on the lease, for a `check` after the release.
-    state: Mutex<Option<watch::Receiver<LeaseState>>>,
+    guard: OnceLock<LeaseGuard>,
+    set: OnceLock<LeaseSet>,
 }
 
 struct Driver {
@@ -42,6 +37,7 @@ struct Driver {
 
 impl Driver {
     async fn answer(&self, request: &Value, claim: &Claim) -> Result<Value, Error> {
+        let guard = || claim.guard.get().expect("`of` names a lease");
         match text(&request["op"]) {
             "acquire" => {
                 return tokio::select! {
@@ -49,22 +45,25 @@ impl Driver {
                     () = claim.cancel.notified() => Ok(json!({"error": "CANCELLED"})),
                 };
             }
-            "check" => return self.check(claim).await.map_err(Error::Lost),
+            "acquire_all" => {
+                let names = request["resources"].as_array().into_iter().flatten().map(text);
+                let set = with_options(self.client.acquire_all(names), request).await?;
+                let tokens = claim.set.get_or_init(|| set).iter().map(|it| it.token().to_string());
+                return Ok(json!({"tokens": Vec::from_iter(tokens)}));
+            }
+            "list" => {
+                let listed = self.client.list(text(&request["prefix"])).await?.resources;
+                let names = listed.iter().map(|status| status.resource.as_str());
+                return Ok(json!({"resources": Vec::from_iter(names)}));
+            }
+            "check" => {
+                guard().check().map_err(Error::Lost)?;
+                return Ok(json!({"remaining": self.remaining(guard())}));
+            }
+            "should_stop" => return Ok(json!({"should_stop": guard().should_stop()})),
             "cancel" => claim.cancel.notify_one(),
-            op @ ("release" | "abandon") => {
-                let guard = claim.guard.write().await.take();
-                let guard = guard.ok_or(Error::Lost(LostReason::Released))?;
-                if op == "release" {
-                    guard.release().await?
-                } else {
-                    guard.abandon().await?
-                };
-            }
-            "set_note" => {
-                let guard = claim.guard.read().await;
-                let guard = guard.as_ref().ok_or(Error::Lost(LostReason::Released))?;
-                guard.set_note(text(&request["note"])).await?;
-            }
+            op @ ("release" | "abandon") => guard().end(op == "release").await?,
+            "set_note" => guard().set_note(text(&request["note"])).await?,
             "observe" => self.observe(request),
             "suspend" => *self.clock.0.lock() += duration(&request["duration"]),
             "close" => self.client.close().await?,
@@ -74,19 +73,7 @@ impl Driver {
     }
 
     async fn acquire(&self, request: &Value, claim: &Claim) -> Result<Value, Error> {
-        let wait = if request["wait"] == -1 { Duration::MAX } else { duration(&request["wait"]) };
-        let mut acquire = (self.client.acquire(text(&request["resource"])))
-            .ttl(duration(&request["ttl"]))
-            .wait(wait)
-            .lock_delay(duration(&request["lock_delay"]))
-            .note(text(&request["note"]));
-        if request["shared"] == true {
-            acquire = acquire.shared();
-        }
-        if let Some(slots) = request["slots"].as_u64() {
-            acquire = acquire.slots(slots as u32);
-        }
-        let guard = acquire.await?;
+        let guard = with_options(self.client.acquire(text(&request["resource"])), request).await?;
         let answer = json!({
             "token": guard.token().to_string(),
             "fenced_as": guard.fenced_as(),
@@ -94,9 +81,12 @@ impl Driver {
             "remaining": self.remaining(&guard),
         });
         let (mut changes, of) = (guard.changes(), request["id"].clone());
-        *claim.state.lock() = Some(changes.clone());
-        *claim.guard.write().await = Some(guard);
+        let _ = claim.guard.set(guard);
         tokio::spawn(async move {
+            if let Ok(state) = changes.wait_for(|state| state.should_stop()).await {
+                let remaining = state.remaining().unwrap_or_default().as_millis();
+                println!("{}", json!({"event": "notice", "of": of, "remaining": remaining}));
+            }
             if changes.wait_for(|state| !state.may_act()).await.is_ok() {
                 println!("{}", json!({"event": "lost", "of": of}));
             }
@@ -104,24 +94,18 @@ impl Driver {
         Ok(answer)
     }
 
-    async fn check(&self, claim: &Claim) -> Result<Value, LostReason> {
-        if let Some(guard) = &*claim.guard.read().await {
-            return guard.check().map(|_| json!({"remaining": self.remaining(guard)}));
-        }
-        match *claim.state.lock().as_ref().expect("`of` names a lease").borrow() {
-            LeaseState::Lost { reason } => Err(reason),
-            LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => {
-                Ok(json!({"remaining": remaining.as_millis()}))
-            }
-        }
-    }
-
     fn observe(&self, request: &Value) {
         let mut observer = self.client.observe(text(&request["resource"]));
         let of = request["id"].clone();
         tokio::spawn(async move {
             loop {
-                let leader = observer.next().await.expect("the runner lets the client observe");
+                let leader = match observer.next().await {
+                    Err(error) if error.is_outage() => {
+                        println!("{}", json!({"event": "unavailable", "of": of}));
+                        continue;
+                    }
+                    leader => leader.expect("the runner lets the client observe"),
+                };
                 let token = leader.as_ref().map(|leader| leader.token.to_string());
                 let note = leader.as_ref().map(|leader| leader.note.as_str());
                 println!("{}", json!({"event": "leader", "of": of, "token": token, "note": note}));
@@ -142,21 +126,30 @@ fn duration(field: &Value) -> Duration {
     Duration::from_millis(field.as_u64().unwrap_or_default())
 }
 
-fn client(clock: Arc<SuspendedClock>) -> Result<Client, Box<dyn std::error::Error>> {
-    let endpoints = env::var("LEASEHOLD_ENDPOINTS")?.split(',').map(str::to_owned).collect();
-    let mut config = ClientConfig { endpoints, clock, ..ClientConfig::default() };
-    let file = |name| env::var_os(format!("LEASEHOLD_{name}")).map(Into::into);
-    let files = TlsFiles { ca: file("CA"), certificate: file("CERT"), key: file("KEY") };
-    if files.ca.is_some() {
-        config.connector = Arc::new(TlsConnector::load(&files, file("BEARER_FILE"))?);
+fn with_options<T>(mut acquire: AcquireBuilder<T>, request: &Value) -> AcquireBuilder<T> {
+    for (name, value) in request.as_object().into_iter().flatten() {
+        acquire = match name.as_str() {
+            "ttl" => acquire.ttl(duration(value)),
+            "wait" if *value == -1 => acquire.wait(Duration::MAX),
+            "wait" => acquire.wait(duration(value)),
+            "notice" => acquire.notice(duration(value)),
+            "max_hold" => acquire.max_hold(duration(value)),
+            "lock_delay" => acquire.lock_delay(duration(value)),
+            "hold_at_least" => acquire.hold_at_least(duration(value)),
+            "note" => acquire.note(text(value)),
+            "shared" => acquire.shared(),
+            "slots" => acquire.slots(value.as_u64().unwrap_or_default() as u32),
+            _ => acquire,
+        };
     }
-    Ok(Client::new(config)?)
+    acquire
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let clock = Arc::<SuspendedClock>::default();
-    let driver = Arc::new(Driver { client: client(Arc::clone(&clock))?, clock });
+    let client = Client::new(ClientConfig { clock: clock.clone(), ..ClientConfig::from_env()? })?;
+    let driver = Arc::new(Driver { client, clock });
     let mut claims = HashMap::<Option<u64>, Arc<Claim>>::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {

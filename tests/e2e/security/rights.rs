@@ -80,7 +80,7 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     });
     assert!(bob.acquire("jobs/b").ttl(TTL).await.is_err());
     files.write("access.toml", &rules);
-    assert!(lease.release().await.unwrap());
+    lease.release().await.unwrap();
 }
 
 #[tokio::test]

@@ -42,7 +42,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
     let token = leases[0].token();
     assert!(ann.release("kept/0", token).await.unwrap().was_held);
     for lease in leases.into_iter().skip(1) {
-        assert!(lease.release().await.unwrap());
+        lease.release().await.unwrap();
     }
     assert!(ann.acquire("kept/0").ttl(TTL).await.unwrap().token() > token);
 }

@@ -169,7 +169,8 @@ impl World {
             Step::Acquire { ttl, wait } => {
                 self.keys += 1;
                 let ask = wish(self.keys, *ttl, *wait);
-                self.claims.acquire(ClaimKey(self.keys), ask, now);
+                let notice = ask.ttl.as_duration() / 10;
+                self.claims.acquire(ClaimKey(self.keys), ask, notice, now);
                 self.told.insert(ClaimKey(self.keys), Told::default());
             }
             Step::Pass { ms, slept, slewed } => self.pass(*ms, *slept, *slewed),

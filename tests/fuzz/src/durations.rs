@@ -144,7 +144,9 @@ fn told(known: Validity, now: Reading) {
             doubted.doubt();
             assert!(matches!(doubted.state(&now), LeaseState::Uncertain { .. }));
         }
-        LeaseState::Uncertain { remaining } => assert!(!remaining.is_zero()),
+        LeaseState::Uncertain { remaining } | LeaseState::Stopping { remaining } => {
+            assert!(!remaining.is_zero())
+        }
         LeaseState::Lost { .. } => assert!(known.bound().has_come(&now)),
     }
 }

@@ -162,8 +162,8 @@ impl<'a> Reader<'a> {
         let [_age, _ttl_asked, _ttl, deadline] = std::array::from_fn(|_| self.number());
         let phase = match self.byte() {
             1 => {
-                let [_since, until] = std::array::from_fn(|_| self.number());
-                PhaseFact::Waiting { until }
+                let [since, wait, _last_contact] = std::array::from_fn(|_| self.number());
+                PhaseFact::Waiting { until: since + wait }
             }
             2 => {
                 let [token, _since] = std::array::from_fn(|_| self.number());

@@ -114,7 +114,7 @@ fn note_end(world: &mut World, held: bool, why: EndReason) {
         (EndReason::Expired, true) => Happening::Expired,
         (EndReason::Expired, false) => Happening::WaiterExpired,
         (EndReason::WaitOver, _) => Happening::WaitOver,
-        (EndReason::Released, _) => Happening::Released,
+        (EndReason::Released | EndReason::Forced, _) => Happening::Released,
         (EndReason::Cancelled, true) => Happening::CancelledHeld,
         (EndReason::Cancelled, false) => return,
     };

@@ -1187,7 +1187,8 @@ pub mod lease_service_client {
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
         /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
-        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline.
+        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline. A waiting claim
+        /// expires about 2 s after its client has closed its call or Session, unless it was repeated or renewed elsewhere.
         ///
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
@@ -1365,7 +1366,8 @@ pub mod lease_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Streams the events of claims, such as grants and releases. The first message has no events. Its
-        /// revision says where the watch starts. Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
+        /// revision says where the watch starts. Without events, a message comes every 5 s by default.
+        /// Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1446,7 +1448,8 @@ pub mod lease_service_server {
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
         /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
-        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline.
+        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline. A waiting claim
+        /// expires about 2 s after its client has closed its call or Session, unless it was repeated or renewed elsewhere.
         ///
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
@@ -1502,7 +1505,8 @@ pub mod lease_service_server {
             + std::marker::Send
             + 'static;
         /// Streams the events of claims, such as grants and releases. The first message has no events. Its
-        /// revision says where the watch starts. Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
+        /// revision says where the watch starts. Without events, a message comes every 5 s by default.
+        /// Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,

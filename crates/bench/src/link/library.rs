@@ -21,6 +21,6 @@ impl Locks for Client {
     }
 
     async fn release(&self, _: &str, held: Self::Held) -> Result<(), Failed> {
-        held.end(true).await.map(drop).map_err(|error| Failed(error.reason()))
+        held.end(true).await.map_err(|error| Failed(error.reason()))
     }
 }

@@ -169,7 +169,8 @@ async fn measure(
     }
     let (endpoints, store, mut own) = if common.endpoints.is_empty() {
         say("leasehold: starting three nodes and a store");
-        let own = Cluster::start(Some(folder.path()), None, false, &Default::default()).await?;
+        let own =
+            Cluster::start(Some(folder.path()), None, false, None, &Default::default()).await?;
         (own.endpoints(), Some(own.store_address().to_owned()), Some(own))
     } else {
         common.client()?.cluster_id().await?;

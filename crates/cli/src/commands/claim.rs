@@ -159,7 +159,8 @@ impl ClaimArgs {
         let mut has_notified = false;
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
-            let asked = client.acquire(&self.name).wait(wait);
+            // No notice, because `lock` has a schedule of its own.
+            let asked = client.acquire(&self.name).wait(wait).notice(Duration::ZERO);
             let asked = asked.note(&self.note).lock_delay(self.lock_delay);
             let asked = asked.hold_at_least(hold_at_least);
             let mut asked = match kind {
@@ -182,12 +183,11 @@ impl ClaimArgs {
                 }
             };
             match answer {
-                Ok(Err(Error::Refused(Refusal::WaitOver))) => {
+                Ok(Err(Error::WaitOver(mut over))) => {
                     left = left.saturating_sub(wait);
                     if left.is_zero() {
-                        let message =
-                            format!("{} was not acquired within {}", self.name, human(self.wait));
-                        return Err(Failure { message, ..Refusal::WaitOver.into() });
+                        over.wait = self.wait;
+                        return Err(Error::WaitOver(over).into());
                     }
                 }
                 Ok(Err(Error::Fault(fault @ Fault::OtherCluster { .. }))) => {
@@ -261,11 +261,11 @@ fn wait(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
 pub(super) async fn confirm(
-    release: impl Future<Output = Result<bool, Error>>,
+    release: impl Future<Output = Result<(), Error>>,
     timeout: Duration,
 ) -> Result<(), String> {
     match tokio::time::timeout(timeout, release).await {
-        Ok(Ok(_was_held)) => Ok(()),
+        Ok(Ok(()) | Err(Error::Lost(_))) => Ok(()),
         Ok(Err(fault)) => Err(fault.to_string()),
         Err(_) => Err("no answer".to_owned()),
     }

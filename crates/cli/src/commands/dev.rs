@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use leasehold_admin::InitOptions;
+use leasehold_types::Address;
 use rustix::process::{Signal, kill_process};
 use serde::Serialize;
 use tokio::process::Command;
@@ -59,6 +60,10 @@ pub(crate) struct DevArgs {
     /// Encrypt all connections, with certificates made for this cluster
     #[arg(long)]
     tls: bool,
+    /// Address that the node names to its clients, for tests that put a proxy before it; needs
+    /// --nodes 1
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| Address::new("address", text))]
+    advertise: Option<Address>,
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -103,12 +108,22 @@ impl Show for Addresses {
 }
 
 pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure> {
+    if args.advertise.is_some() && args.nodes != Some(1) {
+        return Err(Failure::usage("--advertise is the address of one node; add --nodes 1"));
+    }
     // Without a command, `dev` is a daemon. With one, the command decides what a signal means.
     let mut signals =
         if args.command.is_empty() { signals::stopping() } else { signals::ending() }?;
     let init = InitOptions::default();
+    let start = Cluster::start(
+        args.data_dir.as_deref(),
+        args.nodes,
+        args.tls,
+        args.advertise.as_ref(),
+        &init,
+    );
     let mut cluster = tokio::select! {
-        started = Cluster::start(args.data_dir.as_deref(), args.nodes, args.tls, &init) => started?,
+        started = start => started?,
         signal = signals.next() => return Ok(Exit::signalled(signal.as_raw())),
     };
     let Tls { ca, cert, key, .. } = cluster.tls.clone();

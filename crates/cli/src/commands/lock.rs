@@ -5,15 +5,16 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::internal::TTL_DEFAULT;
-use leasehold_client::{Client, LeaseGuard, LeaseState};
+use leasehold_client::internal::{TTL_DEFAULT, discard};
+use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
+use leasehold_clock::{Clock, MachineClock};
 
 use super::claim::{ClaimArgs, ClaimResult, ClaimTerms, KindArgs, NESTED, confirm};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER, TIMED_OUT};
 use crate::lock::schedule::TTL_PER_KILL_AFTER;
 use crate::lock::supervisor::{Outcome, prepare, supervise};
-use crate::lock::watchdog::TimeLimits;
+use crate::lock::watchdog::StopOptions;
 use crate::output::{human, say};
 use crate::signals::{self, Signals};
 
@@ -33,7 +34,7 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 /// HUP, INT, QUIT or TERM to `lock`.
 ///
 /// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other
-/// groups of the session.
+/// groups of the session. For a program that stops its helpers itself, use --term-cmd-only.
 ///
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for
 /// stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
@@ -81,6 +82,7 @@ Examples:
   leasehold lock jobs/nightly -E 200 -- ./backup.sh || [ $? = 200 ]    # 200: another host runs it
   leasehold lock jobs/hourly --hold-at-least 5m -- ./report.sh        # once, although it is short
   leasehold lock jobs/nightly --max-run 2h --kill-after 10s -- ./backup.sh
+  leasehold lock infra --ttl 60s --kill-after 20s --term-cmd-only -- tofu apply
   leasehold lock api/calls --slots 5 --wait 1m -- ./call.sh           # at most five at a time
   leasehold lock data/index --shared --wait 1m -- ./search.sh         # beside other readers
   leasehold lock deploy/web -- sh -c 'leasehold data put deploy/web version 42'")]
@@ -105,7 +107,7 @@ pub(crate) struct JobArgs {
     #[arg(short = 'E', long, value_name = "STATUS")]
     conflict_exit_code: Option<u8>,
     #[command(flatten)]
-    limits: TimeLimits,
+    limits: StopOptions,
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -138,7 +140,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
             Ok(_) => true,
             Err(_) => false,
         };
-    conclude(common, lease, outcome, stays_closed).await
+    conclude(common, &client, lease, outcome, stays_closed).await
 }
 
 impl JobArgs {
@@ -182,7 +184,7 @@ impl JobArgs {
         let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
         // The cluster's `ttl_max` can be less than the default ttl.
         if let Err(failure) = self.check_kill_after(lease.ttl()) {
-            end(common, lease, true).await;
+            end(common, lease, true).await?;
             return Err(failure);
         }
         let is_enough =
@@ -212,6 +214,7 @@ impl JobArgs {
 /// lock-delay applies although the work has stopped.
 pub(super) async fn conclude(
     common: &Common,
+    client: &Client,
     lease: LeaseGuard,
     outcome: io::Result<Outcome>,
     stays_closed: bool,
@@ -230,8 +233,9 @@ pub(super) async fn conclude(
             let name = lease.resource();
             let message = format!("the lease on {name} is lost; the command was stopped");
             if !matches!(lease.state(), LeaseState::Held { .. }) {
+                drop(lease);
                 // An error is ignored, because the lease ends by itself.
-                let _ = confirm(lease.abandon(), LATE_RELEASE).await;
+                let _ = confirm(client.flush(), LATE_RELEASE).await;
                 return Err(Failure::lease_lost(message));
             }
             (false, Err(Failure::lease_lost(message)))
@@ -242,20 +246,30 @@ pub(super) async fn conclude(
         }
         Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
     };
-    end(common, lease, has_work_stopped && !stays_closed).await;
-    result
+    let ended = end(common, lease, has_work_stopped && !stays_closed).await;
+    result.and_then(|exit| ended.map(|()| exit))
 }
 
-/// Releases the lease. A failed release does not change the exit status.
-async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) {
-    let name = lease.resource().to_owned();
-    let released = match skips_lock_delay {
-        true => confirm(lease.release(), common.timeout).await,
-        false => confirm(lease.abandon(), common.timeout).await,
+/// Releases the lease. Fails only if another process has ended it, because the command may then have
+/// run beside the next holder. An expiry is harmless, because the watchdog stops the command first.
+async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) -> Result<(), Failure> {
+    let (name, mut was_ended) = (lease.resource(), false);
+    let release = async {
+        let answer = if skips_lock_delay { discard(&lease).await } else { lease.end(false).await };
+        was_ended =
+            matches!(answer, Err(Error::Lost(_))) && !lease.bound().has_come(&MachineClock.read());
+        answer
     };
-    if let Err(why) = released {
+    if let Err(why) = confirm(release, common.timeout).await {
         say(&format!(
             "leasehold: the lease on {name} could not be released, and will expire: {why}"
         ));
+    }
+    match was_ended {
+        true => Err(Failure::lease_lost(format!(
+            "another process has ended the lease on {name}, so the command may have run beside the \
+             next holder; see `leasehold history {name}`"
+        ))),
+        false => Ok(()),
     }
 }

@@ -4,13 +4,16 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
-use crate::output::{Show, human};
+use crate::output::{Show, human, say};
 use crate::signals;
 
 /// Print the leader of an election, and each change, until stopped
 ///
 /// Text: token, holder and note, separated by tabs; "-" in each column while there is no leader.
 /// JSON: token, holder, note; null while there is no leader.
+///
+/// After each --timeout without contact, a warning goes to stderr. After the outage, the current
+/// leader is printed again.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -43,9 +46,16 @@ pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Fai
     let mut stop = signals::ending()?;
     let mut observer = common.client()?.observe(&args.name);
     let deadline = tokio::time::Instant::now() + common.timeout;
+    let mut has_followed = false;
     loop {
         let leader = tokio::select! {
-            leader = observer.next() => leader?,
+            leader = observer.next() => match leader {
+                Err(error) if has_followed && error.is_outage() => {
+                    say(&format!("leasehold: the last line may be out of date: {error}"));
+                    continue;
+                }
+                leader => leader?,
+            },
             () = tokio::time::sleep_until(deadline), if args.first => {
                 let (name, timeout) = (&args.name, human(common.timeout));
                 let why = format!(
@@ -59,6 +69,7 @@ pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Fai
                 false => Exit::Done,
             }),
         };
+        has_followed = true;
         let line = leader.map(|leader| LeaderLine {
             token: Some(leader.token.get()),
             holder: Some(leader.holder.to_string()),

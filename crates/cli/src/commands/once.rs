@@ -92,7 +92,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         say(&format!("leasehold: {name} is already done"));
         return Ok(Exit::Done);
     };
-    match (conclude(common, lease, outcome, false).await?, done) {
+    match (conclude(common, &client, lease, outcome, false).await?, done) {
         (_, Err(JobError::Store(error))) => Err(explained(
             "the command succeeded, but may run again, because the store has not confirmed its \
              record",

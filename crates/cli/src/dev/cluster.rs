@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_admin::{Admin, InitOptions, NodeReport};
 use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
-use leasehold_types::StoreRefusal;
+use leasehold_types::{Address, StoreRefusal};
 use rustix::process::Pid;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -68,6 +68,7 @@ impl Cluster {
         folder: Option<&Path>,
         nodes: Option<u16>,
         tls: bool,
+        advertise: Option<&Address>,
         init: &InitOptions,
     ) -> Result<Self, Failure> {
         let temporary = folder.is_none().then(temporary_folder).transpose()?;
@@ -76,7 +77,7 @@ impl Cluster {
         let mut ports = Ports::default();
         let layout = Layout::open_or_create(folder, nodes, &mut ports)?;
         let folder = fs::canonicalize(folder).map_err(Failure::at(folder))?;
-        layout.write(&folder, tls)?;
+        layout.write(&folder, tls, advertise)?;
         let file = |name| tls.then(|| folder.join("certs").join(name));
         let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(file);
         let tls = Tls { ca, cert, key, bearer_file: None };

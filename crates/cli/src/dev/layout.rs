@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use leasehold_types::Address;
 use serde::{Deserialize, Serialize};
 use toml::Value;
 
@@ -70,7 +71,12 @@ impl Layout {
     /// Writes the config file of every daemon, at every start, because the folder may have been
     /// moved. Writes `cluster.toml` last, because its existence means that the other files are
     /// complete. With `tls`, makes certificates in the folder `certs`.
-    pub(super) fn write(&self, folder: &Path, tls: bool) -> Result<(), Failure> {
+    pub(super) fn write(
+        &self,
+        folder: &Path,
+        tls: bool,
+        advertise: Option<&Address>,
+    ) -> Result<(), Failure> {
         let root = folder.to_str().ok_or("the path is not UTF-8").map_err(Failure::at(folder))?;
         let path = |name: &str| Value::from(format!("{root}/{name}"));
         let section = |title: &str, own: &str, ca: &str| {
@@ -85,11 +91,13 @@ impl Layout {
             peer_tls_section = section("peer_tls", "peer", "peer-ca");
         }
         for Member { name, client_address, peer_address } in &self.members {
+            let advertised = advertise.map_or(client_address.as_str(), Address::as_str);
             let text = format!(
                 "cluster_name = \"dev\"\n\
                  name = {name:?}\n\
                  data_dir = {}\n\
                  client_listen = {client_address:?}\n\
+                 client_address = {advertised:?}\n\
                  peer_listen = {peer_address:?}\n\
                  runtime_threads = 1\n\
                  {tls_section}{peer_tls_section}",
@@ -127,7 +135,7 @@ mod tests {
 
     fn start(folder: &Path, nodes: Option<u16>) -> Result<Layout, Failure> {
         let layout = Layout::open_or_create(folder, nodes, &mut Ports::default())?;
-        layout.write(folder, false).map(|()| layout)
+        layout.write(folder, false, None).map(|()| layout)
     }
 
     #[test]

@@ -28,7 +28,7 @@ use super::protocol::{
 use super::schedule::Cause;
 use super::terminal::Terminal;
 use super::tree::{Tree, reap};
-use super::watchdog::TimeLimits;
+use super::watchdog::StopOptions;
 use crate::os::{Descendants, Scope, adopt_orphans};
 use crate::output::{human, say};
 use crate::process::own_program;
@@ -87,7 +87,7 @@ pub(crate) fn prepare() -> io::Result<()> {
 pub(crate) async fn supervise(
     lease: &LeaseGuard,
     command: &[OsString],
-    limits: TimeLimits,
+    limits: StopOptions,
     signals: &mut Signals,
 ) -> io::Result<Outcome> {
     let mut supervisor = Supervisor::begin(lease, command, limits).await?;
@@ -105,7 +105,7 @@ impl Watchdog {
     fn start(
         lease: &LeaseGuard,
         command: &[OsString],
-        limits: TimeLimits,
+        limits: StopOptions,
     ) -> io::Result<(Self, UnixStream)> {
         let (ours, theirs) = StdUnixStream::pair()?;
         send_descriptor(&ours, io::stdin())?;
@@ -149,7 +149,7 @@ struct Supervisor {
     tree: Tree,
     terminal: Terminal,
     sigchld: SignalStream,
-    limits: TimeLimits,
+    limits: StopOptions,
     bound_sent: Moment,
     was_interrupted: bool,
 }
@@ -159,7 +159,7 @@ impl Supervisor {
     async fn begin(
         lease: &LeaseGuard,
         command: &[OsString],
-        limits: TimeLimits,
+        limits: StopOptions,
     ) -> io::Result<Self> {
         // A script that ends with `exec leasehold lock` leaves its children to this process.
         let descendants = Descendants::from_now_on();
@@ -303,7 +303,10 @@ impl Supervisor {
     /// Kills the watchdog and all processes of the command, and waits until they have ended. The
     /// client library renews the lease meanwhile.
     async fn kill_tree(&mut self, lease: &LeaseGuard) {
-        self.watchdog.signal(Signal::KILL);
+        if self.watchdog.signal(Signal::KILL) {
+            // At the watchdog's end, this process adopts the command, and can kill it without a search.
+            let _ = tokio::time::timeout(self.tree.poll_interval(), self.sigchld.recv()).await;
+        }
         let mut reported_while_held = None;
         loop {
             reap();
@@ -363,6 +366,6 @@ fn report(resource: &str, state: LeaseState) {
         LeaseState::Held { .. } => {
             say(&format!("leasehold: renewals of {resource} are answered again"))
         }
-        LeaseState::Lost { .. } => {}
+        LeaseState::Stopping { .. } | LeaseState::Lost { .. } => {}
     }
 }

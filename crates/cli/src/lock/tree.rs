@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock, Reading};
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 
-use crate::os::{Delivery, Descendants, Scope};
+use crate::os::{Delivery, Descendants, Scope, signal_group};
 use crate::signals;
 
 /// A process that still runs this long after KILL is reported.
@@ -69,6 +69,15 @@ impl Tree {
         let names: String = recipients.iter().take(NAMED_MAX).flat_map(|it| [", ", it]).collect();
         (self.reported.replace(signal) != Some(signal))
             .then(|| format!("cannot stop a part of the command{names}: {why}"))
+    }
+
+    /// Like [`stop`](Self::stop), for the command's first process alone. It must not be reaped yet.
+    pub(super) fn stop_first_process(&self, signal: Signal) -> Option<String> {
+        let sent = kill_process(self.group, signal);
+        // The command cannot stop its helpers while they are suspended.
+        signal_group(self.group, Signal::CONT);
+        sent.err()
+            .map(|error| format!("cannot send {} to the command: {error}", signals::name(signal)))
     }
 
     /// How long to wait before the next check of a tree that is ending.

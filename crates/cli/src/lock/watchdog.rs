@@ -51,30 +51,37 @@ pub(crate) struct WatchdogArgs {
     #[arg(long)]
     ttl_ms: u64,
     #[command(flatten)]
-    limits: TimeLimits,
+    limits: StopOptions,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
 /// The options of `lock` that the watchdog enforces.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct TimeLimits {
+pub(crate) struct StopOptions {
     /// Stop CMD after it has run for this long, and exit with 124
     #[arg(long, value_name = "DURATION", value_parser = max_run, allow_hyphen_values = true)]
     max_run: Option<Duration>,
     /// Time between TERM and KILL, also for a TERM that is forwarded; at most a third of the ttl
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     pub(crate) kill_after: Option<Duration>,
+    /// While CMD runs, send TERM and INT only to CMD, and not to its descendants; KILL still reaches
+    /// them all
+    #[arg(long)]
+    term_cmd_only: bool,
 }
 
-impl TimeLimits {
+impl StopOptions {
     /// The same options, for the command line of the watchdog.
     pub(super) fn arguments(self) -> impl Iterator<Item = String> {
         let options = [("max-run", self.max_run), ("kill-after", self.kill_after)];
         let given = |(name, time): (_, Option<_>)| {
             Some(format!("--{name}={}", humantime::format_duration(time?)))
         };
-        options.into_iter().filter_map(given)
+        options
+            .into_iter()
+            .filter_map(given)
+            .chain(self.term_cmd_only.then(|| "--term-cmd-only".into()))
     }
 
     pub(super) fn max_run(self) -> Duration {
@@ -117,7 +124,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     let timing = args.limits.timing(Duration::from_millis(args.ttl_ms));
     let mut watchdog = Watchdog {
         schedule: Schedule::new(timing, Moment::from(bound)),
-        max_run: args.limits.max_run(),
+        options: args.limits,
         tree: Tree::new(group, descendants),
         gate: Some(gate),
         state: State::AtGate,
@@ -150,7 +157,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
 #[derive(Debug)]
 struct Watchdog {
     schedule: Schedule,
-    max_run: Duration,
+    options: StopOptions,
     tree: Tree,
     /// `None` after it was opened.
     gate: Option<Gate>,
@@ -239,7 +246,12 @@ impl Watchdog {
     }
 
     async fn signal(&mut self, signal: Signal, scope: Scope) {
-        if let Some(report) = self.tree.stop(signal, scope) {
+        let spares_descendants = self.options.term_cmd_only && signal != Signal::KILL;
+        let report = match self.state {
+            State::Running { .. } if spares_descendants => self.tree.stop_first_process(signal),
+            _ => self.tree.stop(signal, scope),
+        };
+        if let Some(report) = report {
             self.send(&ToSupervisor::Survivors(report)).await;
         }
     }
@@ -260,7 +272,7 @@ impl Watchdog {
         self.reap().await;
         self.act_as_scheduled().await;
         if let State::Running { since } = self.state
-            && MachineClock.read().holder_elapsed_since(&since) >= self.max_run
+            && MachineClock.read().holder_elapsed_since(&since) >= self.options.max_run()
         {
             self.stop(Cause::MaxRun).await;
         }

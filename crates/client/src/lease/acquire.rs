@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use leasehold_types::{
     Acquire, BadField, Caller, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
+    RequestId, ResourceName, SlotCount, Standing, Terms, WaitLimit,
 };
 use tokio::sync::oneshot;
 
-use crate::error::{Error, shut_down};
+use crate::error::{Error, WaitOver, shut_down};
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
@@ -19,6 +19,8 @@ use crate::transport::identity::Purpose;
 
 /// The ttl of a request that names none, unless the cluster's `ttl_max` is less.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
+/// Time limit for reading the holder after a failed wait. It is short, because it delays an error.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
@@ -38,8 +40,10 @@ pub struct AcquireBuilder<T = String> {
     pub(crate) client: Client,
     pub(crate) target: T,
     pub(crate) wait: Duration,
+    pub(crate) max_hold: Option<Duration>,
     /// `None`: the default.
     ttl: Option<Duration>,
+    notice: Option<Duration>,
     holder: Option<String>,
     kind: Result<LeaseKind, BadField>,
     lock_delay: Duration,
@@ -54,6 +58,8 @@ impl<T> AcquireBuilder<T> {
             target,
             wait: Duration::ZERO,
             ttl: None,
+            notice: None,
+            max_hold: None,
             holder: None,
             kind: Ok(LeaseKind::Exclusive),
             lock_delay: Duration::ZERO,
@@ -73,10 +79,25 @@ impl<T> AcquireBuilder<T> {
     /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0,
     /// which means that the acquire fails at once.
     ///
-    /// For one resource, [`Duration::MAX`] waits for ever, also while the cluster cannot be
-    /// reached. After each 24 h the claim then joins the end of the queue again.
+    /// [`Duration::MAX`] waits for ever, also while the cluster cannot be reached. After each 24 h
+    /// the claim then joins the end of the queue again.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
+        self
+    }
+
+    /// How long before the end of its validity a holder that cannot renew gets
+    /// [notice](LeaseGuard::notice): up to a third of the ttl. Default: a tenth of the ttl.
+    pub fn notice(mut self, notice: Duration) -> Self {
+        self.notice = Some(notice);
+        self
+    }
+
+    /// A limit for work that hangs: 1 ms or more, from the return of the acquire. Then the client
+    /// gives [notice](LeaseGuard::notice) and stops renewing, so the lease ends within its ttl.
+    /// Default: no limit.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.max_hold = Some(max_hold);
         self
     }
 
@@ -111,8 +132,8 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Lengthens the lock-delay, so that the resource or slot stays closed until this long after
-    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. End the
-    /// lease with [`LeaseGuard::abandon`], because [`LeaseGuard::release`] frees it at once.
+    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. This
+    /// holds after a release, too. It excludes [`wait`](Self::wait) and [`shared`](Self::shared).
     pub fn hold_at_least(mut self, time: Duration) -> Self {
         self.hold_at_least = time;
         self
@@ -125,8 +146,67 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
-    /// Acquires one resource with these options.
-    pub(crate) async fn claim(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
+    /// Checks the options that the cluster does not see, or would accept.
+    fn check(&self, ttl: Duration) -> Result<(), BadField> {
+        let bad = |field, got, allowed: &str| {
+            Err(BadField::new(field, format!("{got:?}"), allowed.to_owned()))
+        };
+        if let Some(notice) = self.notice.filter(|notice| *notice > ttl / 3) {
+            return bad("notice", notice, &format!("at most a third of the ttl of {ttl:?}"));
+        }
+        if let Some(max_hold) = self.max_hold.filter(|time| *time < Duration::from_millis(1)) {
+            return bad("max_hold", max_hold, "1 ms or more; for no limit, leave it out");
+        }
+        let admits_all = !self.wait.is_zero() || self.kind == Ok(LeaseKind::Shared);
+        if admits_all && !self.hold_at_least.is_zero() {
+            let allowed = "0 with `wait` or `shared`, because each host would then run the job";
+            return bad("hold_at_least", self.hold_at_least, allowed);
+        }
+        Ok(())
+    }
+
+    /// Acquires one resource with these options. `waited` is the part of the wait that has passed.
+    pub(crate) async fn claim(
+        &self,
+        resource: &str,
+        waited: Duration,
+    ) -> Result<LeaseGuard, Error> {
+        if self.wait != Duration::MAX {
+            return match self.claim_within(resource, self.wait.saturating_sub(waited)).await {
+                // Boxed, because this future is large and most calls do not need it.
+                Err(Error::Refused(Refusal::WaitOver)) => {
+                    Err(Box::pin(self.wait_over(resource)).await)
+                }
+                answer => answer,
+            };
+        }
+        loop {
+            match self.claim_within(resource, Duration::from_millis(WaitLimit::MAX.as_ms())).await {
+                Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
+                // The wait has ended during an outage.
+                Err(error) if error.is_outage() && !self.client.session().requests.is_closed() => {}
+                answer => return answer,
+            }
+        }
+    }
+
+    /// The error of a failed wait. It names the holder, unless the read is refused or slow.
+    pub(crate) async fn wait_over(&self, resource: &str) -> Error {
+        let read = self.client.config().runtime.timeout(HOLDER_TIMEOUT, self.client.get(resource));
+        let status = read.await.and_then(Result::ok);
+        Error::WaitOver(Box::new(WaitOver {
+            resource: resource.to_owned(),
+            wait: self.wait,
+            lock_delay_ends_in: status.as_ref().and_then(|status| status.lock_delay_ends_in),
+            holder: status.and_then(|status| status.lease).and_then(|lease| match lease.standing {
+                Standing::Held { token } => Some((lease.holder, token)),
+                Standing::Waiting { .. } => None,
+            }),
+            is_same_client: self.client.holds(resource).await,
+        }))
+    }
+
+    async fn claim_within(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
         let runtime = &self.client.config().runtime;
         let (began, mut ttl, mut left) = (runtime.now(), self.ttl.unwrap_or(TTL_DEFAULT), wait);
         loop {
@@ -170,15 +250,23 @@ impl<T> AcquireBuilder<T> {
             principal: Default::default(),
             connection: Default::default(),
         };
+        self.check(ttl)?;
+        let notice = self.notice.unwrap_or(ttl / 10);
         let (reply, answer) = oneshot::channel();
         let session = self.client.session();
         let key = self.client.next_key();
-        session.requests.send(Request { key, acquire, reply }).await.map_err(|_| shut_down())?;
+        session
+            .requests
+            .send(Request { key, acquire, notice, reply })
+            .await
+            .map_err(|_| shut_down())?;
         let mut pending = PendingClaim { key, session: Some(session) };
         let outcome = answer.await.unwrap_or_else(|_| Err(shut_down()));
         pending.session = None;
         match outcome {
-            Ok(lease) => Ok(LeaseGuard::new(lease, self.client.clone())),
+            Ok(lease) => {
+                Ok(LeaseGuard::new(lease, self.client.clone(), !self.hold_at_least.is_zero()))
+            }
             Err(Error::Fault(fault)) => {
                 Err(self.client.identity().explain(fault, Purpose::Claim).into())
             }
@@ -193,19 +281,9 @@ impl IntoFuture for AcquireBuilder {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            if self.wait != Duration::MAX {
-                return self.claim(&self.target, self.wait).await;
-            }
-            let wait = Duration::from_millis(WaitLimit::MAX.as_ms());
-            loop {
-                match self.claim(&self.target, wait).await {
-                    Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
-                    // The wait has ended during an outage.
-                    Err(error)
-                        if error.is_outage() && !self.client.session().requests.is_closed() => {}
-                    answer => return answer,
-                }
-            }
+            let lease = self.claim(&self.target, Duration::ZERO).await?;
+            lease.limit_to(self.max_hold);
+            Ok(lease)
         })
     }
 }

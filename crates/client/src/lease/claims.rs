@@ -18,6 +18,7 @@ use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
 use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
 use crate::lease::message::{Command, PushedGrant, Reply};
+use crate::lease::validity::Moment;
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
 
@@ -101,10 +102,10 @@ impl Claims {
     }
 
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
-    pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, now: Reading) {
+    pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, notice: Duration, now: Reading) {
         self.move_to(&now);
         let mut events = Vec::new();
-        let claim = Claim::new(acquire, &self.step(now, &mut events));
+        let claim = Claim::new(acquire, notice, &self.step(now, &mut events));
         let request = claim.request();
         let entry = IndexedClaim { claim, request, send_at: None, tick_at: None };
         self.entries.insert(key, Box::new(entry));
@@ -124,6 +125,12 @@ impl Claims {
     pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.move_to(&now);
         self.touch(key, now, |claim, step| claim.finish(step))
+    }
+
+    /// Stops renewing a lease at the moment `end`.
+    pub fn renew_until(&mut self, key: ClaimKey, end: Moment, now: Reading) {
+        self.move_to(&now);
+        self.touch(key, now, |claim, _| claim.renew_until(end));
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.
@@ -201,6 +208,15 @@ impl Claims {
     /// Forgets the attempts of a stream that was left, because the stream is closed.
     pub fn forget(&mut self, numbers: Range<u64>) {
         self.attempts.forget(numbers);
+    }
+
+    /// Renews the waiting claims, because an old stream was closed. Its node withdraws each claim
+    /// whose last request came on that stream, and a late request can be the last one.
+    pub fn old_stream_closed(&mut self, now: Reading) {
+        let waiting = self.entries.iter().filter(|(_, entry)| entry.claim.is_waiting());
+        for key in Vec::from_iter(waiting.map(|(key, _)| *key)) {
+            self.touch(key, now, |claim, step| claim.ask_soon(step));
+        }
     }
 
     /// Describes the wait for the oldest of these attempts, which went to `address`. `None` unless

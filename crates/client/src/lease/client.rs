@@ -53,6 +53,22 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
+    /// Creates a client with [`ClientConfig::from_env`].
+    ///
+    /// # Errors
+    /// [`BadField`], if a variable is missing or wrong.
+    pub fn from_env() -> Result<Self, BadField> {
+        Self::new(ClientConfig::from_env()?)
+    }
+
+    /// Whether this client or a clone has a valid lease on `resource`. Sends no request. Leases are
+    /// not reentrant, so a second acquire would wait for the first one.
+    pub async fn holds(&self, resource: &str) -> bool {
+        let (reply, answer) = oneshot::channel();
+        self.session().end(EndRequest::Holds(resource.to_owned(), reply));
+        answer.await.unwrap_or(false)
+    }
+
     /// Ends all claims of this client and its clones, and waits for the cluster's answers. Leases
     /// are lost, and their lock-delays apply, because their work may go on. Waiting and later
     /// acquires fail with [`Error::Closed`]. Reads and watches go on.

@@ -1,16 +1,18 @@
 //! [`LeaseGuard`]: a held lease, as the application uses it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::Shared;
 use leasehold_types::{ClusterId, FencingToken, GrantProof, LeaseKind, RequestId};
 use tokio::sync::{oneshot, watch};
 
 use crate::error::{Error, LostReason, shut_down};
+use crate::grant::Grant;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
-use crate::lease::owners::ReleaseReply;
 use crate::lease::session::EndRequest;
 use crate::lease::validity::{LeaseState, Moment};
 
@@ -23,16 +25,34 @@ use crate::lease::validity::{LeaseState, Moment};
 /// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the
 /// lease then applies, because a guard is also dropped when the work panics or is cancelled.
 #[derive(Debug)]
+#[must_use = "dropping the guard ends the lease"]
 pub struct LeaseGuard {
     lease: Arc<HeldLease>,
     client: Client,
     /// Number of calls of [`Self::set_note`].
     notes: AtomicU64,
+    has_hold_at_least: bool,
+    /// The result of the first release.
+    release: OnceLock<Shared<oneshot::Receiver<Result<(), Error>>>>,
 }
 
 impl LeaseGuard {
-    pub(crate) fn new(lease: Arc<HeldLease>, client: Client) -> Self {
-        Self { lease, client, notes: AtomicU64::new(0) }
+    pub(crate) fn new(lease: Arc<HeldLease>, client: Client, has_hold_at_least: bool) -> Self {
+        Self {
+            lease,
+            client,
+            notes: AtomicU64::new(0),
+            has_hold_at_least,
+            release: OnceLock::new(),
+        }
+    }
+
+    /// Gives notice and stops renewing after `max_hold` from now.
+    pub(crate) fn limit_to(&self, max_hold: Option<Duration>) {
+        let Some(max_hold) = max_hold else { return };
+        let end = Moment::new(self.client.config().clock.read(), max_hold);
+        self.lease.view.hold_until(end);
+        self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
     }
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {
@@ -98,12 +118,38 @@ impl LeaseGuard {
         self.lease.view.proof()
     }
 
+    /// The token with all that a store needs to check it, to pass it on to another process.
+    pub fn grant(&self) -> Grant {
+        Grant {
+            fenced_as: self.fenced_as().to_owned(),
+            token: self.token(),
+            cluster_id: self.cluster_id().to_owned(),
+            proof: self.proof(),
+            is_shared: self.kind() == LeaseKind::Shared,
+        }
+    }
+
     /// Returns the token if the lease is valid now. Reads the clock on each call.
     ///
     /// # Errors
     /// Why the lease is lost. A lost lease never becomes valid again.
     pub fn check(&self) -> Result<FencingToken, LostReason> {
         self.lease.check()
+    }
+
+    /// Whether the holder has [notice](Self::notice), or has lost the lease. Reads the clock on each
+    /// call. Ask before each step of a long job.
+    pub fn should_stop(&self) -> bool {
+        self.state().should_stop()
+    }
+
+    /// Waits until the work should stop: the lease is [near its end](crate::AcquireBuilder::notice),
+    /// has reached [`max_hold`](crate::AcquireBuilder::max_hold), or is lost. Cancel safe.
+    ///
+    /// [`check`](Self::check) and fenced writes work until the real end, so that the work can save
+    /// its state. Notice is final, even if a renewal then succeeds.
+    pub async fn notice(&self) {
+        self.lease.wait_for(|state| state.should_stop().then_some(())).await;
     }
 
     /// The state of the lease at this moment.
@@ -131,21 +177,18 @@ impl LeaseGuard {
         self.lease.lost().await
     }
 
-    /// Releases the lease and waits for the cluster's answer: `true` if the release ended the
-    /// lease, `false` if the lease had already ended.
+    /// Releases the lease and waits for the cluster's answer. This call says that the work under the
+    /// lease has stopped, so there is no lock-delay.
     ///
-    /// This call says that the work under the lease has stopped, so there is no lock-delay. If the
-    /// lease is already lost, its lock-delay applies.
-    ///
-    /// From this call on, this process no longer holds the lease, whatever the answer is. If the
-    /// validity had run out before, the client is already releasing the lease in the background.
-    /// Then this call returns the result of that release, or `false` if that release is already
-    /// complete. Cancel safe: the release continues in the background.
+    /// From this call on, this process no longer holds the lease, whatever the answer is. Cancel
+    /// safe: the release continues in the background.
     ///
     /// # Errors
-    /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has
-    /// then expired, or will expire once the cluster has a leader.
-    pub async fn release(self) -> Result<bool, Error> {
+    /// * [`Error::Lost`] if the lease had ended in another way. The work may then have run beside
+    ///   that of the next holder, and the lock-delay applies.
+    /// * A fault, if no definite answer came within the ttl plus the request timeout. The lease has
+    ///   then expired, or will expire once the cluster has a leader.
+    pub async fn release(self) -> Result<(), Error> {
         self.end(true).await
     }
 
@@ -154,16 +197,36 @@ impl LeaseGuard {
     ///
     /// # Errors
     /// As for `release`.
-    pub async fn abandon(self) -> Result<bool, Error> {
+    pub async fn abandon(self) -> Result<(), Error> {
         self.end(false).await
     }
 
     /// [`release`](Self::release) with `work_stopped`, or else [`abandon`](Self::abandon), for a
     /// guard that several tasks share. The lease ends with this call, and the future only waits for
-    /// the answer. Call it once, because a second call takes the answer from the first.
-    pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<bool, Error>> + use<> {
-        let (reply, answer) = oneshot::channel();
-        self.send_end(work_stopped && self.check().is_ok(), Some(reply));
+    /// the answer. A repeated call has the result of the first.
+    pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.send_end(work_stopped && !self.has_hold_at_least)
+    }
+
+    /// With `frees`, neither the lock-delay nor `hold_at_least` applies.
+    pub(crate) fn send_end(&self, frees: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+        let begin = || {
+            let (reply, answer) = oneshot::channel();
+            match self.lease.view.lose(LostReason::Released) {
+                // The background task ends a lost lease by itself. The receiver is alive.
+                Some(reason) => _ = reply.send(Err(Error::Lost(reason))),
+                None => {
+                    let (key, reply) = (self.lease.key, Some(reply));
+                    self.client.session().end(EndRequest::Release {
+                        key,
+                        work_stopped: frees,
+                        reply,
+                    });
+                }
+            }
+            answer.shared()
+        };
+        let answer = self.release.get_or_init(begin).clone();
         async move { answer.await.unwrap_or_else(|_| Err(shut_down())) }
     }
 
@@ -176,15 +239,10 @@ impl LeaseGuard {
         self.client.session().end(EndRequest::Leave(self.lease.key));
         bound
     }
-
-    pub(crate) fn send_end(&self, work_stopped: bool, reply: Option<ReleaseReply>) {
-        self.lease.view.lose(LostReason::Released);
-        self.client.session().end(EndRequest::Release { key: self.lease.key, work_stopped, reply });
-    }
 }
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        self.send_end(false, None);
+        drop(self.send_end(false));
     }
 }

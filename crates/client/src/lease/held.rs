@@ -39,19 +39,23 @@ pub(crate) struct HeldLease {
 
 impl HeldLease {
     pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
-        match self.view.look() {
-            LeaseState::Held { .. } | LeaseState::Uncertain { .. } => Ok(self.token),
-            LeaseState::Lost { reason } => Err(reason),
-        }
+        self.view.look().remaining().map(|_| self.token)
     }
 
     pub(crate) async fn lost(&self) -> LostReason {
+        self.wait_for(|state| state.remaining().err()).await
+    }
+
+    /// Waits until `find` returns a value for the state. Also reads the clock by itself, because the
+    /// background task can have ended with its runtime.
+    pub(crate) async fn wait_for<T>(&self, find: impl Fn(LeaseState) -> Option<T>) -> T {
         let mut changes = self.view.changes();
         loop {
-            let remaining = match self.view.look() {
-                LeaseState::Lost { reason } => return reason,
-                LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => remaining,
-            };
+            let state = self.view.look();
+            if let Some(found) = find(state) {
+                return found;
+            }
+            let remaining = state.remaining().unwrap_or(LOOK_EVERY);
             tokio::select! {
                 biased;
                 // The sender lives in `self`, so this cannot fail.
@@ -102,7 +106,7 @@ mod tests {
     async fn a_loss_is_noticed_after_a_suspension_even_if_nobody_else_looks() {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), HOUR, HOUR);
-        let view = Arc::new(SharedView::new(clock.clone(), validity));
+        let view = Arc::new(SharedView::new(clock.clone(), validity, Duration::ZERO));
         let resource = ResourceName::new("r").expect("a name");
         let token = FencingToken::new(1).expect("not zero");
         let lease = HeldLease {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use leasehold_clock::Clock;
 use leasehold_net::Runtime;
@@ -16,8 +17,8 @@ use crate::lease::held::{HeldLease, Writers};
 use crate::lease::validity::{LeaseState, Validity};
 use crate::lease::view::SharedView;
 
-/// Receives the result of a release: whether it has ended the lease.
-pub(crate) type ReleaseReply = oneshot::Sender<Result<bool, Error>>;
+/// Receives the result of a release.
+pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;
 
 /// The owners of all claims that are not over.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ pub(crate) struct Owners {
 struct Owner {
     resource: ResourceName,
     kind: LeaseKind,
+    notice: Duration,
     role: Role,
     /// Keeps the client with its cluster, from the grant until the claim is over.
     _hold: Option<Arc<()>>,
@@ -57,10 +59,17 @@ impl Owners {
         &mut self,
         key: ClaimKey,
         (resource, kind): (ResourceName, LeaseKind),
+        notice: Duration,
         reply: oneshot::Sender<Result<Arc<HeldLease>, Error>>,
     ) {
         let role = Role::Waiting(reply);
-        self.owners.insert(key, Owner { resource, kind, role, _hold: None, release: None });
+        self.owners.insert(key, Owner { resource, kind, notice, role, _hold: None, release: None });
+    }
+
+    /// Whether the application has a valid lease on this resource.
+    pub(crate) fn holds(&self, resource: &str) -> bool {
+        let mut owners = self.owners.values().filter(|it| it.resource.as_str() == resource);
+        owners.any(|it| matches!(&it.role, Role::Holding(view) if view.look().may_act()))
     }
 
     /// Registers a guard that waits for the result of a release. Answers at once if the claim is
@@ -88,7 +97,8 @@ impl Owners {
         match event {
             ClaimEvent::Granted { token, slot, request, ttl, validity } => {
                 owner._hold = self.hold.upgrade();
-                let view = Arc::new(SharedView::new(Arc::clone(&self.clock), validity));
+                let view =
+                    Arc::new(SharedView::new(Arc::clone(&self.clock), validity, owner.notice));
                 let lease = Arc::new(HeldLease {
                     key,
                     resource: owner.resource.clone(),
@@ -151,13 +161,15 @@ impl Owner {
 
 fn answer(reply: ReleaseReply, outcome: Result<bool, Fault>) {
     // Fails only if the application has stopped waiting.
-    let _ = reply.send(outcome.map_err(Error::from));
+    let _ = reply.send(match outcome {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::Lost(LostReason::NotHolder)),
+        Err(fault) => Err(fault.into()),
+    });
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use leasehold_clock::Reading;
     use leasehold_net::Tokio;
     use leasehold_types::{FencingToken, LeaseTtl, RequestId};
@@ -182,7 +194,7 @@ mod tests {
         let mut owners = Owners::new(clock.clone(), Arc::new(Tokio), Weak::new());
         let (reply, mut answer) = oneshot::channel();
         let resource = ResourceName::new("r").expect("a name");
-        owners.add(KEY, (resource, LeaseKind::Exclusive), reply);
+        owners.add(KEY, (resource, LeaseKind::Exclusive), Duration::ZERO, reply);
         let granted = ClaimEvent::Granted {
             token: FencingToken::new(1).expect("not zero"),
             slot: None,

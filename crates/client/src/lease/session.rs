@@ -33,6 +33,7 @@ use crate::lease::connection::Connection;
 use crate::lease::held::{HeldLease, LOOK_EVERY};
 use crate::lease::message::{Command, Reply};
 use crate::lease::owners::{Owners, ReleaseReply};
+use crate::lease::validity::Moment;
 use crate::lease::wire::{NodeMessage, Welcome};
 use crate::random::number_below;
 use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
@@ -63,19 +64,24 @@ const OLD_STREAMS_MAX: usize = 4;
 pub(crate) struct Request {
     pub(crate) key: ClaimKey,
     pub(crate) acquire: Acquire,
+    pub(crate) notice: Duration,
     pub(crate) reply: oneshot::Sender<Result<Arc<HeldLease>, Error>>,
 }
 
-/// Tells the background task that the application no longer needs a claim.
+/// Tells the background task to end claims, or asks whether they have ended.
 ///
 /// The channel for these messages is unbounded, but its queue stays short: a claim sends at most
-/// three of them, and the number of new claims is limited by a bounded channel.
+/// four of them, and the number of new claims is limited by a bounded channel.
 #[derive(Debug)]
 pub(crate) enum EndRequest {
     /// Cancel or release the claim, then report the result.
     Release { key: ClaimKey, work_stopped: bool, reply: Option<ReleaseReply> },
     /// Stop renewing the lease without releasing it.
     Leave(ClaimKey),
+    /// Stop renewing the lease at this moment.
+    RenewUntil(ClaimKey, Moment),
+    /// Report whether a lease on this resource is still held.
+    Holds(String, oneshot::Sender<bool>),
     /// Give up all claims and refuse new ones.
     Close,
     /// Report when no claim is ending.
@@ -268,6 +274,13 @@ impl Session {
                 }
             }
             Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
+            Event::Ending(Some(EndRequest::RenewUntil(key, end))) => {
+                self.claims.renew_until(key, end, now)
+            }
+            Event::Ending(Some(EndRequest::Holds(resource, reply))) => {
+                // Fails only if the application has stopped waiting.
+                let _ = reply.send(self.owners.holds(&resource));
+            }
             Event::Ending(Some(EndRequest::Close)) => self.close(now),
             Event::Ending(Some(EndRequest::Flush(reply))) => self.flushes.push(reply),
             Event::Ending(None) => self.endings = None,
@@ -288,7 +301,10 @@ impl Session {
             }
             // The current stream brings the same events.
             Event::LateMessage(_, Ok(_)) => {}
-            Event::LateMessage(at, Err(_)) => self.claims.forget(self.old_streams.remove(at).1),
+            Event::LateMessage(at, Err(_)) => {
+                self.claims.forget(self.old_streams.remove(at).1);
+                self.claims.old_stream_closed(now);
+            }
             Event::DialResult(dialled) => self.dialled(*dialled, now),
             Event::Woken => self.follow(now),
         }
@@ -307,7 +323,10 @@ impl Session {
             // Sending fails only if the application has stopped waiting.
             self.flushes.drain(..).for_each(|reply| _ = reply.send(()));
         }
-        self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
+        let is_done = |(_, numbers): &mut OldStream| !self.claims.awaits(numbers.clone());
+        if self.old_streams.extract_if(.., is_done).count() > 0 {
+            self.claims.old_stream_closed(now);
+        }
         let needs_stream = self.connection.is_none() || self.is_leaving;
         if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
             let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
@@ -395,7 +414,7 @@ impl Session {
     }
 
     fn requested(&mut self, request: Request, now: Reading) {
-        let Request { key, acquire, reply } = request;
+        let Request { key, acquire, notice, reply } = request;
         if self.is_closed {
             // Fails only if the application has stopped waiting.
             let _ = reply.send(Err(Error::Closed));
@@ -404,8 +423,8 @@ impl Session {
         // Skips a request whose acquire was dropped. Its `EndRequest` message may have arrived
         // before the request, and then nothing would ever end this claim.
         if !reply.is_closed() {
-            self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), reply);
-            self.claims.acquire(key, acquire, now);
+            self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), notice, reply);
+            self.claims.acquire(key, acquire, notice, now);
         }
     }
 

@@ -78,6 +78,12 @@ pub enum LeaseState {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
     },
+    /// The lease is still valid, but its holder has notice. Save the state of the work, and release
+    /// the lease. Only `Lost` can follow.
+    Stopping {
+        /// The time left if no further renewal succeeds.
+        remaining: Duration,
+    },
     /// The lease is over for good. Stop acting.
     Lost {
         /// Why the lease is lost.
@@ -86,9 +92,27 @@ pub enum LeaseState {
 }
 
 impl LeaseState {
-    /// Whether the holder may still act: held or uncertain.
+    /// Whether the holder may still act, because the lease is not lost.
     pub const fn may_act(&self) -> bool {
         !matches!(self, Self::Lost { .. })
+    }
+
+    /// Whether the holder has notice, or has lost the lease.
+    pub const fn should_stop(&self) -> bool {
+        matches!(self, Self::Stopping { .. } | Self::Lost { .. })
+    }
+
+    /// The time left if no further renewal succeeds.
+    ///
+    /// # Errors
+    /// Why the lease is lost.
+    pub const fn remaining(&self) -> Result<Duration, LostReason> {
+        match *self {
+            Self::Held { remaining }
+            | Self::Uncertain { remaining }
+            | Self::Stopping { remaining } => Ok(remaining),
+            Self::Lost { reason } => Err(reason),
+        }
     }
 
     /// Whether `other` is another variant.

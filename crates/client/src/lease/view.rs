@@ -3,16 +3,17 @@
 //!
 //! Each read compares the validity with the clock. The first read after the validity has run out
 //! marks the lease as lost for good. So nobody sees `Lost` and later `Held`, and no timer has to
-//! fire in time.
+//! fire in time. Notice is final in the same way.
 //!
 //! One lock protects the view together with the state that was last announced. It is held only for
 //! a short computation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_clock::{Clock, Reading};
 use leasehold_types::GrantProof;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::error::LostReason;
@@ -29,48 +30,65 @@ pub(crate) struct SharedView {
 #[derive(Debug)]
 struct View {
     validity: Validity,
-    lost: Option<LostReason>,
-    announced: LeaseState,
+    /// The holder gets notice when this much of the validity is left.
+    notice: Duration,
+    /// When `max_hold` is over.
+    hold_ends: Option<Moment>,
+    /// The state at the last read.
+    state: LeaseState,
 }
 
 impl View {
     fn state(&self, now: &Reading) -> LeaseState {
-        match self.lost {
-            Some(reason) => LeaseState::Lost { reason },
-            None => self.validity.state(now),
+        let is_hold_over = self.hold_ends.is_some_and(|end| end.has_come(now));
+        let state = self.validity.state(now);
+        match state.remaining() {
+            _ if !self.state.may_act() => self.state,
+            Err(_) if is_hold_over => LeaseState::Lost { reason: LostReason::MaxHold },
+            Ok(remaining)
+                if self.state.should_stop() || is_hold_over || remaining <= self.notice =>
+            {
+                LeaseState::Stopping { remaining }
+            }
+            _ => state,
         }
     }
 }
 
 impl SharedView {
-    pub(crate) fn new(clock: Arc<dyn Clock>, validity: Validity) -> Self {
-        let announced = validity.state(&clock.read());
-        let view = Mutex::new(View { validity, lost: None, announced });
-        Self { clock, view, changes: watch::Sender::new(announced) }
+    pub(crate) fn new(clock: Arc<dyn Clock>, validity: Validity, notice: Duration) -> Self {
+        let state = validity.state(&clock.read());
+        let view = Mutex::new(View { validity, notice, hold_ends: None, state });
+        Self { clock, view, changes: watch::Sender::new(state) }
     }
 
     /// The state of the lease at this moment.
     pub(crate) fn look(&self) -> LeaseState {
-        self.settle(self.view.lock())
+        self.settle(&mut self.view.lock())
     }
 
     /// Sets a new validity. Returns false if the lease is already lost, because the old validity
     /// ran out first.
     pub(crate) fn prove(&self, validity: Validity) -> bool {
         let mut view = self.view.lock();
-        // Once the validity has run out, a late renewal must not revive the lease, even if nobody
-        // has read its state.
-        if view.state(&self.clock.read()).may_act() {
+        // A late renewal must not undo a loss or a notice, even if nobody has read the state.
+        if self.settle(&mut view).may_act() {
             view.validity = validity;
         }
-        self.settle(view).may_act()
+        self.settle(&mut view).may_act()
     }
 
-    /// Marks the lease as lost. If it was lost before, it keeps its first reason.
-    pub(crate) fn lose(&self, reason: LostReason) {
+    /// Marks the lease as lost. If it was lost before, it keeps its first reason, which is returned.
+    pub(crate) fn lose(&self, reason: LostReason) -> Option<LostReason> {
         let mut view = self.view.lock();
-        view.lost.get_or_insert(reason);
-        self.settle(view);
+        let earlier = self.settle(&mut view).remaining().err();
+        self.announce(&mut view, LeaseState::Lost { reason: earlier.unwrap_or(reason) });
+        earlier
+    }
+
+    /// Gives notice at this moment at the latest.
+    pub(crate) fn hold_until(&self, end: Moment) {
+        self.view.lock().hold_ends = Some(end);
     }
 
     /// The moment until which the lease is or was valid.
@@ -87,23 +105,20 @@ impl SharedView {
         self.changes.subscribe()
     }
 
-    fn settle(&self, mut view: MutexGuard<'_, View>) -> LeaseState {
-        let state = view.state(&self.clock.read());
-        if let LeaseState::Lost { reason } = state {
-            view.lost = Some(reason);
-        }
-        if view.announced.differs_in_kind(&state) {
-            view.announced = state;
+    fn settle(&self, view: &mut View) -> LeaseState {
+        self.announce(view, view.state(&self.clock.read()));
+        view.state
+    }
+
+    fn announce(&self, view: &mut View, state: LeaseState) {
+        if std::mem::replace(&mut view.state, state).differs_in_kind(&state) {
             self.changes.send_replace(state);
         }
-        state
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const TTL: Duration = Duration::from_secs(9);
@@ -128,7 +143,7 @@ mod tests {
     fn shared_view() -> (Arc<TestClock>, SharedView) {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), TTL, TTL);
-        (Arc::clone(&clock), SharedView::new(clock, validity))
+        (Arc::clone(&clock), SharedView::new(clock, validity, TTL / 10))
     }
 
     #[test]
@@ -146,6 +161,16 @@ mod tests {
         clock.advance(TTL);
         assert!(!view.prove(Validity::proven(clock.read(), TTL, TTL)));
         assert!(!view.look().may_act());
+    }
+
+    #[test]
+    fn a_renewal_does_not_undo_notice_even_if_nobody_looked() {
+        let (clock, view) = shared_view();
+        clock.advance(TTL * 89 / 100);
+        assert!(!view.look().should_stop());
+        clock.advance(TTL / 100);
+        assert!(view.prove(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(matches!(view.look(), LeaseState::Stopping { remaining } if remaining > TTL / 2));
     }
 
     #[test]

@@ -19,6 +19,9 @@ use crate::lease::client::Client;
 use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 use crate::transport::identity::Purpose;
 
+/// A node that sends nothing for this long is stuck, because it reports its progress every 5 s.
+const SILENCE_MAX: Duration = Duration::from_secs(12);
+
 /// A change of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -125,7 +128,8 @@ impl Client {
         self.start_watch(prefix, false, after).await
     }
 
-    /// With `exact`, `prefix` is the whole name.
+    /// With `exact`, `prefix` is the whole name, and an outage ends the watch after the request
+    /// timeout, because an observer must report it.
     pub(crate) async fn start_watch(
         &self,
         prefix: &str,
@@ -191,7 +195,9 @@ impl Cursor {
                 }
             }
             self.after = self.after.max(Some(self.covered));
-            match self.messages.message().await {
+            let runtime = &self.client.config().runtime;
+            let message = runtime.timeout(SILENCE_MAX, self.messages.message()).await;
+            match message.unwrap_or(Ok(None)) {
                 Ok(Some(pb::WatchResponse { events, revision, .. })) => {
                     (self.events, self.covered) = (events.into_iter(), Revision(revision));
                 }
@@ -213,6 +219,7 @@ impl Cursor {
                     *self = cursor;
                     return Ok(());
                 }
+                Err(error) if self.request.exact => return Err(error),
                 Err(error) => error,
             };
             if error.is_outage() && !std::mem::replace(&mut is_logged, true) {

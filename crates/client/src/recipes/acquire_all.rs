@@ -8,7 +8,7 @@ use std::future::IntoFuture;
 use std::ops::Deref;
 
 use futures_util::future::{BoxFuture, join_all, select_all};
-use leasehold_types::{BadField, Refusal, ResourceName, WaitLimit};
+use leasehold_types::{BadField, ResourceName};
 use tokio::time::Instant;
 
 use crate::error::{Error, LostReason};
@@ -34,6 +34,7 @@ impl Client {
 /// The leases of [`Client::acquire_all`], in byte order of their resources. Dropping the set
 /// releases them.
 #[derive(Debug)]
+#[must_use = "dropping the set ends the leases"]
 pub struct LeaseSet(Vec<LeaseGuard>);
 
 impl LeaseSet {
@@ -50,6 +51,16 @@ impl LeaseSet {
         self.iter().try_for_each(|lease| lease.check().map(drop))
     }
 
+    /// Whether one of the leases has notice, or is lost.
+    pub fn should_stop(&self) -> bool {
+        self.iter().any(LeaseGuard::should_stop)
+    }
+
+    /// Waits until one of the leases has [notice](LeaseGuard::notice). Cancel safe.
+    pub async fn notice(&self) {
+        select_all(self.iter().map(|lease| Box::pin(lease.notice()))).await;
+    }
+
     /// Waits until one of the leases is lost. Cancel safe.
     pub async fn lost(&self) -> LostReason {
         select_all(self.iter().map(|lease| Box::pin(lease.lost()))).await.0
@@ -58,10 +69,32 @@ impl LeaseSet {
     /// Releases all leases, as [`LeaseGuard::release`] does.
     ///
     /// # Errors
-    /// The first fault. The other leases are still released.
+    /// The first loss, or else the first fault. The other leases are still released.
     pub async fn release(self) -> Result<(), Error> {
-        let answers = join_all(self.0.into_iter().map(LeaseGuard::release)).await;
-        answers.into_iter().try_for_each(|answer| answer.map(drop))
+        self.end(true).await
+    }
+
+    /// Ends all leases, as [`LeaseGuard::abandon`] does.
+    ///
+    /// # Errors
+    /// As for `release`.
+    pub async fn abandon(self) -> Result<(), Error> {
+        self.end(false).await
+    }
+
+    async fn end(self, work_stopped: bool) -> Result<(), Error> {
+        let answers = join_all(self.iter().map(|lease| lease.end(work_stopped))).await;
+        let errors = answers.into_iter().filter_map(Result::err);
+        errors.min_by_key(|error| !matches!(error, Error::Lost(_))).map_or(Ok(()), Err)
+    }
+}
+
+impl IntoIterator for LeaseSet {
+    type Item = LeaseGuard;
+    type IntoIter = std::vec::IntoIter<LeaseGuard>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.into_iter()
     }
 }
 
@@ -85,7 +118,7 @@ impl UnusedLeases {
 
 impl Drop for UnusedLeases {
     fn drop(&mut self) {
-        self.0.iter().for_each(|lease| lease.send_end(true, None));
+        self.0.iter().for_each(|lease| drop(lease.send_end(true)));
     }
 }
 
@@ -95,31 +128,31 @@ impl AcquireBuilder<BTreeSet<String>> {
             return Err(BadField::new("resources", "none", "at least one").into());
         }
         self.target.iter().try_for_each(|name| ResourceName::new(name).map(drop))?;
-        WaitLimit::from_duration(self.wait)?;
         let config = self.client.config();
-        let deadline = config.runtime.now() + self.wait;
+        let began = config.runtime.now();
         loop {
             let mut leases = UnusedLeases::default();
-            let claimed = self.claim_each(deadline, &mut leases).await;
-            let leases = leases.into_set();
-            if claimed.is_ok() && leases.check().is_ok() {
-                return Ok(leases);
+            let claimed = self.claim_each(began, &mut leases).await;
+            let stopping = leases.0.iter().find(|lease| lease.should_stop());
+            if claimed.is_ok() && stopping.is_none() {
+                leases.0.iter().for_each(|lease| lease.limit_to(self.max_hold));
+                return Ok(leases.into_set());
             }
             // Without an answer, the releases go on in the background.
-            let _ = config.runtime.timeout(config.request_timeout, leases.release()).await;
+            let releases = join_all(leases.0.iter().map(|lease| lease.send_end(true)));
+            config.runtime.timeout(config.request_timeout, releases).await;
             claimed?;
-            // A lease was lost during the wait for another. The client starts again, because the
+            // A lease got notice during the wait for another. The client starts again, because the
             // order must hold.
-            if config.runtime.now() >= deadline {
-                return Err(Refusal::WaitOver.into());
+            if let Some(lease) = stopping.filter(|_| config.runtime.now() - began >= self.wait) {
+                return Err(self.wait_over(lease.resource()).await);
             }
         }
     }
 
-    async fn claim_each(&self, deadline: Instant, leases: &mut UnusedLeases) -> Result<(), Error> {
+    async fn claim_each(&self, began: Instant, leases: &mut UnusedLeases) -> Result<(), Error> {
         for name in &self.target {
-            let wait = deadline.saturating_duration_since(self.client.config().runtime.now());
-            leases.0.push(self.claim(name, wait).await?);
+            leases.0.push(self.claim(name, self.client.config().runtime.now() - began).await?);
         }
         Ok(())
     }

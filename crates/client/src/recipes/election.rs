@@ -50,6 +50,16 @@ impl Campaign {
         Self(self.0.ttl(ttl))
     }
 
+    /// See [`AcquireBuilder::notice`].
+    pub fn notice(self, notice: Duration) -> Self {
+        Self(self.0.notice(notice))
+    }
+
+    /// See [`AcquireBuilder::max_hold`].
+    pub fn max_hold(self, max_hold: Duration) -> Self {
+        Self(self.0.max_hold(max_hold))
+    }
+
     /// See [`AcquireBuilder::holder`].
     pub fn holder(self, holder: &str) -> Self {
         Self(self.0.holder(holder))
@@ -70,14 +80,15 @@ impl IntoFuture for Campaign {
     }
 }
 
-/// The lease of a leader. It can be [lost](LeaseGuard::lost), so [check](LeaseGuard::check) it
+/// The lease of a leader. It can be lost, so ask [`should_stop`](LeaseGuard::should_stop)
 /// before each step. Dropping it lets the next candidate lead.
 #[derive(Debug)]
+#[must_use = "dropping the leadership ends it"]
 pub struct Leadership(LeaseGuard);
 
 impl Leadership {
     /// Lets the next candidate lead. See [`LeaseGuard::release`].
-    pub async fn resign(self) -> Result<bool, Error> {
+    pub async fn resign(self) -> Result<(), Error> {
         self.0.release().await
     }
 }
@@ -122,10 +133,10 @@ impl Observer {
     /// current one.
     ///
     /// # Errors
-    /// If the name is not valid, or this client may not inspect it. Only the first result can be a
-    /// fault: afterwards the observer retries without limit. The exception is
-    /// `OTHER_CLUSTER`: another cluster answers in place of the own one, and the client may
-    /// not follow it. The last leader is then out of date.
+    /// * A fault, if the observer could not follow for the request timeout. The last leader may then
+    ///   be out of date. After an [outage](Error::is_outage), call again: the next success is the
+    ///   current leader, even if it has not changed.
+    /// * A refusal, if the name is not valid, or this client may not inspect it.
     pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
             match self.next_state().await {
@@ -133,8 +144,8 @@ impl Observer {
                 Ok(leader) => return Ok(self.reported.insert(leader).clone()),
                 Err(error) => {
                     self.watch = None;
-                    let is_retried = error.is_outage() && self.reported.is_some();
-                    if !is_retried && !matches!(error, Error::Watch(_)) {
+                    if !matches!(error, Error::Watch(_)) {
+                        self.reported = None;
                         return Err(error);
                     }
                     tracing::debug!(%error, "an observer reads the election anew");

@@ -56,6 +56,14 @@ impl StoreClient {
         Self::with(StoreConfig { endpoints: vec![endpoint.to_owned()], ..StoreConfig::default() })
     }
 
+    /// Creates a client with [`StoreConfig::store_from_env`].
+    ///
+    /// # Errors
+    /// [`BadField`], if a variable is missing or wrong.
+    pub fn from_env() -> Result<Self, BadField> {
+        Self::with(StoreConfig::store_from_env()?)
+    }
+
     /// Checks the configuration and creates a client, which connects when it is first used.
     ///
     /// # Errors
@@ -79,9 +87,9 @@ impl StoreClient {
         Self { proof, ..self.clone() }
     }
 
-    /// The same client, for the tokens of this cluster.
+    /// The same client, for the tokens of this cluster. `None` keeps the configured one.
     pub(crate) fn with_cluster(self, cluster_id: Option<ClusterId>) -> Self {
-        Self { cluster_id, ..self }
+        Self { cluster_id: cluster_id.or(self.cluster_id), ..self }
     }
 
     pub(crate) fn retrier(&self) -> &Retrier {
@@ -148,8 +156,8 @@ impl StoreClient {
         write_batch(self.retrier(), requests, keep_on).await
     }
 
-    /// Reads one key. If `token` is given, the store first raises the resource's mark to it, or
-    /// refuses the read if the token is stale.
+    /// Reads one key. This needs no lease. If `token` is given, the store first raises the
+    /// resource's mark to it, or refuses the read if the token is stale.
     pub async fn get(
         &self,
         resource: &str,

@@ -16,13 +16,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_types::{Address, BadField, CheckedMutation, CheckedWrite, FencingToken, LeaseKind};
+use leasehold_types::{
+    Address, BadField, CheckedMutation, CheckedWrite, ClusterId, Fault, FencingToken,
+};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, LostReason, shut_down};
+use crate::grant::Grant;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::held::{HeldLease, QueuedWrite};
-use crate::lease::validity::LeaseState;
 use crate::lease::view::SharedView;
 use crate::store::client::{StoreClient, write_request};
 use crate::store::types::{Entry, Mutation, WriteResult};
@@ -40,8 +42,9 @@ const BATCH_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub struct FencedStore {
     store: StoreClient,
-    lease: Arc<HeldLease>,
-    writer: mpsc::Sender<QueuedWrite>,
+    grant: Grant,
+    /// The lease and the queue of its writer. `None` if another process has the lease.
+    own: Option<(Arc<HeldLease>, mpsc::Sender<QueuedWrite>)>,
 }
 
 impl StoreClient {
@@ -51,14 +54,28 @@ impl StoreClient {
     pub fn fenced(&self, guard: &LeaseGuard) -> FencedStore {
         let lease = Arc::clone(guard.lease());
         let store = self.clone().with_cluster(lease.cluster_id.clone());
-        FencedStore { writer: writer(&store, &lease), store, lease }
+        let writer = writer(&store, &lease);
+        FencedStore { store, grant: guard.grant(), own: Some((lease, writer)) }
+    }
+
+    /// Like [`fenced`](Self::fenced), with a token that was passed on, as under `leasehold lock`.
+    /// Only the store can refuse the token, once it has seen a larger one.
+    ///
+    /// The writes have no sequence number, because several processes can have the token. So an
+    /// unanswered write is not repeated, and can still be applied after a later one.
+    ///
+    /// # Errors
+    /// [`BadField`], if the cluster id is not valid.
+    pub fn fenced_by(&self, grant: &Grant) -> Result<FencedStore, BadField> {
+        let store = self.clone().with_cluster(ClusterId::if_told(&grant.cluster_id)?);
+        Ok(FencedStore { store, grant: grant.clone(), own: None })
     }
 }
 
 impl FencedStore {
     /// The fencing token that is sent with each write and read.
     pub fn token(&self) -> FencingToken {
-        self.lease.token
+        self.grant.token
     }
 
     /// Sets a value. See [`write`](Self::write).
@@ -96,8 +113,16 @@ impl FencedStore {
         // Checked before the write is queued, so that an invalid write does not use up a sequence
         // number.
         let (request, bytes) = self.checked_write(mutations)?;
+        let Some((_, writer)) = &self.own else {
+            let store = self.proving_store();
+            return Ok(store
+                .write_all(vec![request], Fault::surely_not_applied)
+                .await
+                .remove(0)?
+                .into());
+        };
         let (reply, answer) = oneshot::channel();
-        self.writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shut_down())?;
+        writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shut_down())?;
         Ok(answer.await.map_err(|_| shut_down())??.into())
     }
 
@@ -123,7 +148,7 @@ impl FencedStore {
         if self.get(&key).await?.is_some() {
             return Ok(None);
         }
-        self.lease.check().map_err(Error::Lost)?;
+        self.check()?;
         let result = work.await?;
         // Also after a loss of the lease, because the store accepts the record until the next
         // holder has looked for it.
@@ -132,30 +157,35 @@ impl FencedStore {
     }
 
     fn proving_store(&self) -> StoreClient {
-        self.store.with_proof(self.lease.view.proof())
+        let proof = self.own.as_ref().map_or(self.grant.proof, |(lease, _)| lease.view.proof());
+        self.store.with_proof(proof)
+    }
+
+    fn check(&self) -> Result<FencingToken, Error> {
+        self.own.as_ref().map_or(Ok(self.token()), |(lease, _)| lease.check().map_err(Error::Lost))
     }
 
     /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
     /// earlier holder can change the value after the read, which makes read-modify-write safe.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        let token = self.lease.check().map_err(Error::Lost)?;
-        Ok(self.proving_store().get(self.lease.fenced_as.as_str(), key, Some(token)).await?.entry)
+        let token = self.check()?;
+        Ok(self.proving_store().get(&self.grant.fenced_as, key, Some(token)).await?.entry)
     }
 
     /// Reads all keys that start with `prefix`. The store first raises the mark, as in
     /// [`get`](Self::get).
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, Error> {
-        let token = self.lease.check().map_err(Error::Lost)?;
-        self.proving_store().list(self.lease.fenced_as.as_str(), prefix, Some(token)).await
+        let token = self.check()?;
+        self.proving_store().list(&self.grant.fenced_as, prefix, Some(token)).await
     }
 
     /// A valid write without a sequence, and the size of its keys and values.
     fn checked_write(&self, mutations: Vec<Mutation>) -> Result<(pb::WriteRequest, usize), Error> {
-        if self.lease.kind == LeaseKind::Shared {
+        if self.grant.is_shared {
             let allowed = "an exclusive lease or a slot, because a shared lease allows only reads";
             return Err(BadField::new("lease", "a shared lease", allowed).into());
         }
-        let request = write_request(self.lease.fenced_as.as_str(), self.lease.token, 0, mutations);
+        let request = write_request(&self.grant.fenced_as, self.grant.token, 0, mutations);
         let checked = CheckedWrite::try_from(request.clone())?;
         Ok((request, checked.mutations.iter().map(CheckedMutation::bytes).sum()))
     }
@@ -172,7 +202,6 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
     let writer = Writer {
         store: store.clone(),
         view: Arc::clone(&lease.view),
-
         sequences: Arc::clone(&lease.writers.sequences),
         queue,
     };
@@ -187,7 +216,6 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
 struct Writer {
     store: StoreClient,
     view: Arc<SharedView>,
-
     sequences: Arc<AtomicU64>,
     queue: mpsc::Receiver<QueuedWrite>,
 }
@@ -236,9 +264,6 @@ impl Writer {
     }
 
     fn lost(&self) -> Option<LostReason> {
-        match self.view.look() {
-            LeaseState::Held { .. } | LeaseState::Uncertain { .. } => None,
-            LeaseState::Lost { reason } => Some(reason),
-        }
+        self.view.look().remaining().err()
     }
 }

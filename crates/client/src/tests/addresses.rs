@@ -99,7 +99,7 @@ async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_
             let name = Name::start(shape, Duration::ZERO).await;
             within(name.client(&clock).get("r")).await.unwrap();
             let resource = format!("r{at}-{}", shape.len());
-            within(name.client(&clock).acquire(&resource).ttl(TTL)).await.unwrap();
+            drop(within(name.client(&clock).acquire(&resource).ttl(TTL)).await.unwrap());
             assert!(name.to_first.load(Ordering::Relaxed) >= 2, "{shape:?}");
         }
     }
@@ -109,7 +109,7 @@ async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_
 async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let name = Name::start(&[&[&cluster.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
-    within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap();
+    drop(within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap());
     within(name.client(&clock).get("r")).await.unwrap();
 }
 

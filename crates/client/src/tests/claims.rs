@@ -56,7 +56,7 @@ impl Desk {
             principal: Default::default(),
             connection: Default::default(),
         };
-        self.claims.acquire(key, ask, self.now);
+        self.claims.acquire(key, ask, Duration::ZERO, self.now);
     }
 
     /// Sets the clock and returns the messages to send.
@@ -666,6 +666,33 @@ fn a_lease_is_released_by_its_request_id_if_the_client_has_a_new_name() {
     assert!(matches!(command, Command::Cancel { .. }), "{command:?}");
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: true });
     assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
+}
+
+#[test]
+fn a_release_that_finds_no_lease_is_a_loss_unless_another_attempt_may_have_ended_it() {
+    for (fault, cause, may_be_ours) in [
+        (Fault::ShuttingDown, None, false),
+        (unknown(), Some(EndReason::Released), true),
+        (unknown(), Some(EndReason::Forced), false),
+    ] {
+        let mut desk = Desk::holding();
+        let (renewal, _) = desk.one_at(TTL / 3);
+        desk.claims.finish(KEY, desk.now);
+        let (first, _) = desk.one_at(TTL / 3);
+        desk.changes();
+        let ended = not_renewed(Refusal::Ended { why: EndReason::Released });
+        assert_eq!(
+            (desk.answer(renewal, ended), desk.answer(first, failed(fault))),
+            (vec![], vec![])
+        );
+        let (_, (retry, _)) = desk.next_message();
+        let mut changes = desk.answer(retry, Reply::Released { was_held: false });
+        if let Some(why) = cause {
+            let (_, (question, _)) = desk.next_message();
+            changes = desk.answer(question, not_renewed(Refusal::Ended { why }));
+        }
+        assert_eq!(changes, [ClaimEvent::Over(Ok(may_be_ours))]);
+    }
 }
 
 #[test]

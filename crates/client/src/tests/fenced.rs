@@ -60,6 +60,26 @@ async fn a_write_of_unknown_outcome_is_repeated_under_the_same_number_and_applie
 }
 
 #[tokio::test]
+async fn a_write_with_a_grant_is_repeated_only_if_it_was_surely_not_applied() {
+    let Scene { store, client, guard, .. } = scene().await;
+    let fenced = client.fenced_by(&guard.grant()).unwrap();
+    store.meets([Fate::NotApplied, Fate::AppliedAnswerLost]);
+    assert!(matches!(within(fenced.append("k", "a")).await, Err(Error::Fault(_))));
+    assert_eq!(store.sequences(), [0, 0]);
+    assert!(store.log().iter().all(|write| write.token == 1 && write.cluster_id == CLUSTER_ID));
+}
+
+#[tokio::test]
+async fn the_work_can_save_its_state_between_notice_and_the_end() {
+    let Scene { client, guard, clock, _cluster, .. } = scene().await;
+    clock.advance(TTL * 95 / 100);
+    within(guard.notice()).await;
+    within(client.fenced(&guard).put("k", "saved")).await.unwrap();
+    assert!(guard.should_stop());
+    within(guard.release()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_write_that_is_never_answered_is_repeated_too() {
     let Scene { store, client, guard, .. } = scene().await;
     store.meets([Fate::AppliedThenSilence]);

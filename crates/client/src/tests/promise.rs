@@ -257,7 +257,7 @@ impl World {
                 principal: Default::default(),
                 connection: Default::default(),
             };
-            machine.claims.acquire(machine.key, ask, now);
+            machine.claims.acquire(machine.key, ask, Duration::ZERO, now);
         }
     }
 

@@ -53,7 +53,7 @@ async fn a_lease_is_acquired_renewed_and_released() {
     renew(&cluster, &clock).await;
     until("the bound moves on", || yes(guard.bound() != bound)).await;
     assert_eq!(guard.check().unwrap().get(), 1);
-    assert!(within(guard.release()).await.unwrap());
+    within(guard.release()).await.unwrap();
     assert!(cluster.is_free("r"));
 }
 
@@ -114,15 +114,15 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
             };
             let one = async || within(one).await.unwrap();
             match way {
-                "release" => _ = within(one().await.release()).await.unwrap(),
-                "abandon" => _ = within(one().await.abandon()).await.unwrap(),
+                "release" => within(one().await.release()).await.unwrap(),
+                "abandon" => within(one().await.abandon()).await.unwrap(),
                 "drop" => drop(one().await),
                 "release the set" => within(within(all).await.unwrap().release()).await.unwrap(),
                 "drop the set" => drop(within(all).await.unwrap()),
                 "lost" => {
                     let lost = one().await;
                     clock.advance(TTL);
-                    within(lost.release()).await.unwrap();
+                    assert_eq!(lost.release().await, Err(Error::Lost(LostReason::BoundPassed)));
                 }
                 "unused" => {
                     let taken = format!("{name}, taken");
@@ -193,7 +193,7 @@ async fn a_release_that_fails_is_repeated() {
     until_as_time_passes("refused releases", &clock, STEP, || yes(cluster.ends().len() > 2)).await;
     cluster.lead(1);
     until_as_time_passes("the release", &clock, STEP, || yes(release.is_finished())).await;
-    assert!(within(release).await.unwrap().unwrap());
+    within(release).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -336,7 +336,10 @@ async fn silence_makes_a_lease_uncertain_and_then_lost_at_the_bound_and_it_is_re
     assert_eq!(guard.check(), Err(LostReason::BoundPassed));
     let seen = within(lost).await.unwrap();
     assert!(
-        matches!(seen[..], [LeaseState::Uncertain { .. }, LeaseState::Lost { .. }]),
+        matches!(
+            seen[..],
+            [LeaseState::Uncertain { .. }, LeaseState::Stopping { .. }, LeaseState::Lost { .. }]
+        ),
         "{seen:?}"
     );
     for node in [1, 2] {
@@ -423,7 +426,7 @@ async fn a_node_that_does_not_forward_names_the_leader_and_the_client_goes_there
     cluster.harm(2, |faults| faults.does_not_forward = true);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until_as_time_passes("the grant", &clock, ms(5), || yes(pending.is_finished())).await;
-    within(pending).await.unwrap().unwrap();
+    drop(within(pending).await.unwrap().unwrap());
     assert_eq!(cluster.log().last().unwrap().node, 1);
 }
 
@@ -475,6 +478,21 @@ async fn a_late_answer_on_a_stream_that_was_left_counts_from_its_own_attempt() {
 }
 
 #[tokio::test]
+async fn a_waiting_claim_is_renewed_after_its_old_stream_was_closed() {
+    let (cluster, clock) = FakeCluster::start(2).await;
+    cluster.apply(&foreign("r", 9, 0));
+    cluster.say_leader_is_at("nowhere");
+    (1..=2).for_each(|node| cluster.harm(node, |faults| faults.mute = true));
+    let acquire = client(cluster.endpoints(), &clock).acquire("r").wait(Duration::MAX);
+    let _waiter = tokio::spawn(acquire.into_future());
+    let first = until("the acquire", || cluster.log().first().map(|it| it.node)).await;
+    cluster.harm(3 - first, |faults| faults.mute = false);
+    until_as_time_passes("the move", &clock, ms(2), || yes(cluster.streams(first) == 0)).await;
+    clock.advance(STEP);
+    until("the renewal", || yes(!cluster.renewals().is_empty())).await;
+}
+
+#[tokio::test]
 async fn a_slow_node_is_used_while_no_other_stream_opens() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
@@ -484,7 +502,7 @@ async fn a_slow_node_is_used_while_no_other_stream_opens() {
     clock.advance(ms(300));
     until("the timeout", || yes(matches!(guard.state(), LeaseState::Uncertain { .. }))).await;
     cluster.harm(1, |faults| faults.slow = false);
-    assert!(within(guard.release()).await.unwrap());
+    within(guard.release()).await.unwrap();
 }
 
 #[tokio::test]
@@ -525,7 +543,7 @@ async fn answers_that_come_twice_change_nothing() {
     for _ in 0..3 {
         renew(&cluster, &clock).await;
     }
-    assert!(within(guard.release()).await.unwrap());
+    within(guard.release()).await.unwrap();
     assert_eq!(cluster.grants("r"), 1);
 }
 
@@ -569,7 +587,7 @@ async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
     clock.advance(2 * ms(WaitLimit::MAX.as_ms()));
     until_as_time_passes("the end of the campaign", &clock, STEP, || yes(campaign.is_finished()))
         .await;
-    within(campaign).await.unwrap().unwrap();
+    drop(within(campaign).await.unwrap().unwrap());
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ enum_layout!(Command, "command" {
     6 => Configure(change),
     7 => SetNote { request, note, sequence, author },
     8 => ReleaseRest { resource, token, work_stopped, up_to },
-    9 => Withdraw { request },
+    9 => Withdraw { request, silent_after },
 });
 
 struct_layout!(Renew { tokens, requests, caller });

@@ -63,6 +63,7 @@ enum_layout!(EndReason, "end reason" {
     2 => Cancelled,
     3 => Expired,
     4 => WaitOver,
+    5 => Forced,
 });
 
 impl Field for RequestId {

@@ -183,7 +183,7 @@ struct_layout!(
 );
 
 enum_layout!(Phase, "phase" {
-    1 => Waiting { since, until },
+    1 => Waiting { since, wait, last_contact },
     2 => Held { token, since },
     3 => InLockDelay { token, until },
 });

@@ -35,7 +35,7 @@ const ONE_OF_EACH_KIND: &str = "0101 ac02 08 \
     04 616e6e20202020202020202020202020 01 00000000 01 \
     07 616e6e20202020202020202020202020 026869 09 01 01 01 02612f \
     08 046c6f636b 07 01 ac02 \
-    09 616e6e20202020202020202020202020 \
+    09 616e6e20202020202020202020202020 0107 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
 fn one_of_each_kind() -> Batch {
@@ -59,7 +59,7 @@ fn one_of_each_kind() -> Batch {
             author: Some(Author { caller, may_hold: vec!["a/".into()] }),
         },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
-        Command::Withdraw { request },
+        Command::Withdraw { request, silent_after: Some(Revision(7)) },
         holding(300_000, acquire("ann")),
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
@@ -106,7 +106,7 @@ fn a_snapshot_of_version_1_reads_the_same_for_ever() {
         046c6f636b 03616e6e 616e6e20202020202020202020202020 01 00000000 01 904e 904e f855 \
         02 01 e807 00 \
         046c6f636b 03626f62 626f6220202020202020202020202020 01 00000000 03 904e 904e f855 \
-        01 e807 98f201 00 \
+        01 e807 b0ea01 03 00 \
         01 \
         65766520202020202020202020202020 02 e807 01 00000000 00";
     assert_eq!(state.snapshot(), hex(golden));
@@ -290,7 +290,7 @@ fn outcomes_and_claims_of_every_kind_keep_their_bytes() {
     };
     let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
     let snapshot = busy_state().snapshot();
-    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 15467386265220365045]);
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 5487872190619943772]);
 }
 
 /// A small change to a document. The result may still be valid.
@@ -415,7 +415,7 @@ fn a_snapshot_that_contradicts_itself_is_refused_by_the_name_of_what_it_breaks()
     assert_eq!(breaks("01 904e 904e f855", "01 904e 904e e807"), "I1");
     assert_eq!(breaks("01 904e 904e f855", "01 904e 904e f955"), "I1");
     // Bob's wait is over.
-    assert_eq!(breaks("01 e807 98f201", "01 e807 e807"), "I1");
+    assert_eq!(breaks("01 e807 b0ea01 03", "01 e807 00 03"), "I1");
     // A token that was not issued yet, and a token that was issued twice.
     assert_eq!(breaks("02 01 e807", "02 03 e807"), "I2");
     assert_eq!(breaks("02 02 e807", "02 01 e807"), "I2");

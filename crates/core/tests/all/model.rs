@@ -10,7 +10,7 @@ use leasehold_core::{
 };
 use leasehold_types::{
     Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
-    Refusal, RequestId, ResourceName, SlotCount, Terms, WaitLimit,
+    Refusal, RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -27,7 +27,7 @@ enum Action {
     Cancel { which: Pick, caller: u64, work_stopped: bool },
     SetNote { which: Pick, note: u8, sequence: u64 },
     CancelStranger { caller: u64 },
-    Withdraw { which: Pick },
+    Withdraw { which: Pick, revisions_ago: Option<u64> },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
 }
@@ -119,7 +119,8 @@ fn action() -> impl Strategy<Value = Action> {
         1 => caller().prop_map(|caller| Action::CancelStranger { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
-        1 => pick().prop_map(|which| Action::Withdraw { which }),
+        2 => (pick(), proptest::option::weighted(0.8, 0..12_u64))
+            .prop_map(|(which, revisions_ago)| Action::Withdraw { which, revisions_ago }),
         1 => Just(Action::Pulse),
     ]
 }
@@ -380,7 +381,11 @@ impl Story {
                 }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
-            Action::Withdraw { which } => Command::Withdraw { request: self.request(which) },
+            Action::Withdraw { which, revisions_ago } => Command::Withdraw {
+                request: self.request(which),
+                silent_after: revisions_ago
+                    .map(|ago| Revision(self.model.revision.saturating_sub(ago))),
+            },
             Action::Pulse => Command::Pulse,
         }
     }

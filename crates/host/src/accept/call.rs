@@ -267,6 +267,13 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_protected())
     }
 
+    /// Whether the port has ended this call or closed its connection, because of a limit.
+    pub fn is_evicted(&self) -> bool {
+        self.call
+            .as_ref()
+            .is_some_and(|it| it.is_ended() || it.slot.is_closed.load(Ordering::Acquire))
+    }
+
     /// Counts memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
     ///
     /// # Errors

@@ -120,7 +120,7 @@ pub(crate) struct ConnectionSlot {
     pub(crate) free_items: FreeItems,
     /// Whether the body of the current HTTP/1.1 request was not read to its end.
     pub(crate) has_unread_body: AtomicBool,
-    is_closed: AtomicBool,
+    pub(crate) is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
     task: AtomicWaker,
     calls: Mutex<Slab<Arc<dyn MemoryUser>>>,

@@ -5,12 +5,13 @@ use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_host::Context;
+use leasehold_host::{CallInfo, Context};
 use leasehold_types::{
     ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
     Standing,
 };
 
+use crate::disconnects::{Waiter, withdraw_later};
 use crate::hub::Follower;
 use crate::pipeline::{Pipeline, unexpected};
 use crate::waiting::Verdict;
@@ -44,9 +45,12 @@ async fn acquire_and_wait(
         // A call that did not ask to wait can repeat the request id of one that did.
         let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
         let _permit = permit.map_err(|full| unknown(&full))?;
+        let (call, waiter) = (context.call.clone(), Some((claim.request, revision)));
+        let mut guard = DisconnectGuard { pipeline, call, waiter };
         // Boxed, because this future is large and most calls do not need it.
-        let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision));
-        (claim, revision) = grant.await?;
+        let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
+        guard.waiter = None;
+        (claim, revision) = grant?;
         context.call.protect_connection();
         pipeline.protection.prove(pipeline.node.cluster_id().as_ref(), &mut claim);
     }
@@ -55,6 +59,21 @@ async fn acquire_and_wait(
         revision: revision.0,
         cluster_id: pipeline.cluster_id(),
     })
+}
+
+/// Withdraws the claim of a waiting call that is dropped before its answer.
+struct DisconnectGuard<'a> {
+    pipeline: &'a Pipeline,
+    call: CallInfo,
+    waiter: Option<Waiter>,
+}
+
+impl Drop for DisconnectGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(waiter) = self.waiter {
+            withdraw_later(self.pipeline, &self.call, waiter);
+        }
+    }
 }
 
 /// Waits until a claim is granted or ends. The validity of the lease counts from `acquired_at`,
@@ -131,7 +150,7 @@ async fn renew_to_whole_ttl(
 fn ended(why: EndReason) -> Refusal {
     match why {
         EndReason::WaitOver => Refusal::WaitOver,
-        EndReason::Released | EndReason::Cancelled | EndReason::Expired => Refusal::Ended { why },
+        _ => Refusal::Ended { why },
     }
 }
 

@@ -7,8 +7,9 @@
 //! Watches take turns. Each has a task of its own, because a stream that its client does not read
 //! would keep its turn for ever.
 //!
-//! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
-//! node knows no leader for some time, and the client goes on with another node.
+//! A node that was removed or cut off hears of no event, and one with a hung disk applies none. So
+//! a watch ends with `NO_LEADER` if its node knows no leader for some time, or cannot confirm its
+//! progress. The client then goes on with another node.
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::admission::Policy;
+use crate::hub::NextEvent;
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, Pipeline};
 
@@ -77,7 +79,7 @@ impl Call for pb::WatchRequest {
             prefix,
             exact,
             read: start,
-            sent: start,
+            next_event: None,
             sent_at: node.runtime().now(),
             cluster: pipeline.cluster.clone(),
             gives_up_at: None,
@@ -102,8 +104,8 @@ struct Cursor {
     exact: bool,
     /// The watch has read all events up to this revision.
     read: Revision,
-    /// The last revision that was sent to the client.
-    sent: Revision,
+    /// For a watch of one resource: a subscription to its first event after the revision.
+    next_event: Option<(Revision, NextEvent)>,
     sent_at: Instant,
     cluster: watch::Receiver<Cluster>,
     /// When the watch ends if no leader is known until then.
@@ -141,15 +143,37 @@ impl Cursor {
         Ok((events.into_iter().map(to_wire).collect(), reached))
     }
 
+    /// Skips the revisions in which a single watched resource had no event. Returns whether the hub
+    /// has more to read.
+    async fn is_behind(&mut self) -> Result<bool, Fault> {
+        loop {
+            // Comes before the read, so that a batch that arrives during the read wakes this task.
+            let reached = *self.reached.borrow_and_update();
+            match &self.next_event {
+                Some((after, next)) if *after <= self.read => {
+                    let before_event = *next.borrow();
+                    self.read = self.read.max(before_event.unwrap_or(reached));
+                    if before_event.is_none() {
+                        return Ok(false);
+                    }
+                }
+                Some(_) => return Ok(true),
+                None if self.exact => {}
+                None => return Ok(reached > self.read),
+            }
+            self.next_event = Some(self.pipeline.hub.next_event(self.prefix.clone()).await?);
+        }
+    }
+
     async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {
-        let Pipeline { node, stopping, timing, leaderless_max, .. } = &*self.pipeline;
+        let pipeline = self.pipeline.clone();
+        let Pipeline { node, stopping, timing, leaderless_max, .. } = &*pipeline;
         let runtime = node.runtime();
         let events = loop {
             if stopping.is_cancelled() {
                 return Err(Fault::ShuttingDown.into());
             }
-            // Comes before the read, so that a batch that arrives during the read wakes this task.
-            let is_behind = *self.reached.borrow_and_update() > self.read;
+            let is_behind = self.is_behind().await?;
             let mut events = Vec::new();
             if is_behind {
                 (events, self.read) = self.read_events().await?;
@@ -158,8 +182,9 @@ impl Cursor {
             if !events.is_empty() {
                 break events;
             }
-            let progress_at = (self.read > self.sent).then(|| self.sent_at + timing.watch_progress);
-            if progress_at.is_some_and(|at| at <= runtime.now()) {
+            let progress_at = self.sent_at + timing.watch_progress;
+            if progress_at <= runtime.now() {
+                Box::pin(confirm_progress(&pipeline)).await?;
                 break events;
             }
             if is_behind {
@@ -169,10 +194,16 @@ impl Cursor {
                 true => None,
                 false => self.gives_up_at.or_else(|| Some(runtime.now() + *leaderless_max)),
             };
+            let changed = async {
+                match &mut self.next_event {
+                    Some((_, next)) => next.changed().await,
+                    None => self.reached.changed().await,
+                }
+            };
             tokio::select! {
                 biased;
-                changed = self.reached.changed() => changed.map_err(|_| Fault::ShuttingDown)?,
-                () = runtime.sleep_until_some(progress_at) => break events,
+                changed = changed => changed.map_err(|_| Fault::ShuttingDown)?,
+                () = runtime.sleep_until(progress_at) => {}
                 Ok(()) = self.cluster.changed() => {}
                 () = self.context.rules_changed() => {}
                 () = runtime.sleep_until_some(self.gives_up_at) => {
@@ -181,7 +212,17 @@ impl Cursor {
                 () = stopping.cancelled() => return Err(Fault::ShuttingDown.into()),
             }
         };
-        (self.sent, self.sent_at) = (self.read, runtime.now());
+        self.sent_at = runtime.now();
         Ok(pb::WatchResponse { events, revision: self.read.0 })
     }
+}
+
+/// Fails unless this node is up to date with a majority. Many watches share one confirmation.
+async fn confirm_progress(pipeline: &Pipeline) -> Result<(), Fault> {
+    let Pipeline { node, stopping, timing, confirmed_at, .. } = pipeline;
+    if node.runtime().now() - *confirmed_at.lock() >= timing.watch_progress / 2 {
+        stopping.run_until_cancelled(node.barrier()).await.ok_or(Fault::ShuttingDown)??;
+        *confirmed_at.lock() = node.runtime().now();
+    }
+    Ok(())
 }

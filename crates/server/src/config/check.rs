@@ -136,7 +136,12 @@ impl TimingSection {
             ("drain", self.drain, Duration::ZERO, Duration::from_secs(300)),
             ("client_keepalive", self.client_keepalive, keepalive_min, hour),
             ("client_keepalive_timeout", self.client_keepalive_timeout, keepalive_min, hour),
-            ("watch_progress", self.watch_progress, Duration::from_millis(10), hour),
+            (
+                "watch_progress",
+                self.watch_progress,
+                Duration::from_millis(10),
+                Duration::from_secs(10),
+            ),
         ];
         for (field, got, least, most) in bounds {
             within(field, got, least, most).map_err(|bad| bad.inside("timing"))?;

@@ -56,7 +56,7 @@ struct Record {
 pub(crate) fn end_of_lease(event: &Event) -> Option<(FencingToken, ClaimState)> {
     let EventKind::Ended { token: Some(token), why } = event.kind else { return None };
     let state = match why {
-        _ if event.details.is_forced => ClaimState::Forced,
+        EndReason::Forced => ClaimState::Forced,
         EndReason::Released | EndReason::Cancelled => ClaimState::Released,
         EndReason::Expired | EndReason::WaitOver => ClaimState::Expired,
     };

@@ -17,6 +17,7 @@ mod batch;
 mod followers;
 #[cfg(test)]
 mod model;
+mod next_events;
 mod ring;
 
 use hashbrown::HashSet;
@@ -28,6 +29,8 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use followers::Followers;
 pub(crate) use followers::{Follower, Following};
+pub(crate) use next_events::NextEvent;
+use next_events::NextEvents;
 pub(crate) use ring::Chunk;
 use ring::Ring;
 
@@ -43,6 +46,7 @@ struct HubState {
     observer: Observer,
     ring: Ring,
     followers: Followers,
+    next_events: NextEvents,
     /// Whether changes were lost since the last one that arrived.
     has_gap: bool,
 }
@@ -54,6 +58,7 @@ impl HubState {
             observer: Box::new(|_, _| {}),
             ring,
             followers: Followers::default(),
+            next_events: NextEvents::default(),
             has_gap: false,
         }
     }
@@ -80,6 +85,7 @@ impl HubState {
         }
         for event in &batch.events {
             self.followers.send(event);
+            self.next_events.send(event);
         }
         self.ring.push(batch);
     }
@@ -87,6 +93,18 @@ impl HubState {
     fn start_over(&mut self, revision: Revision) {
         self.ring.restart(revision);
         self.followers.start_over();
+        self.next_events.start_over();
+    }
+
+    fn on_request(&mut self, request: Request) {
+        match request {
+            // Sending fails only if the caller has stopped waiting.
+            Request::Read { after, answer } => _ = answer.send(self.ring.read(after)),
+            Request::NextEvent { resource, answer } => {
+                _ = answer.send((self.ring.reached(), self.next_events.subscribe(resource)))
+            }
+            Request::Follow { claims, follower } => self.follow(claims, &follower),
+        }
     }
 
     fn follow(&mut self, mut claims: Vec<(RequestId, Revision)>, follower: &Follower) {
@@ -120,6 +138,7 @@ pub(crate) fn is_end(event: &Event) -> bool {
 #[derive(Debug)]
 enum Request {
     Read { after: Revision, answer: oneshot::Sender<Result<Chunk, WatchRefusal>> },
+    NextEvent { resource: String, answer: oneshot::Sender<(Revision, NextEvent)> },
     Follow { claims: Vec<(RequestId, Revision)>, follower: Follower },
 }
 
@@ -158,6 +177,16 @@ impl Hub {
         Ok(answered.await.map_err(|_| Fault::ShuttingDown)??)
     }
 
+    /// Subscribes to the first event of a resource after the returned revision.
+    pub(crate) async fn next_event(
+        &self,
+        resource: String,
+    ) -> Result<(Revision, NextEvent), Fault> {
+        let (answer, answered) = oneshot::channel();
+        self.send(Request::NextEvent { resource, answer }).await?;
+        answered.await.map_err(|_| Fault::ShuttingDown)
+    }
+
     /// Subscribes `follower` to the events of each claim after the given revision.
     pub(crate) async fn follow(
         &self,
@@ -189,23 +218,17 @@ impl Task {
     pub(crate) async fn run(mut self) {
         loop {
             tokio::select! {
-                            biased;
-                            change = self.feed.recv() => match change {
-            Ok(change) => self.state.on_change(change),
-                                Err(RecvError::Lagged(changes)) => self.state.on_lag(changes),
-                                Err(RecvError::Closed) => return,
-                            },
-                            request = self.inbox.recv() => match request {
-                                Some(Request::Read { after, answer }) => {
-                                    // Fails only if the caller has stopped waiting.
-                                    let _ = answer.send(self.state.ring.read(after));
-                                }
-                                Some(Request::Follow { claims, follower }) => {
-                                    self.state.follow(claims, &follower);
-                                }
-                                None => return,
-                            },
-                        }
+                biased;
+                change = self.feed.recv() => match change {
+                    Ok(change) => self.state.on_change(change),
+                    Err(RecvError::Lagged(changes)) => self.state.on_lag(changes),
+                    Err(RecvError::Closed) => return,
+                },
+                request = self.inbox.recv() => match request {
+                    Some(request) => self.state.on_request(request),
+                    None => return,
+                },
+            }
             let reached = self.state.ring.reached();
             self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
         }

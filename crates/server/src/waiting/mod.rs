@@ -4,8 +4,8 @@
 //! `Renew` commands. The answer to a renewal also replaces a lost event: if the claim is already
 //! held or gone, the call returns with that result.
 //!
-//! When the connection of a call breaks, this node only stops renewing the claim. It never cancels
-//! or releases the claim, because by then the client may hold it through another node.
+//! When the connection of a call breaks, this task stops renewing the claim, and
+//! [`disconnects`](crate::disconnects) takes over.
 
 #[cfg(test)]
 mod model;
@@ -123,7 +123,8 @@ impl Task {
         let now = self.node.runtime().now();
         let due = self.schedule.take_due(now, CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
         for (caller, claims) in due {
-            let renew = Renew { tokens: Vec::new(), requests: claims.clone(), caller };
+            let renew =
+                Renew { tokens: Vec::new(), requests: claims.clone(), caller: Caller::NODE };
             let source = Source { caller, ..Source::NODE };
             match self.node.propose(source, Command::Renew(renew)) {
                 Ok(proposal) => {

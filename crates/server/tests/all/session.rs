@@ -117,6 +117,39 @@ async fn a_session_starts_with_a_welcome_that_names_leader_and_memory() {
 }
 
 #[tokio::test]
+async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_that_connection() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let named = |holder: &str| pb::AcquireRequest {
+        holder: holder.into(),
+        ttl: acquire_long("r").ttl,
+        ..acquire_waiting("r")
+    };
+    let claims = ["holds", "dead", "renewed", "repeated"].map(named);
+    let (mut old, _) = Session::open(&mut cluster.lease(0)).await;
+    for claim in &claims {
+        old.ask(Command::Acquire(Box::new(claim.clone()))).await;
+    }
+    let (mut caller, unary) = (cluster.lease(0), named("dead call"));
+    let call = tokio::spawn(async move { caller.acquire(unary).await });
+    queue_is(&client, "r", 4).await;
+
+    // A client that moves uses its new connection before it closes the old one.
+    let (mut new, _) = Session::open(&mut client).await;
+    let request_ids = vec![claims[2].request_id.clone()];
+    new.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
+    new.ask(Command::Acquire(Box::new(claims[3].clone()))).await;
+    drop(old);
+    call.abort();
+
+    // All claims have the same ttl, so an expiry would end the older ones before the call's.
+    queue_is(&client, "r", 2).await;
+    let state = get(&mut client, "r").await;
+    assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);
+    assert_eq!(state.lease.expect("held").holder, "holds");
+}
+
+#[tokio::test]
 async fn every_command_is_answered_under_its_number() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;

@@ -95,7 +95,7 @@ fn without_times(mut answer: Message) -> Message {
         }
         Message::Failed(failure) if failure.metadata.keys().any(|key| key.ends_with("_ms")) => {
             failure.metadata.retain(|key, _| !key.ends_with("_ms"));
-            (failure.message, failure.retry_after) = (String::new(), None);
+            failure.message.clear();
         }
         _ => {}
     }
@@ -150,6 +150,8 @@ async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_an
         sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
     }
     let (closed, renewal) = sessions.pop().unwrap();
+    // Otherwise the claims would end with their session.
+    client.renew(renewal.clone()).await.unwrap();
     closed.close().await;
     let entries = async || cluster.status(0).await.unwrap().last_log_index;
     let before = entries().await;

@@ -1,6 +1,7 @@
 //! Tests of watches.
 
 use crate::common::*;
+use futures_util::stream::{self, StreamExt};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::WatchRefusal;
@@ -125,10 +126,31 @@ async fn a_watch_to_which_nothing_happens_is_told_how_far_it_has_come() {
     let mut client = cluster.lease(0);
     let (mut stream, start) = watch(&mut client, "nothing/", None).await.expect("watching");
     granted(&mut client, acquire_long("r")).await;
-    let progress = within(stream.message()).await.expect("a message").expect("no end");
-    assert_eq!(progress.events, []);
-    assert!(progress.revision > start);
+    let progress = loop {
+        let progress = within(stream.message()).await.expect("a message").expect("no end");
+        assert_eq!(progress.events, []);
+        if progress.revision > start {
+            break progress;
+        }
+    };
     assert!(watch(&mut client, "", Some(progress.revision)).await.is_ok());
+}
+
+#[tokio::test]
+async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_limits() {
+    let cluster = Cluster::start_with(1, "events_retained_max = 4").await;
+    let mut client = cluster.lease(0);
+    let request = pb::WatchRequest { prefix: "api".into(), after_revision: None, exact: true };
+    let open = async |_| watched(&mut client.clone(), request.clone()).await.expect("room");
+    let streams: Vec<_> = stream::iter(0..10_000).map(open).buffer_unordered(100).collect().await;
+    // The node drops these events, which the watches do not need.
+    for other in 0..10 {
+        granted(&mut client, acquire_long(&format!("api/{other}"))).await;
+    }
+    let lease = granted(&mut client, acquire_long("api")).await;
+    for mut stream in streams {
+        assert_eq!(collect(&mut stream, 1).await[0].token, lease.token);
+    }
 }
 
 #[tokio::test]

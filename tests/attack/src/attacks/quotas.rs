@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_client::{Error, LeaseGuard};
-use leasehold_types::Refusal;
 
 use crate::Outcome;
 use crate::honest;
@@ -63,7 +62,7 @@ pub(crate) async fn take_all_watches(target: Target) -> Outcome<()> {
     let open = |target: Target, _| async move {
         let mut wire = Wire::open(&target, target.leader()).await?;
         let mut watches = Vec::new();
-        for _ in 0..1_500 {
+        for _ in 0..3_000 {
             let request =
                 pb::WatchRequest { prefix: String::new(), after_revision: None, exact: false };
             watches.push(wire.send(WATCH, &request).await?);
@@ -129,7 +128,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
         let waits = other.acquire(RESOURCE).wait(Duration::from_secs(1)).into_future().await;
         match waits {
             // This is right, because the resource is held.
-            Err(Error::Refused(Refusal::WaitOver)) => {}
+            Err(Error::WaitOver(_)) => {}
             Err(error) => target.evidence.harm("not queued", &format!("{RESOURCE}: {error}")),
             Ok(_) => target.evidence.harm("two holders", RESOURCE),
         }

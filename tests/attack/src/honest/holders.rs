@@ -101,9 +101,9 @@ pub(super) async fn release(context: &Context, guard: LeaseGuard, believed_ns: u
         outcome: Answer::Unknown,
     };
     let place = journal.add(Record::Release(call.clone()));
-    if let Ok(was_held) = guard.release().await {
+    if guard.release().await.is_ok() {
         call.answered_ns = Some(journal.now());
-        call.outcome = Answer::Ok(Released { was_held, revision: None });
+        call.outcome = Answer::Ok(Released { was_held: true, revision: None });
         journal.settle(place, Record::Release(call));
     }
 }

@@ -162,7 +162,7 @@ impl Figures {
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",
                 EventKind::Ended { why: EndReason::Expired, .. } => "expiries",
-                EventKind::Ended { why: EndReason::Released, .. } => "releases",
+                EventKind::Ended { why: EndReason::Released | EndReason::Forced, .. } => "releases",
                 EventKind::Ended { why: EndReason::Cancelled, .. } => "cancels",
                 EventKind::Ended { why: EndReason::WaitOver, .. } => "waits over",
             });

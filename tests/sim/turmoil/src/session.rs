@@ -36,7 +36,7 @@ fn holds_through(
         assert_eq!(held, Some(Standing::Held { token: lease.token() }));
         healed(&lab, node).await;
         held_for(&lab, &lease, LONGER).await;
-        assert_eq!(lease.release().await, Ok(true));
+        assert_eq!(lease.release().await, Ok(()));
     });
     world.run()
 }

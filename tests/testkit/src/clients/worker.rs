@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_client::{Client, Error, LeaseGuard, StoreClient};
+use leasehold_client::{Client, Error, LeaseGuard, LostReason, StoreClient};
 
 use super::increments::{Manner, Tenure};
 use super::journal::Journal;
@@ -320,7 +320,9 @@ impl Worker {
                 let (token, slot) = (Some(guard.token().into()), guard.slot());
                 (Answer::Ok(Standing { token, slot, ..Standing::default() }), Some(Arc::new(guard)))
             }
-            Err(Error::Refused(no)) => (Answer::Refused(Refused::because(no.reason())), None),
+            Err(no @ (Error::Refused(_) | Error::WaitOver(_))) => {
+                (Answer::Refused(Refused::because(no.reason())), None)
+            }
             Err(Error::Fault(_)) => (Answer::Unknown, None),
             Err(other) => return Err(other.into()),
         };
@@ -353,8 +355,8 @@ impl Worker {
         let guard = Arc::into_inner(guard).ok_or("another part of the program keeps the guard")?;
         let answer = guard.release().await;
         call.answered_ns = Some(self.journal.now());
-        if let Ok(was_held) = answer {
-            call.outcome = Answer::Ok(Released { was_held, revision: None });
+        if let Ok(()) | Err(Error::Lost(LostReason::NotHolder | LostReason::Ended(_))) = answer {
+            call.outcome = Answer::Ok(Released { was_held: answer.is_ok(), revision: None });
         }
         Ok(self.journal.write(&Record::Release(call))?)
     }

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use leasehold_client::types::StoreRefusal;
-use leasehold_client::{Error, LeaseGuard, LeaseState, Mutation};
+use leasehold_client::{Error, LeaseGuard, Mutation};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, stdin};
 use tokio::process::ChildStdout;
@@ -61,8 +61,7 @@ pub(super) enum Report {
     Written,
     /// The store refused the first token, because its high-water mark has the second.
     Stale(u64, u64),
-    /// Whether the lease was still held.
-    Released(bool),
+    Released,
     Failed(String),
 }
 
@@ -133,17 +132,17 @@ async fn execute(
             let claim = common.client()?.acquire(RESOURCE).holder(holder).ttl(TTL).wait(WAIT);
             Report::Acquired(lease.insert(claim.await?).token().get())
         }
-        Order::Check => match lease.as_ref().ok_or_else(no_lease)?.state() {
-            LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => {
-                Report::Held(ms(remaining))
-            }
-            LeaseState::Lost { reason } => Report::Lost(reason.to_string()),
+        Order::Check => match lease.as_ref().ok_or_else(no_lease)?.state().remaining() {
+            Ok(remaining) => Report::Held(ms(remaining)),
+            Err(reason) => Report::Lost(reason.to_string()),
         },
         Order::WriteFile(path, text) => std::fs::write(path, text).map(|()| Report::Written)?,
         Order::WriteStore(text) => {
             write(common, lease.as_ref().ok_or_else(no_lease)?, text).await?
         }
-        Order::Release => Report::Released(lease.take().ok_or_else(no_lease)?.release().await?),
+        Order::Release => {
+            lease.take().ok_or_else(no_lease)?.release().await.map(|()| Report::Released)?
+        }
     })
 }
 

@@ -71,7 +71,7 @@ impl Story {
         timeline.chapter("Three lease nodes and a fenced store, each a process of its own")?;
         // Tokens begin with 1, so that a reader can compare them at a glance.
         let init = InitOptions { ignores_clock: true, ..InitOptions::default() };
-        let cluster = Cluster::start(None, Some(3), false, &init).await?;
+        let cluster = Cluster::start(None, Some(3), false, None, &init).await?;
         let leader = observe("a leader", async || cluster.leader().await).await?;
         let pids =
             Vec::from_iter(cluster.daemons.iter().map(|it| format!("{} {}", it.name, it.pid)));
@@ -194,7 +194,7 @@ impl Story {
         let Report::Lost(why) = report else { return Err(unexpected("A's check", report, "lost")) };
         self.show(Who::A, &format!("asks again: may I write? No: {why}"))?;
         tokio::time::sleep(self.pause).await;
-        expect("B's release", self.b.ask(Order::Release).await?, Report::Released(true))?;
+        expect("B's release", self.b.ask(Order::Release).await?, Report::Released)?;
         self.show(Who::B, "gives the lease back")
     }
 

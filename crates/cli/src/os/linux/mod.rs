@@ -63,6 +63,12 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
     kill_process_group(group, signal) != Err(Errno::PERM)
 }
 
+/// Whether this process has such a child that it has not reaped.
+fn has_child(which: WaitId<'_>) -> bool {
+    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    !matches!(waitid(which, peek), Err(Errno::CHILD))
+}
+
 /// The descendants of this process. In each method, `group` is the command's process group.
 #[derive(Debug)]
 pub(crate) struct Descendants {
@@ -78,14 +84,18 @@ impl Descendants {
 
     /// Whether all processes in `scope` have ended and were reaped.
     pub(crate) fn have_ended(&self, _group: Pid, scope: Scope) -> bool {
-        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        let has_children = !matches!(waitid(WaitId::All, peek), Err(Errno::CHILD));
         let spares_some = scope != Scope::All || !self.strangers.is_empty();
-        !has_children || spares_some && self.list(scope).is_some_and(|left| left.is_empty())
+        !has_child(WaitId::All)
+            || spares_some && self.list(scope).is_some_and(|left| left.is_empty())
     }
 
     /// Sends each of `signals` to all processes in `scope`.
     pub(crate) fn signal(&self, group: Pid, scope: Scope, signals: &[Signal]) -> Delivery {
+        // KILL must not wait for `/proc`, which is slow on a busy machine. A child in the group
+        // proves that its id was not reused.
+        if signals == [Signal::KILL] && has_child(WaitId::Pgid(Some(group))) {
+            signal_group(group, Signal::KILL);
+        }
         let listed = self.list(scope);
         // A signal to the group also reaches a child that is just being forked. An empty group gets
         // no signal, because its id may have been reused.

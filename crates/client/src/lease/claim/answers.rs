@@ -7,7 +7,7 @@ use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{Claim, ClaimEvent, Phase, Step};
+use crate::lease::claim::{Claim, ClaimEvent, Phase, Step, Then};
 use crate::lease::message::PushedGrant;
 use crate::lease::validity::Validity;
 
@@ -89,7 +89,10 @@ impl Claim {
         answer: &ClaimAnswer,
         step: &mut Step<'_>,
     ) {
-        self.arrived(attempt);
+        if self.arrived(attempt) && self.is_ending() {
+            // A late copy of the Acquire has made a new claim, so the cause of the end is lost.
+            return self.ended(true, step);
+        }
         self.stands(sent, answer, step);
     }
 
@@ -103,6 +106,8 @@ impl Claim {
     ) {
         let awaited = self.arrived(attempt);
         match problem {
+            // The answer to the Release or Cancel says more than that of an earlier renewal.
+            _ if self.is_ending() && !awaited => {}
             Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, step),
             Problem::Refusal(Refusal::NotHolder { .. }) => self.not_known(step),
             _ if awaited => {
@@ -142,10 +147,16 @@ impl Claim {
         step: &mut Step<'_>,
     ) {
         let awaited = self.arrived(attempt);
-        if !self.is_ending() {
-            return;
+        let Phase::Ending(ending) = &mut self.phase else { return };
+        if answer.err().is_none_or(Problem::surely_not_applied) {
+            ending.unsettled = ending.unsettled.saturating_sub(1);
         }
+        let is_reported = matches!(ending.then, Then::Report | Then::ReportCause);
         match answer {
+            // An unanswered attempt may have ended the lease, and that would be no loss.
+            Ok(false) if is_reported && ending.unsettled > 0 => {
+                (ending.then, self.in_flight) = (Then::ReportCause, None);
+            }
             Ok(ended_now) => self.ended(ended_now, step),
             Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(step),
             // The token was never issued, belongs to another resource, or its lease has ended:
@@ -231,16 +242,22 @@ impl Claim {
     fn id_ended(&mut self, why: EndReason, step: &mut Step<'_>) {
         self.unsettled = 0;
         match (&self.phase, why) {
-            (Phase::Ending(_), _) => self.ended(false, step),
+            (Phase::Ending(ending), _) => self.ended(ending.may_have_caused(why), step),
             (Phase::Over, _) => {}
             (Phase::Held { .. }, _) => self.lost(LostReason::Ended(why), step),
             // The claim expired before the client could renew it. The application still waits, so
             // acquire again.
             (Phase::Asking | Phase::Accepted, EndReason::Expired) => self.ask_again(step),
+            // An operator has ended the grant before it arrived.
+            (Phase::Asking | Phase::Accepted, EndReason::Released | EndReason::Forced)
+                if !self.acquire.wait.is_none() =>
+            {
+                self.ask_again(step);
+            }
             (Phase::Asking | Phase::Accepted, EndReason::WaitOver) => {
                 self.refuse(Refusal::WaitOver, step);
             }
-            (Phase::Asking | Phase::Accepted, EndReason::Released | EndReason::Cancelled) => {
+            (Phase::Asking | Phase::Accepted, _) => {
                 self.refuse(Refusal::Ended { why }, step);
             }
         }

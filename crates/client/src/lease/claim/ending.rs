@@ -27,7 +27,7 @@ impl Claim {
             Phase::Held { token } => {
                 let token = *token;
                 step.events.push(ClaimEvent::Lost(LostReason::Released));
-                self.release(token, step);
+                self.release(token, Then::Report, step);
             }
             Phase::Ending(ending) => {
                 ending.then = Then::Forget;
@@ -43,10 +43,10 @@ impl Claim {
         self.over(Ok(false), step);
     }
 
-    pub(super) fn release(&mut self, token: FencingToken, step: &Step<'_>) {
+    pub(super) fn release(&mut self, token: FencingToken, then: Then, step: &Step<'_>) {
         // Other leases can have the token of a shared one.
         let token = Some(token).filter(|_| self.acquire.terms.kind != LeaseKind::Shared);
-        self.end(token, Then::Forget, step);
+        self.end(token, then, step);
     }
 
     pub(super) fn cancel_then(&mut self, then: Then, step: &Step<'_>) {
@@ -72,15 +72,15 @@ impl Claim {
         }
     }
 
-    /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel ended
-    /// it.
+    /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel may
+    /// have ended it.
     pub(super) fn ended(&mut self, ended_now: bool, step: &mut Step<'_>) {
         let Phase::Ending(Ending { then, .. }) = std::mem::replace(&mut self.phase, Phase::Over)
         else {
             return self.over(Ok(ended_now), step);
         };
         match then {
-            Then::Forget => self.over(Ok(ended_now), step),
+            Then::Forget | Then::Report | Then::ReportCause => self.over(Ok(ended_now), step),
             Then::Refuse(refusal) => {
                 self.fail(refusal, step);
                 self.over(Ok(ended_now), step);
@@ -101,7 +101,7 @@ impl Claim {
 
     fn end(&mut self, token: Option<FencingToken>, then: Then, step: &Step<'_>) {
         let until = self.surely_ended_at(step);
-        self.phase = Phase::Ending(Ending { token, then, until });
+        self.phase = Phase::Ending(Ending { token, then, until, unsettled: 0 });
         self.in_flight = None;
         self.send_at = step.at;
         self.not_before = step.at;

@@ -37,11 +37,13 @@ mod ending;
 use std::time::Duration;
 
 use leasehold_clock::Reading;
-use leasehold_types::{Acquire, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit};
+use leasehold_types::{
+    Acquire, EndReason, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit,
+};
 
 use crate::error::{Error, LostReason, outcome_unknown};
 use crate::lease::message::Command;
-use crate::lease::validity::Validity;
+use crate::lease::validity::{Moment, Validity};
 use crate::random::Random;
 use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 
@@ -97,12 +99,13 @@ pub enum ClaimEvent {
     },
     /// The acquire has failed.
     Failed(Error),
-    /// The validity of the lease has changed: it was extended, or a renewal went unanswered.
+    /// The validity of the lease has changed: it was extended, a renewal went unanswered, or notice
+    /// is due.
     Proven(Validity),
     /// The lease is lost.
     Lost(LostReason),
-    /// The claim is over and can be removed: `true` if our Release or Cancel ended it, `false` if
-    /// not, and a fault if there was no answer in time.
+    /// The claim is over and can be removed: `true` if our Release or Cancel may have ended it,
+    /// `false` if not, and a fault if there was no answer in time.
     Over(Result<bool, Fault>),
 }
 
@@ -130,6 +133,9 @@ pub(crate) struct Claim {
     /// The ttl that the cluster applies. Until the first answer, the requested one.
     ttl: LeaseTtl,
     validity: Option<Validity>,
+    /// Notice is due when this much of the validity is left. Zero after it was reported.
+    notice: Duration,
+    renewals: Renewals,
     /// When a grant first arrived with less than half of its ttl left.
     aged_grant_at: Option<Reading>,
     /// When the current request id was first sent.
@@ -149,6 +155,14 @@ pub(crate) struct Claim {
     /// Earliest time of the next message, which limits the message rate.
     not_before: Duration,
     backoff: Backoff,
+}
+
+/// For how long a lease is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Renewals {
+    Unlimited,
+    Until(Moment),
+    Stopped,
 }
 
 #[derive(Debug)]
@@ -174,12 +188,19 @@ pub(super) struct Ending {
     then: Then,
     /// When to stop repeating the message, if the application already has its result.
     until: Duration,
+    /// Number of attempts that may have ended the claim.
+    unsettled: u32,
 }
 
 #[derive(Debug)]
 pub(super) enum Then {
     /// Remove the claim: the application has its result.
     Forget,
+    /// Report whether the release has ended the lease.
+    Report,
+    /// The same, after a retry has found no lease. A renewal is sent in place of the release,
+    /// because its refusal says what has ended the lease.
+    ReportCause,
     /// Report this refusal, which was held back until no attempt can be granted any more.
     Refuse(Error),
     /// Acquire again with a new request id.
@@ -187,6 +208,13 @@ pub(super) enum Then {
 }
 
 impl Ending {
+    /// Whether an unanswered attempt may have ended a claim that has ended for this reason. The
+    /// cluster also says "expired" if it has forgotten the claim.
+    fn may_have_caused(&self, why: EndReason) -> bool {
+        let own = if self.token.is_some() { EndReason::Released } else { EndReason::Cancelled };
+        self.unsettled > 0 && (why == own || why == EndReason::Expired)
+    }
+
     fn command(&self, acquire: &Acquire, work_stopped: bool) -> Command {
         match self.token {
             Some(token) => {
@@ -199,7 +227,7 @@ impl Ending {
 
 impl Claim {
     /// Creates a claim whose Acquire is due at once.
-    pub(crate) fn new(acquire: Acquire, step: &Step<'_>) -> Self {
+    pub(crate) fn new(acquire: Acquire, notice: Duration, step: &Step<'_>) -> Self {
         Self {
             asked_at: step.at,
             has_reported: false,
@@ -208,6 +236,8 @@ impl Claim {
             ttl: acquire.ttl,
             acquire,
             validity: None,
+            notice,
+            renewals: Renewals::Unlimited,
             aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
@@ -236,6 +266,11 @@ impl Claim {
         matches!(self.phase, Phase::Held { .. })
     }
 
+    /// Whether the cluster has the claim, and the application still waits for it.
+    pub(crate) const fn is_waiting(&self) -> bool {
+        matches!(self.phase, Phase::Accepted)
+    }
+
     /// Until when the claim is valid. `None` before the first answer.
     pub(crate) const fn validity(&self) -> Option<&Validity> {
         self.validity.as_ref()
@@ -246,6 +281,7 @@ impl Claim {
         match self.phase {
             Phase::Asking => Some(ToSend::Acquire),
             Phase::Accepted | Phase::Held { .. } => Some(ToSend::Renew),
+            Phase::Ending(Ending { then: Then::ReportCause, .. }) => Some(ToSend::Renew),
             Phase::Ending(_) => Some(ToSend::End),
             Phase::Over => None,
         }
@@ -254,6 +290,7 @@ impl Claim {
     /// When to send the next message. `None` while an attempt is unanswered.
     pub(crate) fn send_at(&self) -> Option<Duration> {
         match self.in_flight {
+            None if self.is_held() && self.renewals == Renewals::Stopped => None,
             None => self.to_send().map(|_| self.send_at.max(self.not_before)),
             Some(_) => None,
         }
@@ -267,7 +304,7 @@ impl Claim {
         self.must_ask_again = false;
         self.send_at = step.at;
         self.not_before = step.at + GAP_MIN;
-        match &self.phase {
+        match &mut self.phase {
             Phase::Asking => {
                 self.first_sent.get_or_insert(step.at);
                 self.unsettled = self.unsettled.saturating_add(1);
@@ -276,7 +313,11 @@ impl Claim {
                     ..self.acquire.clone()
                 }))
             }
-            Phase::Ending(ending) => Some(ending.command(&self.acquire, !self.may_work)),
+            Phase::Ending(Ending { then: Then::ReportCause, .. }) => None,
+            Phase::Ending(ending) => {
+                ending.unsettled = ending.unsettled.saturating_add(1);
+                Some(ending.command(&self.acquire, !self.may_work))
+            }
             Phase::Accepted | Phase::Held { .. } | Phase::Over => None,
         }
     }
@@ -295,10 +336,13 @@ impl Claim {
             Phase::Accepted => None,
             Phase::Held { .. } => self.validity.map(|validity| {
                 let next = match validity.is_doubted() {
-                    true => validity.bound(),
-                    false => validity.overdue_at(),
+                    true => validity.bound().remaining(&step.now).saturating_sub(self.notice),
+                    false => validity.overdue_at().remaining(&step.now),
                 };
-                step.at + next.remaining(&step.now)
+                match self.renewals {
+                    Renewals::Until(end) => step.at + next.min(end.remaining(&step.now)),
+                    Renewals::Unlimited | Renewals::Stopped => step.at + next,
+                }
             }),
             Phase::Ending(ending) => self.has_reported.then_some(ending.until),
             Phase::Over => return None,
@@ -311,6 +355,7 @@ impl Claim {
     pub(crate) fn tick(&mut self, step: &mut Step<'_>) {
         self.lose_past_bound(step);
         self.doubt_overdue(step);
+        self.report_notice(step);
         if !self.has_reported && step.at >= self.times_out_at(step.settings) {
             self.fail(self.unanswered(step).into(), step);
             self.give_up(step);
@@ -373,8 +418,25 @@ impl Claim {
         if let (Phase::Held { token }, true) = (&self.phase, passed) {
             let token = *token;
             step.events.push(ClaimEvent::Lost(LostReason::BoundPassed));
-            self.release(token, step);
+            self.release(token, Then::Forget, step);
         }
+    }
+
+    /// Stops renewing the lease at this moment.
+    pub(crate) fn renew_until(&mut self, end: Moment) {
+        self.renewals = Renewals::Until(end);
+    }
+
+    /// Wakes the application if notice is due. The guard decides that by the clock, too.
+    fn report_notice(&mut self, step: &mut Step<'_>) {
+        let Some(validity) = self.validity.filter(|_| self.is_held()) else { return };
+        if matches!(self.renewals, Renewals::Until(end) if end.has_come(&step.now)) {
+            self.renewals = Renewals::Stopped;
+        } else if validity.bound().remaining(&step.now) > self.notice {
+            return;
+        }
+        self.notice = Duration::ZERO;
+        step.events.push(ClaimEvent::Proven(validity));
     }
 
     fn doubt_overdue(&mut self, step: &mut Step<'_>) {

@@ -69,7 +69,7 @@ fn a_shared_token_names_no_single_lease_and_an_operator_ends_all_that_have_it() 
             &["cancelled #1", "SHARED_TOKEN #1", "-> ann cancelled"],
         ),
         (4, &[of(Shared, acquire("cy"))], &["cy held #1 for 10000", "-> cy #1 until 10004"]),
-        (5, &[force("lock", 1)], &["released", "-> bob released", "-> cy released"]),
+        (5, &[force("lock", 1)], &["released", "-> bob forced", "-> cy forced"]),
         (6, &[force("lock", 1)], &["was not held"]),
     ]);
 }
@@ -223,7 +223,7 @@ fn a_resource_stays_closed_after_every_end_but_that_of_a_holder_whose_work_has_s
         (16_000, &[PULSE], &["pulsed", "-> dan expired"]),
         (20_999, &[acquire("eve")], &["IN_LOCK_DELAY 1"]),
         (21_000, &[lease("eve")], &["eve held #5 for 10000", "-> eve #5 until 31000"]),
-        (21_001, &[force("lock", 5)], &["released", "-> eve released"]),
+        (21_001, &[force("lock", 5)], &["released", "-> eve forced"]),
         (21_002, &[acquire("ann2")], &["IN_LOCK_DELAY 4999"]),
     ]);
 }

@@ -100,7 +100,7 @@ fn a_token_ends_and_renews_only_a_lease_of_the_same_principal_and_a_request_id_a
         (5, &[by(BOB, renew(&[2], &[]))], &["cy held #2 for 10000"]),
         (6, &[by(ADDRESS, release("lock", 2))], &["released", "-> cy released"]),
         (7, &[by(ANN, acquire("dan"))], &["dan held #3 for 10000", "-> dan #3 until 10007"]),
-        (8, &[forced], &["released", "-> dan released"]),
+        (8, &[forced], &["released", "-> dan forced"]),
     ]);
 }
 

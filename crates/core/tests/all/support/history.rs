@@ -150,8 +150,9 @@ impl History {
                     None => queue.retain(|request| *request != event.request),
                 }
                 let promised = self.promised.remove(&event.request).unwrap_or_default();
-                if *why == EndReason::Expired {
-                    assert!(promised <= event.at, "C1: no claim expires before any answer said");
+                // A waiting claim can expire early, after a disconnect.
+                if *why == EndReason::Expired && token.is_some() {
+                    assert!(promised <= event.at, "C1: no lease expires before any answer said");
                 }
                 let settings = self.settings.as_ref().unwrap_or(state.settings()).clone();
                 self.ended.push((event.request, event.at, settings));

@@ -51,6 +51,7 @@ pub(crate) struct ModelClaim {
     renewed: u64,
     joined: u64,
     wait: u64,
+    last_contact: u64,
     /// Token and lease time of the grant.
     pub(crate) lease: Option<(u64, u64)>,
     terms: Terms,
@@ -151,6 +152,9 @@ impl Model {
         }
         for request in &renew.requests {
             let index = self.live(request);
+            if let Some(index) = index.filter(|_| renew.caller != Caller::NODE) {
+                self.claims[index].last_contact = self.revision;
+            }
             items.push(match (index, self.why_ended(request)) {
                 (Some(index), _) => Ok(self.renew_claim(index)),
                 (None, Some(why)) => Err(Refusal::Ended { why }),
@@ -216,7 +220,7 @@ impl Model {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
             Command::Cancel { request, .. }
-            | Command::Withdraw { request }
+            | Command::Withdraw { request, .. }
             | Command::SetNote { request, .. } => self.live(request),
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
                 self.claims.iter().position(|claim| token_of(claim) == Some(*token))
@@ -250,7 +254,6 @@ impl Model {
                 unrenewed_ms: u32::try_from(self.now - claim.renewed).unwrap_or(u32::MAX),
                 ttl_ms: claim.ttl as u32,
                 lock_delay_ms: if work_stopped { 0 } else { lock_delay as u32 },
-                is_forced: false,
             };
         }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
@@ -397,12 +400,17 @@ impl Model {
             Command::Cancel { request, caller, work_stopped, connection } => {
                 self.cancel(request, (*caller, *connection), *work_stopped, events)
             }
-            Command::Withdraw { request } => match self.live(request) {
-                Some(index) if token_of(&self.claims[index]).is_none() => {
-                    self.cancel(request, (Caller::NODE, ConnectionTag(0)), false, events)
-                }
-                _ => Answer::Cancelled { ended: None },
-            },
+            Command::Withdraw { request, silent_after } => {
+                let waiting = self.live(request).filter(|index| self.claims[*index].waits());
+                match (waiting, silent_after) {
+                    (Some(index), None) => self.end(index, EndReason::Cancelled, false, events),
+                    (Some(index), Some(after)) if self.claims[index].last_contact <= after.0 => {
+                        self.end(index, EndReason::Expired, false, events)
+                    }
+                    _ => return Answer::Cancelled { ended: None },
+                };
+                Answer::Cancelled { ended: Some(None) }
+            }
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
             Command::SetNote { request, note, sequence, .. } => match self.live(request) {
                 Some(index) => {
@@ -460,6 +468,7 @@ impl Model {
                     return Err(Refusal::RequestReused { field: field.into() });
                 }
             }
+            claim.last_contact = self.revision;
             claim.wait = claim.wait.max(acquire.wait.as_ms());
             return Ok(index);
         }
@@ -538,6 +547,7 @@ impl Model {
             renewed: self.now,
             joined: self.now,
             wait: acquire.wait.as_ms(),
+            last_contact: self.revision,
             lease: None,
             terms: acquire.terms.clone(),
             slot: None,
@@ -585,8 +595,8 @@ impl Model {
             return Answer::Refused(Refusal::WrongResource { token, asked, actual });
         }
         while let Some(index) = held(self) {
-            self.end(index, EndReason::Released, work_stopped, events);
-            details(events).is_forced = caller.is_none();
+            let why = if caller.is_some() { EndReason::Released } else { EndReason::Forced };
+            self.end(index, why, work_stopped, events);
         }
         Answer::Released { was_held: true }
     }

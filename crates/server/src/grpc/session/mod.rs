@@ -18,6 +18,7 @@ mod backoff;
 mod released_tokens;
 mod replies;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -41,6 +42,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
+use crate::disconnects::withdraw_later;
 use crate::hub::{Follower, Following, is_end};
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, encode};
@@ -75,13 +77,14 @@ impl Call for Inbound {
         context.expected_cluster = None;
         let (replies, stream) = replies::replies(context.call.clone());
         let (follower, following) = Follower::new();
-        let session = Session {
+        let mut session = Session {
             permit: pipeline.admission.permit_session(&context)?,
             subscriptions: Subscriptions::default(),
             overhead: 0,
             pipeline: pipeline.clone(),
             context,
             is_reading: true,
+            has_disconnected: false,
             backoff: Backoff::default(),
             attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.admission.limits),
             follower,
@@ -92,7 +95,12 @@ impl Call for Inbound {
         let runtime = pipeline.node.runtime().clone();
         let mut inbound = self;
         pipeline.node.runtime().spawn(Box::pin(async move {
-            if let Err(problem) = session.serve(&mut inbound, &replies, &*runtime).await {
+            let served = session.serve(&mut inbound, &replies, &*runtime).await;
+            if session.has_disconnected {
+                session.withdraw_waiters();
+            }
+            drop(session);
+            if let Err(problem) = served {
                 replies.fail(problem);
                 discard(inbound, &replies, &*runtime).await;
             }
@@ -106,6 +114,8 @@ struct Session {
     context: Context,
     /// False after the client's last or an unreadable request, and when the node is stopping.
     is_reading: bool,
+    /// Whether the client has ended the stream before this node did.
+    has_disconnected: bool,
     backoff: Backoff,
     attempts: Attempts,
     follower: Follower,
@@ -132,8 +142,8 @@ struct Followed {
     /// Whether the client has presented the request id on this stream. It has not if it only
     /// renewed the lease by its token.
     is_known: bool,
-    /// The resource, as long as the claim waits.
-    waits_for: Option<ResourceName>,
+    /// The resource and the revision of the last answer, as long as the claim waits.
+    waits_for: Option<(ResourceName, Revision)>,
 }
 
 impl Subscriptions {
@@ -143,6 +153,7 @@ impl Subscriptions {
         context: &Context,
         quota: &Quota,
         claim: &ClaimAnswer,
+        revision: Revision,
         is_known: bool,
     ) -> bool {
         let (before, room) = (self.claims.len(), (self.permits.len() + 1) * SUBSCRIPTIONS_TOGETHER);
@@ -156,14 +167,19 @@ impl Subscriptions {
         let followed = self.claims.entry(claim.request).or_default();
         let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
         followed.is_known |= is_known;
-        followed.waits_for = is_waiting.then(|| claim.resource.clone());
+        followed.waits_for = is_waiting.then(|| (claim.resource.clone(), revision));
         self.claims.len() > before
+    }
+
+    /// The claims that wait. They are sorted, because a simulation must be repeatable.
+    fn waiting(&self) -> BTreeMap<RequestId, &(ResourceName, Revision)> {
+        self.claims.iter().filter_map(|(id, it)| Some((*id, it.waits_for.as_ref()?))).collect()
     }
 }
 
 impl Session {
     async fn serve(
-        mut self,
+        &mut self,
         inbound: &mut Inbound,
         replies: &Replies,
         runtime: &dyn Runtime,
@@ -199,7 +215,10 @@ impl Session {
                     }
                 }
                 () = self.pipeline.stopping.cancelled(), if self.is_reading => self.is_reading = false,
-                () = replies.closed() => return Ok(()),
+                () = replies.closed() => {
+                    self.has_disconnected |= self.is_reading;
+                    return Ok(());
+                }
             }
             self.permit.set_holder(!self.subscriptions.claims.is_empty());
             if self.has_done_enough(items) {
@@ -227,6 +246,7 @@ impl Session {
         // One reading serves all requests that are handled together, because it is not cheap.
         let (mut next, mut items, now) = (Some(first), 0, self.pipeline.node.runtime().now());
         while let Some(message) = next.take() {
+            self.has_disconnected = !matches!(message, Ok(Some(_)));
             let Some(request) = message.map_err(|status| Problem::from(&status))? else {
                 self.is_reading = false;
                 break;
@@ -371,7 +391,13 @@ impl Session {
         }
         let outcome @ Outcome { revision, .. } = outcome?;
         let follow = |claim: &ClaimAnswer, is_known| {
-            if subscriptions.add(context, &pipeline.admission.subscriptions, claim, is_known) {
+            if subscriptions.add(
+                context,
+                &pipeline.admission.subscriptions,
+                claim,
+                revision,
+                is_known,
+            ) {
                 new_claims.push((claim.request, revision));
             }
         };
@@ -382,13 +408,15 @@ impl Session {
 
     /// Ends the claims that wait for a resource that the client may not hold any more.
     fn withdraw_forbidden(&self) {
-        let claims = self.subscriptions.claims.iter();
-        let mut waiting: Vec<_> =
-            claims.filter_map(|(request, it)| Some((*request, it.waits_for.as_ref()?))).collect();
-        // The order of a hash map is random, and a simulation must be repeatable.
-        waiting.sort_unstable_by_key(|(request, _)| *request);
-        for (request, resource) in waiting {
+        for (request, (resource, _)) in self.subscriptions.waiting() {
             self.pipeline.withdraw_if_forbidden(&self.context, resource, request);
+        }
+    }
+
+    /// Ends the waiting claims of a client that has disconnected.
+    fn withdraw_waiters(&self) {
+        for (request, (_, revision)) in self.subscriptions.waiting() {
+            withdraw_later(&self.pipeline, &self.context.call, (request, *revision));
         }
     }
 

@@ -107,7 +107,11 @@ impl Cluster {
         if self.access_file().exists() {
             text += &format!("access = {:?}\n", self.access_file());
         }
-        text += "[timing]\ndrain = \"5s\"\nwatch_progress = \"100ms\"\n";
+        text += "[timing]\ndrain = \"5s\"\n";
+        // A test of limits can have too many watches for this rate.
+        if self.extra.is_empty() {
+            text += "watch_progress = \"100ms\"\n";
+        }
         // The deadlines of calls follow from these times. A single node needs no quick election,
         // and its tests repeat few calls.
         if self.nodes.len() == 1 {

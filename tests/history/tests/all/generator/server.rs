@@ -252,7 +252,9 @@ fn event_line(event: &Event) -> Record {
         EventKind::NoteSet { .. } => (record::EventKind::NoteSet, None),
         EventKind::Queued { .. } => (record::EventKind::Queued, None),
         EventKind::Ended { token, why } => match why {
-            EndReason::Released | EndReason::Cancelled => (record::EventKind::Released, token),
+            EndReason::Released | EndReason::Forced | EndReason::Cancelled => {
+                (record::EventKind::Released, token)
+            }
             EndReason::Expired | EndReason::WaitOver => (record::EventKind::Expired, token),
         },
     };

@@ -273,11 +273,8 @@ impl Scene {
     async fn break_connections(&self) -> Outcome<()> {
         for (id, client) in [(1, &self.first), (2, &self.heir)] {
             self.break_pipes(id);
-            soon(
-                "a lease after a broken connection",
-                client.acquire("next").wait(LONG).into_future(),
-            )
-            .await?;
+            let next = client.acquire("next").wait(LONG).into_future();
+            drop(soon("a lease after a broken connection", next).await?);
         }
         Ok(())
     }

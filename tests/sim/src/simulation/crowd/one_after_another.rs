@@ -71,7 +71,7 @@ impl Scene {
             self.first.acquire(name).ttl(SHORT).wait(LONG).await.map_err(wrong("a lease"))?;
         self.store.fenced(&lease).get("last").await.map_err(wrong("a read"))?;
         self.write(&lease).await.map_err(wrong("a write"))?;
-        LeaseGuard::release(lease).await.map(drop).map_err(wrong("a release"))
+        LeaseGuard::release(lease).await.map_err(wrong("a release"))
     }
 
     /// Acquires and releases a lease by calls. Another caller waits for the same lease, and leaves.

@@ -1,0 +1,42 @@
+//! Wakes the watches of one resource at its next event. So thousands of observers cost nothing
+//! while other resources change.
+
+use std::collections::BTreeMap;
+
+use leasehold_types::{Event, Revision};
+use tokio::sync::watch;
+
+/// Below this number of resources, the index is not searched for watches that are gone.
+const SWEEP_MIN: usize = 1_024;
+
+/// `None` until the resource has an event. Then a revision up to which it had none.
+pub(crate) type NextEvent = watch::Receiver<Option<Revision>>;
+
+#[derive(Debug, Default)]
+pub(super) struct NextEvents {
+    by_resource: BTreeMap<String, watch::Sender<Option<Revision>>>,
+    sweep_at: usize,
+}
+
+impl NextEvents {
+    pub(super) fn subscribe(&mut self, resource: String) -> NextEvent {
+        if self.by_resource.len() >= self.sweep_at.max(SWEEP_MIN) {
+            self.by_resource.retain(|_, watches| !watches.is_closed());
+            self.sweep_at = self.by_resource.len() * 2;
+        }
+        self.by_resource.entry(resource).or_default().subscribe()
+    }
+
+    pub(super) fn send(&mut self, event: &Event) {
+        if let Some(watches) = self.by_resource.remove(event.resource.as_str()) {
+            watches.send_replace(Some(Revision(event.revision.0.saturating_sub(1))));
+        }
+    }
+
+    /// Wakes all watches, because events were lost.
+    pub(super) fn start_over(&mut self) {
+        for watches in std::mem::take(&mut self.by_resource).into_values() {
+            watches.send_replace(Some(Revision(0)));
+        }
+    }
+}
