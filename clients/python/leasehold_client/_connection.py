@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 from collections.abc import Callable
 from typing import Any, ClassVar, Generic, Literal, TypeVar
@@ -13,6 +14,7 @@ from ._arguments import Duration, Settings
 Native = TypeVar("Native")
 
 os.register_at_fork(after_in_child=_native.count_fork)
+atexit.register(_native.begin_exit)
 
 
 class Connection(Generic[Native]):

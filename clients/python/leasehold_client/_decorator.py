@@ -48,7 +48,10 @@ def naming(resource: str | Callable[..., str], function: Callable[..., object]) 
     def name(*args: object, **kwargs: object) -> str:
         call = signature.bind(*args, **kwargs)
         call.apply_defaults()
-        return resource.format_map(call.arguments)
+        formatted = resource.format_map(call.arguments)
+        if re.search(r" at 0x[0-9a-f]+>", formatted):
+            raise ValueError(f"resource: got {formatted!r}, which differs in each process: use an id, as in {{order.id}}")
+        return formatted
 
     return name
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::call::{Call, duration};
 use crate::error::{Failure, lost};
 use crate::grant::Grant;
-use crate::process::{Deferred, Local};
+use crate::process::{Deferred, Local, is_exiting};
 use crate::servers::Servers;
 
 /// Shared by a client, its acquires and its leases.
@@ -103,7 +103,7 @@ impl Lease {
 /// code for every lease, and Python ignores what a signal handler raises there.
 impl Drop for Lease {
     fn drop(&mut self) {
-        if self.valid().is_err() {
+        if self.valid().is_err() || is_exiting() {
             return;
         }
         Python::try_attach(|py| {

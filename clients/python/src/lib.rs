@@ -27,7 +27,7 @@ mod _native {
     #[pymodule_export]
     use crate::lease::{Lease, discard, end, wait_lost, wait_notice};
     #[pymodule_export]
-    use crate::process::{count_fork, this_process};
+    use crate::process::{begin_exit, count_fork, this_process};
     #[pymodule_export]
     use crate::store::{FencedStore, Store};
 }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::{io, mem, process, thread};
 
 use parking_lot::Mutex;
@@ -13,6 +13,17 @@ use tokio::sync::{oneshot, watch};
 use crate::error::inherited;
 
 static FORKS: AtomicU32 = AtomicU32::new(0);
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
+
+/// Python calls this before it takes the interpreter apart.
+#[pyfunction]
+pub(crate) fn begin_exit() {
+    IS_EXITING.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_exiting() -> bool {
+    IS_EXITING.load(Ordering::Relaxed)
+}
 
 /// Python calls this in each forked child.
 #[pyfunction]

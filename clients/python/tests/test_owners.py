@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import subprocess
+import sys
 from contextlib import AsyncExitStack
 
 import pytest
@@ -69,6 +71,17 @@ def test_the_program_can_exit_while_daemon_threads_leave_blocks(start):
             threading.Thread(target=work, daemon=True).start()
         has_left.wait()
     """).finish()
+
+
+def test_a_lease_that_is_held_at_the_exit_prints_nothing(cluster, resource):
+    program = f"import leasehold_client; lease = leasehold_client.Client().acquire({resource!r})"
+    ended = subprocess.run([sys.executable, "-c", program], env=cluster.environment(), capture_output=True)
+    assert (ended.returncode, ended.stderr) == (0, b"")
+
+
+def test_the_decorator_refuses_a_name_with_the_address_of_an_object(client):
+    with pytest.raises(ValueError, match="differs in each process"):
+        client.locked("orders/{order}")(lambda order: None)(object())
 
 
 def test_an_exit_stack_ends_its_leases_and_lets_an_exception_pass(client, resource):
