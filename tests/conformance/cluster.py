@@ -115,7 +115,8 @@ class Cluster:
     def acquire(self, resource, wait=0, refusals=()):
         """Claims the resource for an hour. Returns the lease, or None after one of the `refusals`."""
         request_id = base64.b64encode(os.urandom(16)).decode()
-        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl="3600s", wait=f"{wait}s")
+        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl="3600s", wait=f"{wait}s",
+                           holder="the-rival")
         return answer.get("lease")
 
     def release(self, lease):

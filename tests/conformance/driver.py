@@ -93,10 +93,13 @@ class Lease:
         request = request or self.send("check")
         return None if request.wait().get("error") == "LOST" else self._note_promise(request)
 
-    def end_again(self):
-        """Releases a lease that is lost or released."""
-        answer = self.send("release").wait()
-        expect(answer.get("error", "LOST") == "LOST", f"the release of an ended lease got {answer}")
+    def should_stop(self):
+        return self.send("should_stop").succeeds()["should_stop"]
+
+    def wait_for_notice(self):
+        """Waits for the event `notice` without a request. Returns the time that was left then."""
+        wait_for(lambda: self.id in self.driver.notices, f"notice for {self.resource!r}")
+        return self.driver.notices[self.id]
 
     def is_reported_lost(self):
         return self.id in self.driver.lost_at
@@ -117,7 +120,7 @@ class Driver:
                                        env=environment)
         stack.callback(self.signal, signal.SIGKILL)
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
-        self.lost_at, self.leaders, self.bad_lines = {}, [], []
+        self.lost_at, self.notices, self.leaders, self.outages, self.bad_lines = {}, {}, [], set(), []
         threading.Thread(target=self._read, daemon=True).start()
         # The start of a program can take long on a busy machine, and must not count for its first real request.
         self.send("suspend", duration=0).wait(testkit.TIMEOUT)
@@ -134,6 +137,10 @@ class Driver:
     def _receive(self, message):
         if message.get("event") == "lost":
             self.lost_at.setdefault(message["of"], time.monotonic())
+        elif message.get("event") == "notice":
+            self.notices[message["of"]] = message["remaining"]
+        elif message.get("event") == "unavailable":
+            self.outages.add(message["of"])
         elif message.get("event") == "leader":
             self.leaders.append((int(message["token"] or 0), message["note"]))
         else:

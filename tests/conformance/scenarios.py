@@ -89,7 +89,7 @@ def tokens_grow_and_a_second_release_ends_no_other_lease(world):
     world.stays_held(0, first)
     first.send("release").succeeds()
     second = world.rival.acquire("a", wait=0)
-    first.end_again()
+    first.send("release").succeeds()
     driver.ask("a").fails("HELD")
     expect(world.cluster.token("a") == int(second["token"]), "the second release has ended the next lease")
     world.cluster.release(second)
@@ -354,10 +354,10 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(world):
     lease = acquire("lost")
     driver.suspend(HOUR)
     world.wait_for_count("lost", "holders", 0)
-    lease.end_again()
+    lease.send("release").fails("LOST")
     lease = acquire("released-too-late")
     driver.suspend(HOUR)
-    lease.end_again()
+    lease.send("release").fails("LOST")
     world.wait_for_count("released-too-late", "holders", 0)
 
     for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
@@ -431,6 +431,11 @@ def certificates_and_bearer_tokens_work_and_errors_name_their_cause(world):
     for principal, lease in leases.items():
         expect(world.cluster.get(lease.resource).get("principal") == principal, f"{principal} must own its lease")
 
+    # These clients may not inspect the resource.
+    worker.ask("allowed/worker", wait=1).fails("WAIT_OVER", naming="this client")
+    hidden = bearer.ask("allowed/worker", wait=1)
+    hidden.fails("WAIT_OVER")
+    expect(str(leases["cn:worker"].token) not in hidden.answer["message"], f"the holder is shown: {hidden.answer}")
     worker.ask("forbidden").fails("NOT_ALLOWED", naming="forbidden")
     wrong_token.fails("NOT_AUTHENTICATED")
     wrong_ca.fails(naming="certificate")
@@ -496,3 +501,178 @@ def ten_thousand_leases_survive_the_death_of_the_leader(world):
     kill_leader(world)
     world.stays_held(ttl, leases[0], leases[-1])
     expect_all_held(world, driver, leases)
+
+
+@scenario(26)
+def notice_comes_before_the_end_and_a_renewal_does_not_undo_it(world):
+    driver = world.connected_driver()
+    driver.ask("a", HOUR, notice=HOUR // 2).fails("BAD_FIELD")
+    usual, early = driver.acquire("usual", HOUR), driver.acquire("early", HOUR, notice=HOUR // 4)
+    world.hold(REQUESTS)
+    driver.suspend(HOUR * 88 // 100)
+    expect(early.wait_for_notice() > 0, "notice came only with the loss")
+    expect(not usual.should_stop(), "notice came with more than a tenth of the ttl left")
+    driver.suspend(HOUR * 3 // 100)
+    expect(usual.wait_for_notice() > 0, "notice came only with the loss")
+    wait_for(world.withheld, "a renewal in the relay")
+    world.resume()
+    wait_for(lambda: (usual.check() or 0) > HOUR / 2, "a renewal after the notice")
+    expect(usual.should_stop(), "a renewal has undone the notice")
+    world.stays_held(0, usual, early)
+    usual.send("release").succeeds()
+
+
+@scenario(27)
+def the_first_question_after_a_suspension_gets_notice(world):
+    driver = world.start_driver()
+    # An answer without the clock is right if a timer happens to come first, so this is repeated.
+    for number in range(5):
+        lease = driver.acquire(f"a/{number}", HOUR)
+        world.stays_held(0, lease)
+        expect(not lease.should_stop(), "a new lease has notice")
+        driver.suspend(HOUR * 95 // 100)
+        expect(lease.should_stop(), "there is no notice after a suspension")
+
+
+@scenario(28)
+def a_release_reports_a_loss_and_its_own_retry_is_none(world):
+    driver = world.connected_driver()
+    # Only the release can show the loss, because the relay holds the event. A reset causes a retry.
+    for op, go_on in [("release", world.resume), ("abandon", world.resume), ("release", world.reset)]:
+        lease = driver.acquire("forced", HOUR)
+        world.stays_held(0, lease)
+        lease.expect_end()
+        world.hold(ANSWERS)
+        world.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+        has_sent = world.on_next_request(lambda _: True)
+        release = lease.send(op)
+        has_sent()
+        go_on()
+        release.fails("LOST")
+
+    lease = driver.acquire("retried", HOUR)
+    world.hold(ANSWERS)
+    release = lease.send("release")
+    world.wait_for_count("retried", "holders", 0)
+    world.reset()
+    release.succeeds()
+
+
+@scenario(29)
+def after_max_hold_a_lease_has_notice_and_is_not_renewed(world):
+    driver = world.start_driver()
+    lease = driver.acquire("saves", HOUR, max_hold=HOUR // 10)
+    expect(not lease.should_stop(), "notice came before max_hold")
+    driver.suspend(HOUR // 10)
+    lease.wait_for_notice()
+    world.stays_held(0, lease)
+    lease.send("release").succeeds()
+
+    lease = driver.acquire("hangs", max_hold=500)
+    lease.wait_for_loss()
+    lease.send("release").fails("LOST")
+    world.rival.acquire("hangs")
+
+
+@scenario(30)
+def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(world):
+    # In the queue, these claims would expire only after 30 s.
+    dead = world.start_driver()
+    kept = dead.acquire("kept", HOUR)
+    wait_behind_rival(world, dead, "dead", HOUR)
+    dead.signal(signal.SIGKILL)
+    world.drivers.remove(dead)
+    world.wait_for_count("dead", "queueLength", 0)
+    expect(world.cluster.token("kept") == kept.token, "a lease has ended with its connection")
+
+    late = world.start_driver()
+    held, request = wait_behind_rival(world, late, "late", HOUR)
+    late.pause()
+    world.reset()
+    world.wait_for_count("late", "queueLength", 0)
+    late.signal(signal.SIGCONT)
+    world.wait_for_count("late", "queueLength", 1)
+
+    # It also queues again if an operator ends its grant before that has arrived.
+    world.hold(ANSWERS)
+    world.cluster.release(held)
+    world.cluster.call("Release", resource="late", token=str(world.wait_for_holder("late")))
+    world.reset()
+    world.stays_held(0, request.lease())
+
+
+@scenario(31)
+def a_failed_wait_names_the_holder_and_says_if_it_is_the_same_client(world):
+    driver = world.start_driver()
+    world.stays_held(0, driver.acquire("own", HOUR))
+    driver.ask("own", wait=100).fails("WAIT_OVER", naming="this client")
+
+    def named():
+        request = driver.ask("other", wait=100)
+        request.fails("WAIT_OVER")
+        expect("this client" not in request.answer["message"], f"the wrong holder: {request.answer}")
+        return "the-rival" in request.answer["message"]
+
+    # A library leaves the name out if its read is slow.
+    world.rival.acquire("other")
+    wait_for(named, "the holder's name in the error")
+
+
+@scenario(32)
+def hold_at_least_outlasts_a_release_and_its_refusal_invites_no_retry(world):
+    driver = world.start_driver()
+    driver.ask("job", wait=1_000, hold_at_least=HOUR).fails("BAD_FIELD")
+    driver.ask("job", shared=True, hold_at_least=HOUR).fails("BAD_FIELD")
+    lease = driver.acquire("job", HOUR, hold_at_least=HOUR)
+    world.stays_held(0, lease)
+    lease.send("release").succeeds()
+    driver.ask("job").fails("IN_LOCK_DELAY")
+    refusal = world.cluster.call("Acquire", ["IN_LOCK_DELAY"], resource="job", requestId="A" * 21 + "Q==", ttl="1s")
+    expect("retryAfter" not in refusal, f"a client that obeys this runs the job twice: {refusal}")
+
+
+@scenario(33)
+def acquire_all_takes_all_in_byte_order_or_none(world):
+    driver = world.start_driver()
+
+    def ask(wait):
+        return driver.send("acquire_all", resources=["set/b", "set/a", "set/b"], ttl=HOUR, wait=wait, lock_delay=HOUR)
+
+    def expect_listed(*names):
+        listed = driver.send("list", prefix="set/").succeeds()["resources"]
+        expect(listed == list(names), f"the list must be {names}, but is {listed}")
+
+    world.stays_held(0, driver.acquire("unlisted", HOUR))
+    held = world.rival.acquire("set/b")
+    ask(0).fails("HELD")
+    expect_listed("set/b")
+    request = ask(FOREVER)
+    world.wait_for_count("set/b", "queueLength", 1)
+    first = world.cluster.token("set/a")
+    world.cluster.release(held)
+    tokens = [int(token) for token in request.succeeds()["tokens"]]
+    expect(tokens == [first, world.cluster.token("set/b")], f"wrong tokens or order: {tokens}")
+    expect_listed("set/a", "set/b")
+
+
+@scenario(34)
+def an_observer_says_when_it_cannot_follow_and_then_goes_on(world):
+    driver = world.start_driver()
+    lease = driver.acquire("a", HOUR, note="leads")
+    world.stays_held(0, lease)
+    first = driver.send("observe", resource="a")
+    wait_for(lambda: driver.leaders, "the leader")
+    world.hold(REQUESTS, ANSWERS)
+    wait_for(lambda: first.id in driver.outages, "the report of a node that answers only pings", 2 * PATIENCE)
+    driver.leaders.clear()
+    world.reset()
+    wait_for(lambda: (lease.token, "leads") in driver.leaders, "the same leader after the outage")
+
+
+@scenario(35, settings="[limits]\nwatches_max = 1\n")
+def an_observer_says_when_the_node_has_no_room_for_its_watch(world):
+    driver = world.start_driver()
+    world.stays_held(0, driver.acquire("a", HOUR))
+    for resource in "a", "b":
+        driver.send("observe", resource=resource)
+    wait_for(lambda: driver.outages, "the report of the observer without a watch", 2 * PATIENCE)
