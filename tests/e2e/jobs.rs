@@ -207,6 +207,23 @@ async fn with_term_cmd_only_a_helper_gets_no_term_and_still_gets_kill() {
 }
 
 #[tokio::test]
+async fn a_job_that_succeeds_after_an_unnoticed_forced_release_ends_with_76() {
+    let mut cluster = Cluster::start(1).await;
+    let script = "echo token $LEASEHOLD_TOKEN; echo job $$; until [ -e end ]; do sleep 0.02; done";
+    let mut job = Job::start(&cluster, "lock r --ttl 1h --timeout 1m", script);
+    let script = job.line("job", 1).parse().unwrap();
+    pause(Pid::from_child(&job.process));
+    // The restart closes the session, so that the node cannot tell `lock` of the forced release.
+    cluster.kill(0);
+    cluster.start_node(0);
+    force_release(&cluster, "r --timeout 1m", &job.line("token", 1));
+    fs::write(job.folder.path().join("end"), "").unwrap();
+    wait_for("the script to end", || (!runs(script)).then_some(()));
+    job.signal(Signal::CONT);
+    assert_eq!(job.status(), Some(76));
+}
+
+#[tokio::test]
 async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
     let mut cluster = Cluster::start(1).await;
     let script = format!(
