@@ -156,8 +156,8 @@ impl Call {
     }
 }
 
-/// Wakes the thread that waits for a call. It uses the standard library, because `parking_lot` keeps
-/// waiting threads in a global table, which a forked child would inherit.
+/// Wakes the thread that waits for a call. It uses the standard library, because `parking_lot`
+/// keeps waiting threads in a global table, which a forked child would inherit.
 #[derive(Default)]
 struct ThreadWaker {
     is_woken: std::sync::Mutex<bool>,

@@ -1,8 +1,8 @@
 //! The native module of the Python package: the Rust client library, with its futures as
 //! [`call::Call`]s. `leasehold_client/_native.pyi` has its Python types.
 //!
-//! Two rules keep it simple. Only `Call::sleep` waits and releases the GIL. And Rust's threads never
-//! call Python, so renewals need no GIL, and the interpreter can exit at any time.
+//! Two rules keep it simple. Only `Call::sleep` waits and releases the GIL. And Rust's threads
+//! never call Python, so renewals need no GIL, and the interpreter can exit at any time.
 
 mod block;
 mod call;

@@ -22,8 +22,8 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The grant of the `leasehold lock` around this process. It needs only `LEASEHOLD_RESOURCE` and
-    /// `LEASEHOLD_TOKEN`, because scripts set these two after `leasehold acquire`.
+    /// The grant of the `leasehold lock` around this process. It needs only `LEASEHOLD_RESOURCE`
+    /// and `LEASEHOLD_TOKEN`, because scripts set these two after `leasehold acquire`.
     ///
     /// # Errors
     /// [`BadField`], if a variable is missing or wrong.

@@ -56,8 +56,8 @@ table! {
             /// Whether the existing claims are for slots.
             has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but the resource stays closed for its lock-delay. It has no time for
-        /// a retry, because a job with `hold_at_least` would then run twice.
+        /// The lease has ended, but the resource stays closed for its lock-delay. It has no time
+        /// for a retry, because a job with `hold_at_least` would then run twice.
         #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; skip \
                  the work, or wait", .remaining_ms.div_ceil(1_000))]
         InLockDelay {

@@ -250,8 +250,9 @@ pub(super) async fn conclude(
     result.and_then(|exit| ended.map(|()| exit))
 }
 
-/// Releases the lease. Fails only if another process has ended it, because the command may then have
-/// run beside the next holder. An expiry is harmless, because the watchdog stops the command first.
+/// Releases the lease. Fails only if another process has ended it, because the command may then
+/// have run beside the next holder. An expiry is harmless, because the watchdog stops the command
+/// first.
 async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) -> Result<(), Failure> {
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {

@@ -304,7 +304,8 @@ impl Supervisor {
     /// client library renews the lease meanwhile.
     async fn kill_tree(&mut self, lease: &LeaseGuard) {
         if self.watchdog.signal(Signal::KILL) {
-            // At the watchdog's end, this process adopts the command, and can kill it without a search.
+            // At the watchdog's end, this process adopts the command, and can kill it without a
+            // search.
             let _ = tokio::time::timeout(self.tree.poll_interval(), self.sigchld.recv()).await;
         }
         let mut reported_while_held = None;

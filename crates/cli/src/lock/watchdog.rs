@@ -65,8 +65,8 @@ pub(crate) struct StopOptions {
     /// Time between TERM and KILL, also for a TERM that is forwarded; at most a third of the ttl
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     pub(crate) kill_after: Option<Duration>,
-    /// While CMD runs, send TERM and INT only to CMD, and not to its descendants; KILL still reaches
-    /// them all
+    /// While CMD runs, send TERM and INT only to CMD, and not to its descendants; KILL still
+    /// reaches them all
     #[arg(long)]
     term_cmd_only: bool,
 }

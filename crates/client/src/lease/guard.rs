@@ -137,14 +137,15 @@ impl LeaseGuard {
         self.lease.check()
     }
 
-    /// Whether the holder has [notice](Self::notice), or has lost the lease. Reads the clock on each
-    /// call. Ask before each step of a long job.
+    /// Whether the holder has [notice](Self::notice), or has lost the lease. Reads the clock on
+    /// each call. Ask before each step of a long job.
     pub fn should_stop(&self) -> bool {
         self.state().should_stop()
     }
 
-    /// Waits until the work should stop: the lease is [near its end](crate::AcquireBuilder::notice),
-    /// has reached [`max_hold`](crate::AcquireBuilder::max_hold), or is lost. Cancel safe.
+    /// Waits until the work should stop: the lease is
+    /// [near its end](crate::AcquireBuilder::notice), has reached
+    /// [`max_hold`](crate::AcquireBuilder::max_hold), or is lost. Cancel safe.
     ///
     /// [`check`](Self::check) and fenced writes work until the real end, so that the work can save
     /// its state. Notice is final, even if a renewal then succeeds.
@@ -177,8 +178,8 @@ impl LeaseGuard {
         self.lease.lost().await
     }
 
-    /// Releases the lease and waits for the cluster's answer. This call says that the work under the
-    /// lease has stopped, so there is no lock-delay.
+    /// Releases the lease and waits for the cluster's answer. This call says that the work under
+    /// the lease has stopped, so there is no lock-delay.
     ///
     /// From this call on, this process no longer holds the lease, whatever the answer is. Cancel
     /// safe: the release continues in the background.

@@ -46,8 +46,8 @@ impl HeldLease {
         self.wait_for(|state| state.remaining().err()).await
     }
 
-    /// Waits until `find` returns a value for the state. Also reads the clock by itself, because the
-    /// background task can have ended with its runtime.
+    /// Waits until `find` returns a value for the state. Also reads the clock by itself, because
+    /// the background task can have ended with its runtime.
     pub(crate) async fn wait_for<T>(&self, find: impl Fn(LeaseState) -> Option<T>) -> T {
         let mut changes = self.view.changes();
         loop {

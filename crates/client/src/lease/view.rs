@@ -78,7 +78,8 @@ impl SharedView {
         self.settle(&mut view).may_act()
     }
 
-    /// Marks the lease as lost. If it was lost before, it keeps its first reason, which is returned.
+    /// Marks the lease as lost. If it was lost before, it keeps its first reason, which is
+    /// returned.
     pub(crate) fn lose(&self, reason: LostReason) -> Option<LostReason> {
         let mut view = self.view.lock();
         let earlier = self.settle(&mut view).remaining().err();

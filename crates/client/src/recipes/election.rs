@@ -133,9 +133,9 @@ impl Observer {
     /// current one.
     ///
     /// # Errors
-    /// * A fault, if the observer could not follow for the request timeout. The last leader may then
-    ///   be out of date. After an [outage](Error::is_outage), call again: the next success is the
-    ///   current leader, even if it has not changed.
+    /// * A fault, if the observer could not follow for the request timeout. The last leader may
+    ///   then be out of date. After an [outage](Error::is_outage), call again: the next success is
+    ///   the current leader, even if it has not changed.
     /// * A refusal, if the name is not valid, or this client may not inspect it.
     pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
