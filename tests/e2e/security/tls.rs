@@ -125,6 +125,10 @@ async fn strangers_are_refused_in_the_handshake() {
         let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
         client.get(get.clone()).await.map(drop)
     };
+    // This client leaves in the middle of its handshake.
+    let mut leaver = std::net::TcpStream::connect(cluster.address(0)).unwrap();
+    std::io::Write::write_all(&mut leaver, &[22, 3, 1, 0]).unwrap();
+    drop(leaver);
     ask(files.connector("ann")).await.unwrap();
     for stranger in ["foreign", "expired", "nameless"] {
         assert!(ask(files.connector(stranger)).await.is_err(), "{stranger}");
@@ -145,6 +149,7 @@ async fn strangers_are_refused_in_the_handshake() {
     wait_for("a line for each of them", || {
         (cluster.log(0).matches("audit: refused a connection").count() >= 5).then_some(())
     });
+    assert!(!cluster.log(0).contains("handshake eof"), "a client that leaves is not refused");
     // Honest clients are still served.
     status(&cluster, 0).await;
 }

@@ -57,6 +57,8 @@ pub(crate) async fn handshake(
     let accepted = acceptor.accept(limited).into_fallible().await;
     let mut stream = accepted.map_err(|(error, limited)| match limited.reader().limit() {
         0 => refuse(io::Error::other("the handshake is too long")),
+        // A client drops its other connections when one node has answered. That is no refusal.
+        _ if error.kind() != io::ErrorKind::InvalidData => error,
         _ => refuse(error),
     })?;
     let (limited, session) = stream.get_mut();
