@@ -154,15 +154,16 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
         last = String::from_utf8(output.stderr.clone()).unwrap();
         (code(&output) == 69 && !text(&output).contains("leader ")).then_some(())
     });
-    assert!(
-        last.contains("2 of 3 nodes do not answer") && last.contains("one more is needed"),
-        "{last}"
-    );
+    assert!(last.contains("2 of 3 nodes do not answer"), "{last}");
 
     // `acquire` prints the same advice twice: while it retries, and when it fails.
     let acquire = cluster.cli(&["acquire", "r", "--timeout", "6s"]).await;
     let said = String::from_utf8(acquire.stderr.clone()).unwrap();
-    assert_eq!((code(&acquire), said.matches("one more is needed").count()), (69, 2), "{said}");
+    assert_eq!(
+        (code(&acquire), said.matches("2 of 3 nodes do not answer").count()),
+        (69, 2),
+        "{said}"
+    );
     assert!(said.contains("still trying"), "{said}");
 }
 
@@ -195,12 +196,9 @@ async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
         (["status", "--endpoints", &slow, "--timeout=30s"], ["health", &slow, "--timeout=30s"]);
     let (status, health) = tokio::join!(cluster.cli(&status), cluster.cli(&health));
     assert_eq!((code(&status), code(&health)), (0, 0), "{status:?} {health:?}");
-    assert_eq!(
-        text(&status).matches("127.0.0.1:9 cannot be reached from here").count(),
-        2,
-        "{status:?}"
-    );
-    assert!(text(&status).contains("slow: the answer of node-"), "{status:?}");
+    assert_eq!(text(&status).matches("(up)").count(), 2, "{status:?}");
+    assert!(text(&status).contains("runs, but cannot be checked from here"), "{status:?}");
+    assert!(text(&status).contains("warning: the answer of node-"), "{status:?}");
 
     let hung = (cluster.wait_for_leader().await + 1) % 3;
     let quick = balancer(nodes(hung), std::time::Duration::ZERO).await;

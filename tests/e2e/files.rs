@@ -76,7 +76,7 @@ async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_c
     }
     let before = files(folder);
     for (subcommand, file) in
-        [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", ".")]
+        [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", "absent/")]
     {
         let output = backup(subcommand, file).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may")]
 
+mod backups;
 mod bench;
 mod command;
 mod daemons;

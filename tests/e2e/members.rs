@@ -221,7 +221,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
         (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
         (&["init", "--single", &new, &three], "--single is for one node"),
-        (&["init", "--single", &three], "cluster replace"),
+        (&["init", "--single", &three], "`leasehold status`"),
         (&["init", "--single", &one], "is not single"),
         (&["init", &new, &new], "the same node"),
         (&["init", &one, &foreign], "different clusters"),
@@ -379,7 +379,7 @@ async fn a_node_without_a_cluster_says_what_it_waits_for() {
         Some(cluster.log(new)).filter(|log| log.contains("belongs to no cluster yet"))
     });
     assert!(log.contains(&format!("leasehold cluster add {address}")), "{log}");
-    assert!(log.contains(&format!("leasehold cluster replace node-2 {address}")), "{log}");
+    assert!(log.contains("`leasehold cluster replace node-2`"), "{log}");
     assert!(!log.contains(&format!("found {address}")), "{log}");
     let client = Client::new(ClientConfig {
         endpoints: vec![address.clone()],
@@ -412,6 +412,29 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     let long = cluster.acquire(acquire("long", "ann", Duration::from_secs(60))).await.unwrap_err();
     assert!(long.message().contains("at most 47s"), "{long:?}");
     kept.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_logs_the_commands_that_apply_its_changed_cluster_section() {
+    let mut cluster = Cluster::start(1).await;
+    // The first key has its default, and the second cannot be lowered. `ttl_min` must change first.
+    let section = "\n[cluster]\nclaims_max = 2000000\nended_memory = '9s'\n\
+                   lock_delay_max = '90min'\nttl_max = '500ms'\nttl_min = '400ms'\n";
+    cluster.configure(0, |config| config + section);
+    for (start, count) in [3, 0].into_iter().enumerate() {
+        cluster.kill(0);
+        cluster.start_node(0);
+        let warning = wait_for("the warning", || {
+            let log = cluster.log(0);
+            log.lines().filter(|it| it.contains("ignores [cluster]")).nth(start).map(str::to_owned)
+        });
+        assert!(warning.contains("ended_memory is 1m, and not 9s: correct the"), "{warning}");
+        let commands = warning.split('`').filter_map(|it| it.strip_prefix("leasehold cluster "));
+        assert_eq!(commands.clone().count(), count, "{warning}");
+        for command in commands {
+            done(&cluster, &Vec::from_iter(command.split(' '))).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

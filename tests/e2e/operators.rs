@@ -3,6 +3,7 @@
 mod doctor;
 mod history;
 pub(crate) mod metrics;
+mod remedies;
 
 use leasehold_testkit::SmallDisk;
 use serde_json::Value;

@@ -59,7 +59,7 @@ const SUBCOMMANDS: [&str; 19] = [
     "cluster set ttl_max 1h",
     "cluster transfer-leader",
     "cluster remove node-1",
-    "cluster backup /dev/null/backup",
+    "cluster backup -",
     "data reset-mark r",
     "bench pair",
 ];
@@ -71,9 +71,10 @@ async fn no_command_uses_endpoints_of_two_clusters_or_of_another_than_the_named_
     let (own, other) = (id_of(&cluster, 0).await, init_alone(&cluster, stray, &[]).await);
     let (own_node, other_node) = (cluster.address(0), cluster.address(stray));
     for subcommand in SUBCOMMANDS {
-        assert_fails(&run(&cluster, subcommand).await, 1, &[&own, &other]);
+        let code = if subcommand == "status" { 69 } else { 1 };
+        assert_fails(&run(&cluster, subcommand).await, code, &[&own, &other]);
         let pinned = format!("--endpoints {other_node} --cluster-id {own} {subcommand}");
-        assert_fails(&run(&cluster, &pinned).await, 1, &[&own, &other]);
+        assert_fails(&run(&cluster, &pinned).await, code, &[&own, &other]);
     }
 
     // The job of `lock` has the id in its environment, so it can use its lease in spite of the
@@ -144,7 +145,7 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
     let settings =
         run(&cluster, &format!("--endpoints {} cluster set", cluster.address(stray))).await;
     assert!(text(&settings).contains("ttl_max = 1day"), "{settings:?}");
-    let status = run(&cluster, &format!("--endpoints {follower} status")).await;
+    let status = run(&cluster, &format!("--endpoints {follower} --output json status")).await;
     assert!(text(&status).contains(&format!("cluster {other} answers there")), "{status:?}");
 }
 
@@ -181,7 +182,8 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
 async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_held() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    init_alone(&cluster, node, &["--grace-period", "1h"]).await;
+    let id = init_alone(&cluster, node, &["--grace-period", "1h"]).await;
+    run(&cluster, &format!("--endpoints {} data adopt {id}", cluster.address(node))).await;
     for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output =
             run(&cluster, &format!("--endpoints {} {subcommand}", cluster.address(node))).await;

@@ -46,7 +46,7 @@ async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses
     run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
     let late = format!("data put job key late --token {old}");
     for line in [&late, "data get job key", "once other -- true", "data prune job", "status"] {
-        assert!(run(&cluster, 69, line).await.contains("Mount its volume"), "{line}");
+        assert!(run(&cluster, 69, line).await.contains("mount its volume"), "{line}");
     }
     assert!(run(&cluster, 0, &adopt).await.contains("holders must acquire again"));
     run(&cluster, 73, &late).await;
@@ -97,7 +97,7 @@ async fn status_fails_for_a_cluster_that_went_back_to_a_snapshot() {
 
     cluster.start_node(node);
     until(&cluster, node, |status| status.leader_id != 0).await;
-    assert!(run(&cluster, 1, &format!("{at} status")).await.contains("cluster restore"));
+    assert!(run(&cluster, 69, &format!("{at} status")).await.contains("cluster restore"));
     assert_eq!(acquire(&cluster, &format!("job {at}")).await, token);
     assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
 }

@@ -109,7 +109,8 @@ fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
         cluster replace n, cluster readdress @, cluster set, cluster transfer-leader, \
         cluster backup file, data get r k, data list r, data put r k v --token 1, \
         data append r k v --token 1, data delete r k --token 1, data fence r --token 1, \
-        data backup file, data adopt c, data reset-mark r, bench pair floor";
+        cluster backup --local -, data backup file, data adopt c, data reset-mark r, \
+        bench pair floor";
     let (folder, hung) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {
         let start = |subcommand: &str| {

@@ -27,5 +27,5 @@ fn a_store_among_the_endpoints_is_called_a_store() {
 fn a_lease_node_as_the_store_is_called_a_lease_node() {
     let said =
         with_a_cluster("\"$leasehold\" --store \"$LEASEHOLD_ENDPOINTS\" --timeout 5s data get r k");
-    assert!(said.contains("is the lease node node-1, not a store"), "{said}");
+    assert!(said.contains("is a lease node, not a store"), "{said}");
 }

@@ -1,17 +1,15 @@
-//! Explains why the nodes or the stores give no answer, by asking each address for its status.
+//! Explains why the nodes or the stores give no answer, with the checks of `leasehold status`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_admin::Error::WrongService;
-use leasehold_admin::{Admin, ServerKind};
+use leasehold_admin::{Admin, Inspector, ServerKind};
 use leasehold_client::types::Fault;
 use leasehold_client::{ClientConfig, Error};
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Warning, as_task, join};
+use crate::call::{Call, Warning, as_task};
 use crate::error::Failure;
 
 /// The longest wait for a status. It is short, because it delays an error.
@@ -23,10 +21,8 @@ const CHECK_GAP: Duration = Duration::from_secs(60);
 
 /// The servers of one client.
 pub(crate) struct Servers {
-    kind: ServerKind,
     addresses: Vec<String>,
-    is_encrypted: bool,
-    admin: Admin,
+    inspector: Inspector,
     pub(crate) timeout: Duration,
     /// When the latest diagnosis ended, and its result. Locked during a diagnosis.
     latest: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
@@ -36,11 +32,12 @@ pub(crate) struct Servers {
 impl Servers {
     pub(crate) fn new(kind: ServerKind, config: &ClientConfig) -> Arc<Self> {
         let request_timeout = config.request_timeout.min(STATUS_TIMEOUT_MAX);
+        let mut own = ClientConfig { request_timeout, ..config.clone() };
+        let stores =
+            if kind == ServerKind::Store { std::mem::take(&mut own.endpoints) } else { Vec::new() };
         Arc::new(Self {
-            kind,
             addresses: config.endpoints.clone(),
-            is_encrypted: config.connector.is_encrypted(),
-            admin: Admin::new(ClientConfig { request_timeout, ..config.clone() }),
+            inspector: Admin::new(own).inspector(&stores, |_| Vec::new()),
             timeout: config.request_timeout,
             latest: tokio::sync::Mutex::default(),
             next_check: Mutex::new(Instant::now()),
@@ -112,7 +109,7 @@ impl Servers {
         as_task(async move {
             let mut latest = servers.latest.lock().await;
             if latest.as_ref().is_none_or(|(ended, _)| ended.elapsed() > REUSE) {
-                let problem = servers.ask_all().await;
+                let problem = servers.find_outage().await;
                 *latest = Some((Instant::now(), problem));
             }
             latest.clone()?.1
@@ -120,46 +117,12 @@ impl Servers {
         .await
     }
 
-    async fn ask_all(self: &Arc<Self>) -> Option<String> {
-        let (mut tasks, mut causes) = (JoinSet::new(), Vec::new());
-        for address in self.addresses.clone() {
-            let servers = Arc::clone(self);
-            tasks.spawn(async move {
-                servers.ask(&address).await.map(|cause| format!("{address}: {cause}"))
-            });
-        }
-        while !tasks.is_empty() {
-            causes.push(join(&mut tasks).await?);
-        }
-        causes.sort();
-        let (server, argument) = match self.kind {
-            ServerKind::Node => ("lease node", "`endpoints`"),
-            ServerKind::Store => ("store", "`addresses`"),
-        };
-        let (causes, tls) = (causes.join("; "), ", `ca`, `cert`, `key`");
-        let tls = if self.is_encrypted { tls } else { "" };
-        Some(format!(
-            "no {server} serves: {causes}; check {argument}{tls} and that the servers run"
-        ))
-    }
-
-    /// Why this address is of no use, or `None` if its server works.
-    async fn ask(&self, address: &str) -> Option<String> {
-        Some(match (self.kind, self.admin.node_status(address).await) {
-            (ServerKind::Node, Ok(node)) if node.leader_id.is_some() => return None,
-            (ServerKind::Node, Ok(node)) if node.cluster_id.is_empty() => {
-                "it belongs to no cluster yet, see `leasehold cluster init`".into()
-            }
-            (ServerKind::Node, Ok(_)) => "it knows no leader, see `leasehold status`".into(),
-            (ServerKind::Node, Err(WrongService)) => {
-                "it is not a lease node, but perhaps a store".into()
-            }
-            (ServerKind::Store, Err(WrongService)) => return None,
-            (ServerKind::Store, Ok(_)) => "it is a lease node, not a store".into(),
-            // The library names the options of the command.
-            (_, Err(cause)) => (cause.to_string().replace("--ca", "`ca`"))
-                .replace("--cert", "`cert`")
-                .replace("--key", "`key`"),
-        })
+    async fn find_outage(&self) -> Option<String> {
+        let text = self.inspector.outage().await?.to_string();
+        // The findings name the options of the CLI.
+        let text = text.replace("check --endpoints", "check `endpoints`");
+        let text = text.replace("correct --endpoints", "correct `endpoints`");
+        let text = text.replace("--store", "`addresses`").replace("--ca", "`ca`");
+        Some(text.replace("--cert", "`cert`").replace("--key", "`key`"))
     }
 }

@@ -65,27 +65,27 @@ def test_a_store_with_grant_keys_accepts_the_proof_of_a_lease(secured):
 def test_a_wrong_tls_setting_is_named(cluster, secured):
     node, _, tls = secured
     plain = cluster.endpoints[0]
-    expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"{node}: the server seems to use TLS: pass `ca`")
+    expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"the server seems to use TLS ({node}); pass `ca`")
     expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), node, "`cert`", "`key`")
     expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "leave out `ca`")
 
 
 def test_each_wrong_address_is_named_with_its_cause(cluster, client, resource, folder):
     dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(folder).address
-    causes = [f"{dead}: connection refused", f"{cluster.store}: it is not a lease node", "`leasehold cluster init`"]
+    causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "belong to no cluster"]
     expect_error(lambda: Client([dead, cluster.store, empty], timeout=0.3).acquire(resource), *causes, "`endpoints`")
-    for address, cause in ((dead, "connection refused"), (node, "it is a lease node")):
+    for address, cause in ((dead, "connection refused"), (node, "it is a lease node, not a store")):
         with client.acquire(f"{resource}/{address}", ttl=300) as lease:
             fenced = Store(address, timeout=0.3).fenced(lease)
             for call in (lambda: fenced.put("key", "value"), lambda: fenced.get("key")):
-                expect_error(call, f"no store serves: {address}: {cause}", "`addresses`")
+                expect_error(call, f"the store does not answer: {cause} ({address})", "`addresses`")
 
 
 def test_an_endless_wait_logs_why_no_node_serves(start):
     dead = f"127.0.0.1:{free_port()}"
     program = start(f"Client('{dead}', timeout=1).acquire(resource, wait=math.inf)")
     wait_for(lambda: "still trying" in program.output(), "a warning", program, timeout=30)
-    assert f"no lease node serves: {dead}: " in program.output()
+    assert f"no lease node answers: connection refused ({dead})" in program.output()
 
 
 def test_the_waits_of_a_client_share_one_warning_and_only_in_an_outage(cluster, client, resource, caplog):
@@ -101,4 +101,4 @@ def test_the_waits_of_a_client_share_one_warning_and_only_in_an_outage(cluster, 
         asyncio.run(asyncio.wait_for(main(), 30))
     # A busy machine can delay the status of the nodes.
     [warning] = [message for message in caplog.messages if cluster.store in message or "no answer" not in message]
-    assert f"{cluster.store}: " in warning
+    assert f"not a lease node ({cluster.store})" in warning

@@ -84,6 +84,7 @@ rpcs! {
     "leasehold.admin.v1.DiagnosticsService": {
         DIAGNOSE = "Diagnose" AnyRight;
         HISTORY = "History" Prefix(Inspect);
+        RECORD_BACKUP = "RecordBackup" Server(Admin);
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);

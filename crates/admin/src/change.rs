@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::handle::{Admin, AdminService, bare};
 use crate::membership::{ClusterMembers, Membership, listing};
-use crate::node::{Contact, Member, NodeReport};
+use crate::node::{Contact, Member, NodeReport, straggler_wait};
 use crate::node_infos::NodeInfo;
 use crate::progress::{Progress, passing};
 
@@ -38,7 +38,8 @@ impl Admin {
         admin.change(list, &[], remove.as_slice(), progress).await
     }
 
-    /// Replaces a member by the node at `address`, or else by a new node at the member's address.
+    /// Replaces a member by the node at `address`, or else by a new node with the member's name or
+    /// address.
     pub async fn replace_member(
         &self,
         member: &str,
@@ -49,7 +50,10 @@ impl Admin {
         let (members, removed) = admin.named(&list, member).await?;
         let old = members.iter().find(|member| member.is_voter).or(members.first());
         let old = old.or(removed.first()).expect("`named` finds at least one node");
-        let address = address.unwrap_or(&old.client_address).to_owned();
+        let address = match address {
+            Some(address) => address.to_owned(),
+            None => admin.address_of_successor(old).await,
+        };
         let add = admin.new_nodes(&[address], progress).await?;
         // Another command may have replaced the member while this one waited for the new node.
         let list = admin.membership(progress).await?;
@@ -66,6 +70,18 @@ impl Admin {
             )));
         }
         Ok(after)
+    }
+
+    /// Also tries the endpoints, because the announced address may not work from this machine.
+    async fn address_of_successor(&self, old: &Member) -> String {
+        let wait = straggler_wait(self.timeout() / 10);
+        for address in [&old.client_address].into_iter().chain(&self.config.endpoints) {
+            let node = self.config.runtime.timeout(wait, self.node_status(address)).await;
+            if node.is_some_and(|node| node.is_ok_and(|node| node.name == old.name)) {
+                return address.clone();
+            }
+        }
+        old.client_address.clone()
     }
 
     /// Makes the member `to`, or any other one, the leader.

@@ -28,11 +28,6 @@ impl Admin {
         Ok(call.await?.settings.into_iter().collect())
     }
 
-    /// What a new cluster must know of this one, should all its disks be lost.
-    pub async fn backup(&self) -> Result<pb::BackupResponse, Error> {
-        self.ask(pb::BackupRequest {}, |mut to, it| async move { to.backup(it).await }).await
-    }
-
     /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` there
     /// is no lock-delay, and one that has begun ends. That needs the right `inspect`, too.
     pub async fn force_release(

@@ -12,6 +12,14 @@ pub enum Error {
     /// One server gave no useful answer. The text says why.
     #[error("{0}")]
     NoAnswer(String),
+    /// The TLS handshake with one server failed.
+    #[error("{problem}: {remedy}")]
+    Tls {
+        /// What is wrong.
+        problem: &'static str,
+        /// What to do.
+        remedy: &'static str,
+    },
     /// The server is not a lease node, but for example a store.
     #[error("not a lease node")]
     WrongService,
@@ -31,7 +39,7 @@ impl Error {
     pub fn reason_and_exit_code(&self) -> (&'static str, u8) {
         match self {
             Self::Request(error) => (error.reason(), error.exit_code()),
-            Self::NoAnswer(_) => ("NO_ANSWER", exit_code::UNAVAILABLE),
+            Self::NoAnswer(_) | Self::Tls { .. } => ("NO_ANSWER", exit_code::UNAVAILABLE),
             Self::WrongService => ("WRONG_SERVER", exit_code::OTHER),
             Self::NoProgress(_) => ("NO_PROGRESS", exit_code::UNAVAILABLE),
             Self::Usage(_) => ("USAGE", exit_code::USAGE),

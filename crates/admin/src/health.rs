@@ -45,10 +45,10 @@ impl Admin {
             }
             if kind == ServerKind::Node {
                 match self.contact_on(channel.clone()).await {
-                    Ok(mut node) => self.test_node(&mut node).await?,
+                    Ok(mut node) => _ = self.test_node(&mut node).await?,
                     // A client without any right cannot read the node's status.
-                    Err(_) => self.test_commit(channel).await?,
-                };
+                    Err(_) => _ = self.test_commit(channel).await?,
+                }
             }
             return Ok(kind);
         }

@@ -8,7 +8,6 @@ use leasehold_client::Error::Members;
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_types::MembersRefusal;
 
-use crate::diagnosis::MOVED;
 use crate::error::Error;
 use crate::handle::{Admin, AdminService, human};
 use crate::membership::{ClusterMembers, listing};
@@ -134,7 +133,11 @@ impl Admin {
                 } else if let Some(missing) = unlisted(cluster_id, &listed, &nodes)? {
                     Some(format!("waiting for {missing}"))
                 } else if is_cut_off {
-                    Some(format!("cluster {cluster_id} is initialised, but {MOVED}"))
+                    Some(format!(
+                        "cluster {cluster_id} is initialised, but its nodes have moved: run \
+                         `leasehold cluster readdress {}`",
+                        addresses.join(" ")
+                    ))
                 } else {
                     let list = self.at(addresses, cluster_id).membership(&mut progress).await?;
                     match unlisted(cluster_id, &list.members, &nodes)? {
@@ -260,19 +263,15 @@ fn unlisted(
 
 fn needs_grace_period(sign: &str) -> Error {
     Error::Usage(format!(
-        "{sign}, so clients may still hold leases that a new cluster would grant again. Check \
-         `leasehold status`. If the earlier cluster is lost for ever, empty the data directories \
-         of all its nodes, and run `leasehold cluster init` with --grace-period: the longest ttl \
-         of any client plus its lock-delay"
+        "{sign}, so clients may still hold leases that a new cluster would grant again. A new \
+         cluster needs --grace-period. Run `leasehold status`, which says what to do"
     ))
 }
 
 fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> Error {
     Error::Usage(format!(
-        "cluster {cluster_id} is initialised already, without {address}; its members are {}. If \
-         this node has lost its disk, run `leasehold cluster replace NAME {address}`; if it is \
-         new, run `leasehold cluster add {address}`. To give the cluster up, empty the data \
-         directories of all its nodes",
+        "cluster {cluster_id} is initialised already, without {address}; its members are {}. Run \
+         `leasehold status` with all nodes in --endpoints, which says what to do",
         listing(members)
     ))
 }

@@ -4,9 +4,9 @@
 //! Each operation can be interrupted and repeated: it completes what is left. A change of members
 //! succeeds only when a leader has confirmed it as committed.
 
+mod backup;
 mod change;
 mod cluster;
-mod diagnosis;
 mod error;
 mod handle;
 mod health;
@@ -21,16 +21,15 @@ mod store;
 mod unreachable;
 
 pub use change::Transfer;
-pub use diagnosis::{Diagnosis, Verdict};
 pub use error::Error;
 pub use handle::Admin;
 pub use health::ServerKind;
 pub use init::InitOptions;
 pub use inspector::Inspector;
+pub use inspector::clocks::Estimate;
 pub use inspector::findings::{Finding, Severity};
-pub use inspector::health::Health;
+pub use inspector::health::{Health, ServerHealth};
 pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
-pub use inspector::measurements::{Estimate, ServerHealth};
 pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
-pub use store::{Adoption, MarkReset, OldestLease, PruneResult, StoreMismatch};
+pub use store::{Adoption, MarkReset, OldestLease, PruneResult};

@@ -18,10 +18,8 @@ use crate::error::Error;
 use crate::handle::Admin;
 use crate::unreachable::silence;
 
-/// A disk or a link between nodes is named as slow from this time on, as in the logs of the nodes.
-const SLOW_US: u64 = 50_000;
 /// A node whose sync takes this long counts as failed.
-const HANGS_US: u64 = 5_000_000;
+pub(crate) const HANGS_US: u64 = 5_000_000;
 
 /// What a node does in its cluster. Shown in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,24 +150,6 @@ impl NodeReport {
         self.members.iter().filter(|member| member.is_voter)
     }
 
-    /// Names this node's disk and links if they are slow, with the measured times.
-    pub(crate) fn slowness(&self) -> impl Iterator<Item = String> {
-        let links = self.members.iter().filter_map(|Member { node_id, name, .. }| {
-            let took = self.round_trips_us.get(node_id)?;
-            Some((format!("the round trip from {} to {name}", self.name), *took))
-        });
-        let all =
-            [(format!("syncing the disk of {}", self.name), self.sync_us)].into_iter().chain(links);
-        all.filter(|(_, us)| *us >= SLOW_US)
-            .map(|(what, us)| format!("slow: {what} takes {}ms", us / 1_000))
-    }
-
-    /// The members that do not answer this node's calls.
-    pub(crate) fn cannot_call(&self) -> impl Iterator<Item = &Member> {
-        let others = self.members.iter().filter(|member| member.node_id != self.node_id);
-        others.filter(|member| !self.round_trips_us.contains_key(&member.node_id))
-    }
-
     /// Whether this node calls a member at another address than the member has now.
     pub(crate) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
         self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)
@@ -182,6 +162,14 @@ impl NodeReport {
 pub(crate) struct Contact {
     pub(crate) report: NodeReport,
     pub(crate) channel: Channel,
+}
+
+/// A commit through a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Commit {
+    pub(crate) took: Duration,
+    /// The last token of the cluster. `None` if the node lags behind this commit.
+    pub(crate) last_token: Option<u64>,
 }
 
 impl Admin {
@@ -215,19 +203,21 @@ impl Admin {
     }
 
     /// Commits an entry through a node, and checks that the node stores and applies entries itself.
-    /// Returns how long the commit took, and updates the report.
-    pub(crate) async fn test_node(&self, node: &mut Contact) -> Result<Duration, Error> {
+    /// Updates the report.
+    pub(crate) async fn test_node(&self, node: &mut Contact) -> Result<Commit, Error> {
         let before = node.report.applied_index;
         let committed = self.test_commit(node.channel.clone()).await;
-        let until = self.now() + straggler_wait(committed.clone().unwrap_or_default());
+        // A follower may first have to finish a slow fsync.
+        let until = self.now() + Duration::from_micros(HANGS_US);
         let why = loop {
             // Also after a failure, because the commit may have waited for an election.
             *node = self.contact_on(node.channel.clone()).await?;
-            let (took, report) = (committed.clone()?, &node.report);
+            let ((took, revision), report) = (committed.clone()?, &node.report);
             if report.sync_us >= HANGS_US {
                 break format!("its disk has not synced for {}s", report.sync_us / 1_000_000);
             } else if report.applied_index > before {
-                return Ok(took);
+                let last_token = (report.revision >= revision).then_some(report.last_token);
+                return Ok(Commit { took, last_token });
             } else if self.now() > until {
                 break format!("its own log stays at entry {before}");
             }
@@ -236,14 +226,16 @@ impl Admin {
         Err(Error::NoAnswer(why))
     }
 
-    /// Commits a log entry through the node on `channel`, and returns how long that took. The entry
-    /// renews a request id that no claim has, because that changes nothing and needs no right.
-    pub(crate) async fn test_commit(&self, channel: Channel) -> Result<Duration, Error> {
+    /// Commits a log entry through the node on `channel`, and returns how long that took and the
+    /// revision. The entry renews a request id that no claim has, because that changes nothing and
+    /// needs no right.
+    pub(crate) async fn test_commit(&self, channel: Channel) -> Result<(Duration, u64), Error> {
         let id = self.config.random.draw().to_vec();
         let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
         let began = self.now();
         let renewed = LeaseServiceClient::new(channel).renew(request).await;
-        renewed.map(|_| self.now() - began).map_err(|status| self.explain(&status))
+        let revision = renewed.map_err(|status| self.explain(&status))?.get_ref().revision;
+        Ok((self.now() - began, revision))
     }
 }
 

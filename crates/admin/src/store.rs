@@ -15,9 +15,6 @@ use crate::error::Error;
 use crate::handle::Admin;
 use crate::membership::ClusterMembers;
 
-/// A part of a backup may have several values of a megabyte.
-const MESSAGE_BYTES_MAX: usize = 8 << 20;
-
 /// The result of [`Admin::reset_mark`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MarkReset {
@@ -65,47 +62,6 @@ pub struct OldestLease {
     pub holder: String,
 }
 
-/// Why a store does not fit its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreMismatch {
-    /// A stable word for programs: `WRONG_CLUSTER` or `STORE_AHEAD`.
-    pub reason: &'static str,
-    /// What is wrong, as the rest of a sentence that begins with the store.
-    pub problem: String,
-    /// What to do.
-    pub remedy: String,
-}
-
-impl StoreMismatch {
-    /// Compares a bound store with a cluster. `last_token` must be read after `store`, because
-    /// the cluster can issue more tokens at any time.
-    pub fn find(store: &StoreStatus, cluster_id: &str, last_token: Option<u64>) -> Option<Self> {
-        let (own, known) = (&store.cluster_id, store.last_known_token());
-        if !own.is_empty() && own != cluster_id {
-            return Some(Self {
-                reason: "WRONG_CLUSTER",
-                problem: format!("belongs to cluster {own}, not to {cluster_id}"),
-                remedy: format!(
-                    "correct --store; if {own} is lost for ever, run `leasehold data adopt \
-                     {cluster_id}`"
-                ),
-            });
-        }
-        let last_token = last_token.filter(|last| known > *last)?;
-        Some(Self {
-            reason: "STORE_AHEAD",
-            problem: format!(
-                "knows token {known}, but the cluster has issued only those up to {last_token}"
-            ),
-            remedy:
-                "the nodes may have gone back to snapshots, and would grant tokens twice: stop \
-                     them, and make a new cluster with `leasehold cluster restore`. Only if you \
-                     know that the token was forged or mistyped, run `leasehold data reset-mark`"
-                    .to_owned(),
-        })
-    }
-}
-
 impl Admin {
     /// Fails if a cluster id is configured, and the store belongs to another cluster.
     pub async fn check_cluster_of(&self, store: &StoreClient) -> Result<(), Error> {
@@ -116,34 +72,6 @@ impl Admin {
         match store.status().await?.cluster_id {
             own if own.is_empty() || own == presented => Ok(()),
             cluster_id => Err(StoreRefusal::WrongCluster { presented, cluster_id }.into()),
-        }
-    }
-
-    /// Passes all values of the store to `write`, in parts. Returns the state of the store at the
-    /// moment of the backup.
-    pub async fn back_up_store<E: From<Error>>(
-        &self,
-        store: &StoreClient,
-        mut write: impl FnMut(&pb::BackupResponse) -> Result<(), E>,
-    ) -> Result<StoreStatus, E> {
-        self.check_cluster_of(store).await?;
-        let call =
-            ask_store(store, pb::BackupRequest {}, |mut to, it| async move { to.backup(it).await });
-        let (mut parts, mut progress, mut keys) = (call.await?, self.progress(), 0);
-        let timeout = self.timeout();
-        let late =
-            || format!("the store sent nothing for {timeout:?}; try again, or raise --timeout");
-        let early = || Error::Failed("the store ended the backup too early; try again".into());
-        loop {
-            let next =
-                self.in_time(parts.message()).await.ok_or_else(|| Error::NoAnswer(late()))?;
-            let part = next.map_err(Error::from)?.ok_or_else(early)?;
-            write(&part)?;
-            if let Some(end) = part.end {
-                return Ok(end.into());
-            }
-            keys += part.entries.len();
-            progress.report(format!("{keys} keys"));
         }
     }
 
@@ -292,6 +220,12 @@ async fn send_adopt(
     ask_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
 }
 
+/// The store's explanation, if its engine does not have a call.
+pub(crate) fn unsupported(status: &Status) -> Option<Error> {
+    (status.code() == Code::Unimplemented && !status.message().is_empty())
+        .then(|| Error::Failed(status.message().to_owned()))
+}
+
 /// Sends a request to any one of the stores.
 async fn ask_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
     store: &StoreClient,
@@ -299,14 +233,9 @@ async fn ask_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>
     send: impl Fn(StoreAdminServiceClient<Channel>, R) -> Fut,
 ) -> Result<T, Error> {
     let attempt = |channel: Channel| async {
-        let service = StoreAdminServiceClient::new(channel);
-        match send(service.max_decoding_message_size(MESSAGE_BYTES_MAX), request.clone()).await {
+        match send(StoreAdminServiceClient::new(channel), request.clone()).await {
             Ok(answer) => Ok(Ok(answer.into_inner())),
-            // The store says why its engine does not have this call.
-            Err(status) if status.code() == Code::Unimplemented && !status.message().is_empty() => {
-                Ok(Err(Error::Failed(status.message().to_owned())))
-            }
-            Err(status) => Err(status.into()),
+            Err(status) => unsupported(&status).map(Err).ok_or_else(|| status.into()),
         }
     };
     call_store(store, attempt).await?

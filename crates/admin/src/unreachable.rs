@@ -14,10 +14,20 @@ use crate::handle::{Admin, bare};
 type Cause<'a> = &'a (dyn std::error::Error + 'static);
 
 pub(crate) const NO_ANSWER: &str = "no answer";
+/// The remedy for a bad certificate.
+pub(crate) const RENEW: &str =
+    "replace the certificate and its key. A running process reads them again, so restart nothing";
+pub(crate) const EXPIRED: Error =
+    Error::Tls { problem: "the server's certificate in [tls] has expired", remedy: RENEW };
+
+/// Describes the DNS lookup of this address, if it is slow.
+pub(crate) fn slow_lookup(address: &str) -> Option<String> {
+    slow_look_up(&Address::new("address", bare(address)).ok()?)
+}
 
 /// The error for an address that has not answered in time. Names a slow look-up.
 pub(crate) fn silence(address: &str) -> Error {
-    let slowness = Address::new("address", bare(address)).ok().and_then(|it| slow_look_up(&it));
+    let slowness = slow_lookup(address);
     Error::NoAnswer(slowness.map_or_else(|| NO_ANSWER.into(), |it| format!("{NO_ANSWER}: {it}")))
 }
 
@@ -33,41 +43,44 @@ impl Admin {
             _ => innermost.map_or_else(|| status_text(status), ToString::to_string),
         };
         let is_encrypted = self.config.connector.is_encrypted();
-        let advice = causes().find_map(|cause| tls_advice(cause, is_encrypted));
-        Error::NoAnswer(advice.map(|advice| format!("{advice} ({text})")).unwrap_or(text))
+        causes().find_map(|cause| tls_error(cause, is_encrypted)).unwrap_or(Error::NoAnswer(text))
     }
 }
 
-fn tls_advice(cause: Cause<'_>, is_encrypted: bool) -> Option<&'static str> {
-    use CertificateError::{NotValidForName, NotValidForNameContext, UnknownIssuer};
+fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
+    use CertificateError as Bad;
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
+    let found = |problem, remedy| Some(Error::Tls { problem, remedy });
     if !is_encrypted {
         // HTTP/2 reads the server's TLS alert as the head of a huge frame.
         let is_alert = cause.downcast_ref::<h2::Error>()?.reason()? == h2::Reason::FRAME_SIZE_ERROR;
-        return is_alert.then_some("the server seems to use TLS: pass --ca");
+        return found("the server seems to use TLS", "pass --ca").filter(|_| is_alert);
     }
     let error = cause.downcast_ref::<io::Error>()?;
-    Some(match error.get_ref()?.downcast_ref() {
-        Some(InvalidCertificate(UnknownIssuer)) => {
-            "the server's certificate is from another CA than --ca"
+    match error.get_ref()?.downcast_ref() {
+        Some(InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature)) => found(
+            "the server's certificate is from another CA",
+            "correct --ca, or give the server a certificate from that CA",
+        ),
+        Some(InvalidCertificate(Bad::NotValidForName | Bad::NotValidForNameContext { .. })) => {
+            found(
+                "the server's certificate does not name this address",
+                "use an address that it names, or give the server a certificate for this one",
+            )
         }
-        Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
-            "the server's certificate does not name this address"
-        }
-        Some(InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        )) => "the server's certificate has ended: give the server a new one",
+        Some(InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. })) => Some(EXPIRED),
+        Some(InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. })) => found(
+            "the server's certificate is not valid yet",
+            "correct the clock of this machine, or give the server a valid certificate",
+        ),
         Some(InvalidMessage(_) | AlertReceived(AlertDescription::UnexpectedMessage)) => {
-            "the server does not use TLS: leave out --ca"
-        }
-        Some(AlertReceived(AlertDescription::CertificateRequired)) => {
-            "the server asks for a certificate: pass --cert and --key"
+            found("the server does not use TLS", "leave out --ca")
         }
         // HTTP/2 keeps only the kind of an error, and the alert for a client's certificate comes
         // after the handshake.
-        None if error.kind() == io::ErrorKind::InvalidData => {
-            "the server asks for a certificate that it accepts: pass --cert and --key"
+        Some(AlertReceived(_)) | None if error.kind() == io::ErrorKind::InvalidData => {
+            found("the server asks for a certificate that it accepts", "pass --cert and --key")
         }
-        _ => return None,
-    })
+        _ => None,
+    }
 }

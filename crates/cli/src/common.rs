@@ -11,10 +11,10 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the command has got its lease. From then on it runs long because of its job, not
-    /// because of the cluster.
+    /// Whether the command has got its lease, or has begun its transfer. From then on it runs long
+    /// because of its work, not because of an outage.
     #[arg(skip)]
-    pub(crate) has_acquired: Arc<AtomicBool>,
+    pub(crate) is_under_way: Arc<AtomicBool>,
 
     /// Addresses of one or more lease nodes; the client finds the leader from any of them
     #[arg(long, global = true, env = "LEASEHOLD_ENDPOINTS", value_name = "HOST:PORT,...")]

@@ -67,12 +67,15 @@ impl Common {
         self.client().map(|_| self.admin())
     }
 
-    /// Checks the endpoints and the addresses of the stores, which may be absent.
+    /// Checks the endpoints and the addresses of the stores. One of the two is enough.
     pub(crate) fn inspector(&self) -> Result<Inspector, Failure> {
         if !self.store.is_empty() {
             self.store_client("")?;
         }
-        Ok(self.cluster_admin()?.inspector(&self.store, leasehold_host::certificate_dates))
+        if self.store.is_empty() || !self.endpoints.is_empty() {
+            self.client()?;
+        }
+        Ok(self.admin().inspector(&self.store, leasehold_host::certificate_dates))
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {
@@ -84,11 +87,6 @@ impl Common {
             connector: connector(),
             ..ClientConfig::default()
         }
-    }
-
-    /// The first store, for commands that need only one.
-    pub(crate) fn first_store(&self) -> &str {
-        self.store.first().map_or("", String::as_str)
     }
 
     pub(crate) fn store_client(&self, cluster_id: &str) -> Result<StoreClient, Failure> {

@@ -1,8 +1,10 @@
 //! For the other crates of Leasehold: the CLI, the calls for operators, and the simulator. This
 //! module can change with any version.
 
+use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 pub use leasehold_net::{Channel, Runtime, Tokio};
-use leasehold_types::{ClusterId, Fault};
+use leasehold_types::{Address, ClusterId, Fault};
 
 use crate::error::Error;
 pub use crate::error::{outcome_unknown, unreadable};
@@ -12,6 +14,7 @@ use crate::lease::guard::LeaseGuard;
 pub use crate::lease::validity::{Validity, proven_until};
 pub use crate::random::Random;
 use crate::store::client::StoreClient;
+use crate::transport::channels::Link;
 use crate::transport::identity::Purpose;
 pub use crate::transport::identity::find_conflict;
 pub use crate::transport::pages::next_page;
@@ -33,6 +36,16 @@ pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
     // Stores with different databases are an error, because any of them can get the request.
     store.database_id().await?;
     store.retrier().call(None, |link| attempt(link.channel), Fault::surely_not_applied).await
+}
+
+/// The address of a store that answers, for a call that needs a connection of its own.
+pub async fn address_of_store(store: &StoreClient) -> Result<Address, Error> {
+    store.database_id().await?;
+    let attempt = |Link { address, channel, .. }| async {
+        StoreServiceClient::new(channel).status(StatusRequest { only_database_id: true }).await?;
+        Ok(address)
+    };
+    store.retrier().call(None, attempt, |_| true).await
 }
 
 /// The same client, for the tokens of this cluster.

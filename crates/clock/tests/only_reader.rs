@@ -40,7 +40,14 @@ fn the_time_of_day_is_only_shown_after_the_initialisation_of_a_cluster() {
     let readers = mentions("SystemTime");
     let is_initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
     assert!(matches!(&readers[..], [one] if is_initialisation(one)), "{readers:?}");
-    let for_people = ["/clock/src/", "/monitor/", "/history", "/inspector/", "/diagnostics.rs"];
+    let for_people = [
+        "/clock/src/",
+        "/monitor/",
+        "/history",
+        "/inspector/",
+        "/diagnostics.rs",
+        "/backup/target.rs",
+    ];
     for path in mentions("time_of_day_ms") {
         let path = path.display().to_string().replace('\\', "/");
         assert!(for_people.iter().any(|part| path.contains(part)), "{path}");

@@ -104,7 +104,8 @@ impl Context {
         reason
     }
 
-    pub(crate) fn identity(&self) -> (impl Display, impl tracing::Value) {
+    /// The principal and the address of the client, for an audit line.
+    pub fn identity(&self) -> (impl Display, impl tracing::Value) {
         (&self.call.principal, self.call.address.map(tracing::field::display))
     }
 

@@ -52,6 +52,7 @@ pub use monitor::scrape::{Histogram, Scrape, Timer};
 pub use monitor::{Daemon, DaemonKind, Monitor, MonitorError};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_files};
+pub use repeats::EVIDENCE;
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};
 pub use task::{TaskFailure, exit_on_panic, supervise};

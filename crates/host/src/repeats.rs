@@ -1,8 +1,8 @@
 //! A filter that counts repeated log lines instead of writing them all.
 //!
 //! Two lines count as repeated if they come from the same place in the source code and name the
-//! same peer or principal. In each time window, the first few are written. At the end of the
-//! window, one line says how many others were left out. Each window in which lines are left out is
+//! same peer, principal or prefix. In each time window, the first few are written. At its
+//! end, one line says how many others were left out. Each window in which lines are left out is
 //! followed by one of twice the length.
 //!
 //! The acts of operators ([`ACT`]) are never left out, because an audit needs each of them.
@@ -25,8 +25,12 @@ use tracing_subscriber::layer::Context;
 
 /// The name of all log lines about acts of operators.
 pub(crate) const ACT: &str = "act";
+/// The name of the log lines about lost leases and stale tokens. They are left out only in a flood,
+/// because no other record of these events survives a crash.
+pub const EVIDENCE: &str = "evidence";
 /// How many lines of one kind are written in one window.
 const LINES_MAX: u32 = 5;
+const EVIDENCE_LINES_MAX: u32 = 10_000;
 const WINDOW_MIN: Duration = Duration::from_secs(10);
 const WINDOW_MAX: Duration = Duration::from_secs(600);
 /// Peers that are counted separately, for each place in the source. All others share one count,
@@ -66,7 +70,8 @@ impl<S: Subscriber> Layer<S> for Repeats {
         // Done before the table is locked, because formatting a field may itself log a line.
         let mut line = Line::default();
         event.record(&mut line);
-        let kind = Kind { callsite: metadata.callsite(), peer: line.peer };
+        let lines_max = if metadata.name() == EVIDENCE { EVIDENCE_LINES_MAX } else { LINES_MAX };
+        let kind = Kind { callsite: metadata.callsite(), peer: line.peer, lines_max };
         let now = MachineClock.read().monotonic;
         self.0.lock().admit(kind, now, *metadata.level(), line.message)
     }
@@ -89,7 +94,7 @@ impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         match field.name() {
             "message" => self.message = format!("{value:?}"),
-            "principal" => {
+            "principal" | "prefix" => {
                 let mut hasher = DefaultHasher::new();
                 format!("{value:?}").hash(&mut hasher);
                 self.peer = Some(hasher.finish());
@@ -104,6 +109,7 @@ impl Visit for Line {
 struct Kind {
     callsite: callsite::Identifier,
     peer: Option<u64>,
+    lines_max: u32,
 }
 
 /// The current window of one kind of line.
@@ -136,6 +142,7 @@ impl Table {
             let others = self.0.keys().filter(|other| other.callsite == kind.callsite).count();
             kind.peer = kind.peer.filter(|_| others < PEERS_MAX);
         }
+        let lines_max = kind.lines_max;
         let window = self.0.entry(kind).or_insert_with(|| Window {
             since: now,
             length: WINDOW_MIN,
@@ -144,7 +151,7 @@ impl Table {
             level,
             message,
         });
-        let has_room = window.written < LINES_MAX;
+        let has_room = window.written < lines_max;
         if has_room {
             window.written += 1;
         } else {
@@ -197,7 +204,7 @@ mod tests {
 
     fn kind(peer: Option<u64>) -> Kind {
         static PLACE: Place = Place;
-        Kind { callsite: callsite::Identifier(&PLACE), peer }
+        Kind { callsite: callsite::Identifier(&PLACE), peer, lines_max: LINES_MAX }
     }
 
     fn written(table: &mut Table, kind: &Kind, at: Duration, lines: usize) -> usize {

@@ -12,8 +12,9 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 
-/// Capacity of the queue, in bytes. Lines that do not fit are lost.
-const QUEUED_BYTES_MAX: usize = 1 << 20;
+/// Capacity of the queue, in bytes. Lines that do not fit are lost. The lines of 10,000 leases that
+/// expire together fit.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
 
 /// How long a process that exits waits for its last lines to be written.
 const FLUSH_MAX: Duration = Duration::from_secs(1);

@@ -34,24 +34,35 @@ macro_rules! limits {
     )*};
 }
 
-/// Like `limits!`, and also defines [`NodeLimits`].
+/// Like `limits!`, and also defines [`NodeLimits`]. The rows after `=>` are not config keys.
 macro_rules! node_limits {
     ($($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal, $whose:ident,
-        $least:expr => $most:expr;)*) => {
+        $least:expr => $most:expr;)*
+     => $($(#[$fixed_about:meta])* $fixed_row:ident $fixed:ident = $fixed_value:expr,
+        $fixed_unit:literal, $fixed_whose:ident;)*) => {
+        limits! {
+            NODE_BUFFERS:
+            $($(#[$fixed_about])* $fixed_row $fixed = $fixed_value, $fixed_unit, $fixed_whose;)*
+        }
         limits! {
             NODE_SETTINGS: $($(#[$about])* $row $name = $value, $unit, $whose, $least => $most;)*
         }
 
-        /// The section `[limits]` of a node's config file.
+        /// The section `[limits]` of a node's config file, and the sizes of its buffers.
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct NodeLimits {
             $(#[doc = concat!("The value of [`", stringify!($row), "`].")] pub $name: usize,)*
+            $(
+                #[doc = concat!("[`", stringify!($fixed_row), "`]. Only tests change it.")]
+                #[serde(skip)]
+                pub $fixed: usize,
+            )*
         }
 
         impl Default for NodeLimits {
             fn default() -> Self {
-                Self { $($name: $value,)* }
+                Self { $($name: $value,)* $($fixed: $fixed_value,)* }
             }
         }
 
@@ -62,8 +73,14 @@ macro_rules! node_limits {
                     $row.with(self.$name)
                 }
             )*
+            $(
+                #[doc = concat!("[`", stringify!($fixed_row), "`] with the value of its field.")]
+                pub const fn $fixed(&self) -> Limit {
+                    $fixed_row.with(self.$fixed)
+                }
+            )*
 
-            /// Checks each value against its row.
+            /// Checks each setting against its row.
             ///
             /// # Errors
             /// [`BadField`] names the first value that is not allowed.
@@ -78,40 +95,40 @@ macro_rules! node_limits {
 // The settings of a node.
 node_limits! {
     CONNECTIONS connections_max = 10_000, "open connections", ALL, 1 => 1_000_000;
-    STREAMS_PER_CONNECTION streams_per_connection_max = 22_000,
-        "open calls on one connection", CALLER, 1 => 1_000_000;
-    /// A renewal of 5,000 request ids must fit.
-    MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER, 256 * KIB => 64 * MIB;
     WAITING_CALLS waiting_calls_max = 20_000, "waiting Acquire calls", ALL, 1 => MANY;
     SESSIONS sessions_max = 10_000, "open sessions", ALL, 1 => MANY;
-    /// Renewals do not count.
-    SESSION_ATTEMPTS session_attempts_max = 4_096,
-        "unanswered requests on one session", CALLER, 1 => MANY;
-    SESSION_RENEWALS session_renewals_max = 64,
-        "unanswered renewals on one session", CALLER, 1 => 10_000;
     WATCHES watches_max = 22_000, "open watches", ALL, 1 => MANY;
-    /// Above it, a client learns of a change with its next renewal.
-    SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL, 1 => MANY;
     /// Waiting Acquire calls, sessions and watches are each counted alone.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
     REQUESTS_PER_CLIENT requests_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
-    EVENTS_RETAINED events_retained_max = 100_000, "events for watches", ALL, 1 => 100_000_000;
     /// The prefixes have equal shares. Expired and forced leases have another 20th.
     HISTORY_RECORDS history_records_max = 200_000, "ended leases in the history", ALL, 0 => MANY;
-    BATCH_COMMANDS batch_commands_max = 4_096, "commands in one batch", ALL, 1 => 1_000_000;
+    // Fixed sizes. Tests make them small to fill the buffers.
+    =>
+    /// Renewals do not count.
+    SESSION_ATTEMPTS session_attempts_max = 4_096, "unanswered requests on one session", CALLER;
+    SESSION_RENEWALS session_renewals_max = 64, "unanswered renewals on one session", CALLER;
+    /// Above it, a client learns of a change with its next renewal.
+    SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL;
+    EVENTS_RETAINED events_retained_max = 100_000, "events for watches", ALL;
+    BATCH_COMMANDS batch_commands_max = 4_096, "commands in one batch", ALL;
     /// The largest command must fit: a renewal of 5,000 request ids.
-    BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL, 256 * KIB => MIB;
+    BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL;
     /// Four keep disk and network busy at the same time.
-    BATCHES_IN_FLIGHT batches_in_flight_max = 4, "batches in flight", ALL, 1 => 64;
+    BATCHES_IN_FLIGHT batches_in_flight_max = 4, "batches in flight", ALL;
     /// Renewals have a queue of their own, with the same limits.
-    QUEUE_COMMANDS queue_commands_max = 65_536, "queued commands", ALL, 1 => MANY;
-    QUEUE_BYTES queue_bytes_max = 16 * MIB, "bytes of queued commands", ALL, 256 * KIB => 1 << 30;
+    QUEUE_COMMANDS queue_commands_max = 65_536, "queued commands", ALL;
+    QUEUE_BYTES queue_bytes_max = 16 * MIB, "bytes of queued commands", ALL;
 }
 
 // The fixed limits of a node.
 limits! {
     OF_NODES:
+    STREAMS_PER_CONNECTION streams_per_connection_max = 22_000,
+        "open calls on one connection", CALLER;
+    /// A renewal of 5,000 request ids must fit.
+    MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER;
     /// Its value follows from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
@@ -135,7 +152,7 @@ limits! {
 limits! {
     OF_STORES:
     /// Small and large writes, of calls and of streams, each have a queue of this size.
-    STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
+    STORE_QUEUE queue_max = 4_096, "queued requests", ALL;
     /// It is needed because the store keeps a high-water mark for each resource.
     STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;
     /// 0: only the share of `resources_max`.

@@ -167,23 +167,9 @@ impl NodeConfig {
     /// [`BadField`] names the first invalid value.
     pub fn check(&self) -> Result<(), BadField> {
         self.settings.check().map_err(|bad| bad.inside("settings"))?;
-        self.limits.check()?;
         if self.snapshots.entries == 0 {
             return Err(BadField::new("snapshots.entries", "0", "1 or more"));
         }
         self.timing.check()
-    }
-}
-
-impl Limits {
-    /// Checks that a queue holds a whole batch. The table of `leasehold-limits` has the range of
-    /// each value that an operator can set.
-    pub fn check(&self) -> Result<(), BadField> {
-        let NodeLimits { queue_bytes_max, batch_bytes_max, .. } = self.configured;
-        if queue_bytes_max >= batch_bytes_max {
-            return Ok(());
-        }
-        let allowed = format!("{batch_bytes_max} or more");
-        Err(BadField::new("limits.queue_bytes_max", queue_bytes_max.to_string(), allowed))
     }
 }

@@ -61,6 +61,7 @@ pub use node::start::{Runtime, StartError};
 pub use offline::read_stopped;
 pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
+pub use peer::calls::LinkTest;
 pub use peer::latency::{LatencyReport, Measurements, PeerMeasurements};
 pub use peer::{grpc, transport};
 pub use propose::proposal::{Outcomes, Proposal};

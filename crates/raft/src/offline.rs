@@ -11,7 +11,7 @@ use openraft::entry::EntryPayload;
 use crate::library::types::{ClusterKey, Membership};
 use crate::log::recover;
 use crate::node::start::{StartError, misfit, storage};
-use crate::state_machine::initial_state;
+use crate::state_machine::apply_to_copy;
 use crate::state_machine::snapshot::SnapshotFile;
 
 /// The snapshot and the log lack the entries between them.
@@ -39,18 +39,9 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
         return Err(misfit(&EntriesMissing { purged: purged.index }));
     }
     for entry in log.range(applied.next_index()..) {
-        match &entry.payload {
-            EntryPayload::Blank => {}
-            EntryPayload::Membership(listed) => {
-                if state.is_none() {
-                    state = initial_state(listed).map_err(storage)?;
-                }
-                members = listed.clone();
-            }
-            EntryPayload::Normal(data) => {
-                let batch = data.decode().map_err(storage)?;
-                state.as_mut().map(|state: &mut LeaseState| state.apply_batch(&batch));
-            }
+        apply_to_copy(&mut state, entry).map_err(storage)?;
+        if let EntryPayload::Membership(listed) = &entry.payload {
+            members = listed.clone();
         }
     }
     Ok(ClusterKey::of(&members).map(|cluster| cluster.id.clone()).zip(state))

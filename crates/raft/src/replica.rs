@@ -112,7 +112,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         node: &Member,
         lane: Lane,
     ) -> Result<pb::IntroduceReply, PeerFault> {
-        let call = rpc::Introduce(pb::IntroduceRequest {});
+        let call = rpc::Introduce(pb::IntroduceRequest::default());
         self.peers.call(node, lane, call, self.timing.answer_max).await
     }
 

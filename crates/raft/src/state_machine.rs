@@ -31,6 +31,7 @@ use crate::library::types::{
     ClusterKey, Entry, EntryOutcomes, Leadership, LogData, LogId, Membership, SnapshotMeta,
     StoredMembership, Types,
 };
+use crate::log::store::LogReader;
 use crate::watched::Publisher;
 
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, Bytes>;
@@ -89,6 +90,18 @@ impl StateMachine {
     /// `None` until the cluster is initialised.
     pub(crate) fn state(&self) -> Option<&LeaseState> {
         self.state.as_ref()
+    }
+
+    /// See [`Node::state_at_end_of_log`](crate::Node::state_at_end_of_log).
+    pub(crate) fn state_at_end_of(&self, log: &LogReader) -> Option<LeaseState> {
+        let mut state = self.state.clone();
+        for entry in log.entries_from(self.applied.map_or(0, |applied| applied.index + 1)) {
+            let applied = apply_to_copy(&mut state, &entry);
+            applied
+                .inspect_err(|error| tracing::error!(?error, "a log entry is unreadable"))
+                .ok()?;
+        }
+        state
     }
 
     fn apply_entry(&mut self, entry: Entry, is_proposed_here: bool) -> io::Result<EntryOutcomes> {
@@ -272,6 +285,19 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder {
 /// list.
 pub(crate) fn initial_state(members: &Membership) -> Result<Option<LeaseState>, DecodeError> {
     ClusterKey::of(members).map(|cluster| LeaseState::restore(&cluster.initial_state)).transpose()
+}
+
+/// Applies an entry to a copy of the state, and publishes nothing.
+pub(crate) fn apply_to_copy(
+    state: &mut Option<LeaseState>,
+    entry: &Entry,
+) -> Result<(), DecodeError> {
+    match (&entry.payload, state.as_mut()) {
+        (EntryPayload::Membership(listed), None) => *state = initial_state(listed)?,
+        (EntryPayload::Normal(data), Some(state)) => drop(state.apply_batch(&data.decode()?)),
+        _ => {}
+    }
+    Ok(())
 }
 
 fn broken(error: impl std::error::Error) -> io::Error {

@@ -34,7 +34,7 @@ impl Daemon for Pipeline {
         if self.node.was_removed() {
             return Err("it was removed from its cluster".into());
         } else if status.members.iter().all(|member| member.node_id() != status.node_id) {
-            return Err("it belongs to no cluster: run `leasehold cluster init` or `add`".into());
+            return Err("it belongs to no cluster: run `leasehold status`".into());
         }
         let Some(leader) = status.leader.filter(|_| status.serving && status.has_quorum) else {
             return Err("it knows no leader with a majority".into());
@@ -67,6 +67,7 @@ impl Daemon for Pipeline {
     }
 
     async fn export(&self, scrape: &mut Scrape) {
+        self.monitor.export_last_backup(scrape);
         let (status, measured) = (self.node.status(), self.node.measurements());
         let leads = status.role == Role::Leader && status.serving;
         scrape.gauge("is_leader", "Whether this node leads, with a majority", leads.into());

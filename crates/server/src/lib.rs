@@ -36,10 +36,10 @@ mod waiting;
 
 pub use backup::backup_of_stopped;
 pub use client_threads::CLIENT_THREADS;
-pub use config::{Config, TimingSection};
+pub use config::{Config, TimingSection, WrittenSettings};
 pub use error::ServeError;
 pub use leasehold_host::{BadConfig, ConfigError, ConfigSources};
 pub use leasehold_limits::NodeLimits;
 pub use machine::{Listeners, Machine};
-pub use serve::{serve, serve_on, serve_with};
+pub use serve::{DRAIN_MAX, serve, serve_on, serve_with};
 pub use start::lease_service;

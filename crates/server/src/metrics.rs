@@ -14,7 +14,6 @@ use leasehold_raft::{AppliedBatch, Change, Member, Node};
 use leasehold_types::{Event, EventKind, LeaseTime, NodeId, Revision};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::info;
 
 use crate::history::{History, end_of_lease};
 
@@ -46,8 +45,7 @@ struct Counts {
     leaderless: (Duration, Option<Instant>),
 }
 
-/// Receives every change of the state and of the leader, for the metrics, the history and the
-/// audit.
+/// Receives every change of the state and of the leader, for the metrics and the history.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     node: Node,
@@ -185,14 +183,9 @@ fn count_on_leader(group: &mut Group, event: &Event) {
             group.grants += 1;
             group.waits.observe(lasted);
         }
-        (_, Some((token, end))) => {
+        (_, Some((_, end))) => {
             group.holds.observe(lasted);
             group.ends[end as usize - ClaimState::Released as usize] += 1;
-            if end == ClaimState::Expired {
-                let Event { resource, holder, details, .. } = event;
-                let (token, ttl_ms) = (token.get(), details.ttl_ms);
-                info!(target: "audit", %resource, %holder, token, ttl_ms, "a lease expired");
-            }
         }
         (EventKind::Ended { .. }, None) => group.ends[ENDS.len() - 1] += 1,
         _ => {}

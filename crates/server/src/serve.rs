@@ -12,6 +12,8 @@ use crate::error::ServeError;
 use crate::machine::{Listeners, Machine};
 use crate::start::{Running, start};
 
+/// How long a stopping node waits for the open calls of clients.
+pub const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How long a stopped node waits for its peers' open calls to end.
 const PEERS_DRAIN: Duration = Duration::from_secs(1);
 /// How long to wait for the shutdown of a failed node, which may never complete because of the
@@ -19,7 +21,7 @@ const PEERS_DRAIN: Duration = Duration::from_secs(1);
 const FAILED_STOPS: Duration = Duration::from_secs(2);
 
 /// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new
-/// requests, and waits up to `timing.drain` for the calls under way. Open streams end with an error
+/// requests, and waits up to [`DRAIN_MAX`] for the calls under way. Open streams end with an error
 /// status.
 ///
 /// A node that was removed from its cluster refuses all requests until `shutdown`. It does not end
@@ -91,7 +93,7 @@ fn run(
                 return Err(error);
             }
         }
-        running.stop(config.timing.drain).await;
+        running.stop().await;
         Ok(())
     })
 }
@@ -120,15 +122,15 @@ impl Running {
         }
     }
 
-    async fn stop(mut self, drain: Duration) {
+    async fn stop(mut self) {
         tracing::info!("stopping: handing leadership over");
         self.monitor.begin_stop();
         if !self.node.hand_over_leadership().await {
             tracing::warn!("leadership was not handed over in time");
         }
         self.stopping.token().cancel();
-        if !self.clients.drain(drain).await {
-            tracing::warn!(?drain, "some calls did not end within the drain time");
+        if !self.clients.drain(DRAIN_MAX).await {
+            tracing::warn!(drain = ?DRAIN_MAX, "some calls did not end within the drain time");
         }
         self.node.shutdown().await;
         self.peers.drain(PEERS_DRAIN).await;

@@ -9,7 +9,7 @@ use leasehold_host::{
     DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, TaskFailure,
     common_services, connections_within_files, supervise,
 };
-use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES};
+use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, STREAMS_PER_CONNECTION};
 use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -67,10 +67,10 @@ pub(crate) async fn start(
     let protection = Protection::load(access, keys, accepts_plain_text)?;
     let options = PortOptions {
         connections_max,
-        streams_per_connection_max: config.limits.streams_per_connection_max,
+        streams_per_connection_max: STREAMS_PER_CONNECTION.value,
         keepalive: config.timing.client_keepalive,
-        keepalive_timeout: config.timing.client_keepalive_timeout,
-        message_bytes_max: config.limits.message_bytes_max(),
+        keepalive_timeout: config.timing.client_keepalive,
+        message_bytes_max: MESSAGE_BYTES,
         members_only: false,
         access: protection.rules.clone(),
     };
@@ -94,6 +94,8 @@ pub(crate) async fn start(
     let mut tasks = JoinSet::new();
     tasks.spawn(supervise("ticks", monitor.watch_thread("consensus")));
     tasks.spawn_on(supervise("ticks", monitor.watch_thread("clients")), &threads.runtime);
+    let warning = config.written_settings.clone().warn_of_differences(node.clone());
+    tasks.spawn(warning.then(|()| std::future::pending()));
     let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
     // These two wake the tasks of clients, which is cheap on their own thread. The others must go
     // on during a flood of client messages.
@@ -245,6 +247,7 @@ fn pipeline(
         cluster_name: config.cluster_name.clone(),
         incarnation,
         settings: config.cluster.clone(),
+        written_settings: config.written_settings.clone(),
     });
     pipeline.monitor.attach(Arc::<Pipeline>::downgrade(&pipeline));
     (pipeline, background)

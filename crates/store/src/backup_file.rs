@@ -8,9 +8,7 @@
 //! them: the length of the message (u32, little-endian), the message, and its CRC-32C. The last
 //! part says how many entries there are.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
-use std::path::Path;
+use std::io::{self, Read};
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::{seal, unseal};
@@ -20,29 +18,10 @@ pub const HEAD: &[u8] = b"leasehold data backup 1\n";
 /// No part is longer, because a part ends after a megabyte, and a value has at most one.
 const PART_BYTES_MAX: usize = 4 << 20;
 
-/// Writes the parts of a backup to a file.
-#[derive(Debug)]
-pub struct BackupWriter<W>(W);
-
-impl<W: Write> BackupWriter<W> {
-    /// Begins the file.
-    pub fn new(mut file: W) -> io::Result<Self> {
-        file.write_all(HEAD)?;
-        Ok(Self(file))
-    }
-
-    /// Writes the next part, as the store has sent it.
-    pub fn write(&mut self, part: &pb::BackupResponse) -> io::Result<()> {
-        let sealed = seal(part);
-        let length = u32::try_from(sealed.len()).map_err(io::Error::other)?;
-        self.0.write_all(&length.to_le_bytes())?;
-        self.0.write_all(&sealed)
-    }
-
-    /// Writes what is still in memory.
-    pub fn finish(mut self) -> io::Result<()> {
-        self.0.flush()
-    }
+/// The bytes of one part in the file.
+pub fn encode_backup_part(part: &pb::BackupResponse) -> Vec<u8> {
+    let sealed = seal(part);
+    [&(sealed.len() as u32).to_le_bytes()[..], &sealed].concat()
 }
 
 /// Why a file cannot be read as a backup.
@@ -61,15 +40,15 @@ pub(crate) enum BadBackup {
 }
 
 /// Reads the parts of a backup from a file.
-pub(crate) struct BackupReader {
-    file: BufReader<File>,
+pub(crate) struct BackupReader<'a> {
+    file: &'a mut dyn Read,
     position: u64,
 }
 
-impl BackupReader {
-    pub(crate) fn open(path: &Path) -> Result<Self, BadBackup> {
-        let (mut file, mut head) = (BufReader::new(File::open(path)?), Vec::new());
-        (&mut file).take(HEAD.len() as u64).read_to_end(&mut head)?;
+impl<'a> BackupReader<'a> {
+    pub(crate) fn new(file: &'a mut dyn Read) -> Result<Self, BadBackup> {
+        let mut head = Vec::new();
+        file.take(HEAD.len() as u64).read_to_end(&mut head)?;
         match head == HEAD {
             true => Ok(Self { file, position: HEAD.len() as u64 }),
             false => Err(BadBackup::Foreign),

@@ -51,7 +51,7 @@ pub struct Config {
     pub resources_per_client_max: usize,
     /// The value of [`STORE_BYTES_PER_CLIENT`]. `None`: no limit.
     pub bytes_per_client_max: Option<usize>,
-    /// The value of [`STORE_QUEUE`].
+    /// The value of [`STORE_QUEUE`]. It is not a config key: only tests change it.
     pub queue_max: usize,
     /// Whether the store checks the whole database before it accepts requests.
     pub verify_on_open: bool,
@@ -140,7 +140,6 @@ struct RawConfig {
     resources_max: Option<usize>,
     resources_per_client_max: usize,
     bytes_per_client_max: usize,
-    queue_max: Option<usize>,
     verify_on_open: Option<bool>,
     runtime_threads: Option<usize>,
     access: Option<PathBuf>,
@@ -206,7 +205,6 @@ impl From<&Config> for RawConfig {
             resources_max: Some(config.resources_max),
             resources_per_client_max: config.resources_per_client_max,
             bytes_per_client_max: config.bytes_per_client_max.unwrap_or(0),
-            queue_max: Some(config.queue_max),
             verify_on_open: Some(config.verify_on_open),
             runtime_threads: Some(config.runtime_threads),
             access: config.access.clone(),
@@ -245,7 +243,7 @@ impl TryFrom<RawConfig> for Config {
             resources_max: limit(STORE_RESOURCES, raw.resources_max)?,
             resources_per_client_max: raw.resources_per_client_max,
             bytes_per_client_max: Some(bytes).filter(|bytes| *bytes > 0),
-            queue_max: limit(STORE_QUEUE, raw.queue_max)?,
+            queue_max: default.queue_max,
             verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
             runtime_threads: within("runtime_threads", threads, 1, 256)?,
             log: raw.log.checked(&default.log.filter)?,
@@ -281,7 +279,6 @@ mod tests {
             "resources_max",
             "resources_per_client_max",
             "bytes_per_client_max",
-            "queue_max",
             "verify_on_open",
             "runtime_threads",
             "format",
@@ -309,7 +306,6 @@ mod tests {
             resources_max = 2
             resources_per_client_max = 1
             bytes_per_client_max = 9
-            queue_max = 3
             verify_on_open = false
             runtime_threads = 1
             log = { format = "json", filter = "debug" }
@@ -325,7 +321,7 @@ mod tests {
             resources_max: 2,
             resources_per_client_max: 1,
             bytes_per_client_max: Some(9),
-            queue_max: 3,
+            queue_max: STORE_QUEUE.value,
             verify_on_open: false,
             runtime_threads: 1,
             access: None,
@@ -375,8 +371,6 @@ mod tests {
             ("listen = '127.0.0.1:70000'", "listen"),
             ("resources_max = 0", "resources_max"),
             ("resources_max = 1000000001", "resources_max"),
-            ("queue_max = 0", "queue_max"),
-            ("queue_max = 65537", "queue_max"),
             ("runtime_threads = 0", "runtime_threads"),
             ("runtime_threads = 257", "runtime_threads"),
             ("log = { filter = 'info,[=' }", "log.filter"),

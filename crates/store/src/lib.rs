@@ -37,7 +37,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use backup_file::{BackupWriter, HEAD as BACKUP_HEAD};
+pub use backup_file::{HEAD as BACKUP_HEAD, encode_backup_part};
 pub use config::{Config, EngineConfig};
 pub use engine::redb::open_error::OpenError;
 pub use engine::redb::restore::RestoreError;

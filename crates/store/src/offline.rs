@@ -1,5 +1,6 @@
 //! What operators do with the data directory of a stopped store.
 
+use std::io::Read;
 use std::path::Path;
 
 use leasehold_types::{ClusterId, FencingToken};
@@ -26,7 +27,7 @@ pub fn verify(config: &Config) -> Result<Counters, OpenError> {
 /// of the backup. Returns the number of keys.
 pub fn restore(
     config: &Config,
-    backup: &Path,
+    backup: &mut dyn Read,
     floor: FencingToken,
     cluster_id: Option<&ClusterId>,
 ) -> Result<u64, RestoreError> {

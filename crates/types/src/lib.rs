@@ -42,7 +42,9 @@ pub use names::{
     resource_of_slot, rule_covers,
 };
 pub use numbers::{FencingToken, HoldTime, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
-pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};
+pub use other_refusals::{
+    AccessRefusal, MembersRefusal, StoreRefusal, UNBOUND_REMEDY, WatchRefusal,
+};
 pub use refusal::{EndReason, HeldBy, Refusal};
 pub use store_requests::{
     CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, KEY_BYTES_MAX, MUTATIONS_MAX,

@@ -6,6 +6,11 @@ use alloc::string::String;
 use crate::limit_reached::LimitReached;
 use crate::table::{NEVER, SOON, table};
 
+/// What to do about an unbound store. The command that binds the store must follow.
+pub const UNBOUND_REMEDY: &str = "mount its volume, or restore a backup (`leasehold data \
+    restore`; in PostgreSQL, its own tools and then `leasehold.raise_floor`). If it has no data to \
+    recover, run";
+
 table! {
     /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,
     /// sequence) seen for the resource, was raised only where a variant says so.
@@ -54,9 +59,7 @@ table! {
             floor: u64,
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The store belongs to no cluster. It may have lost its marks, so it serves nothing.
-        #[error("this store is unbound: it is new, or has lost its data. Mount its volume, or \
-                 restore a backup (`leasehold data restore`; in PostgreSQL, its own tools and \
-                 then `leasehold.raise_floor`). If it has no data to recover, run \
+        #[error("this store is unbound: it is new, or has lost its data; {UNBOUND_REMEDY} \
                  `leasehold data adopt` with the id of the cluster")]
         Unbound
             => "UNBOUND", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, NEVER;

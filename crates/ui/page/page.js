@@ -190,7 +190,8 @@ async function call(path, body) {
   try {
     response = await fetch(`/api/${path}`, {
       method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), cache: 'no-store',
-      signal: AbortSignal.timeout(REQUEST_TIMEOUT),
+      // In an incident, several checks of the health can each wait for their timeout.
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT * (path === 'health' ? 3 : 1)),
     });
     answer = await response.json();
   } catch {
@@ -614,18 +615,16 @@ function verdict() {
   if (problems.health?.reason === 'UNREACHABLE') return ['failure', 'No connection.'];
   if (problems.health || isLockedOut()) return ['neutral', 'No access.'];
   if (!health) return ['neutral', 'Connecting…'];
-  if (!health.cluster_id) return ['failure', 'No member of a cluster answers.'];
-  if (!health.has_leader) return ['failure', 'No leader. The cluster grants no leases.'];
-  const counts = ['failure', 'warning']
-    .map(tone => [health.findings.filter(({ severity }) => severity === tone).length, tone])
-    .filter(([found]) => found);
-  const state = counts.map(([found, tone]) => count(found, tone)).join(' and ') || 'Healthy';
   const spare = health.spare_voters;
-  const reserve = spare === null ? '' : spare === 0 ? 'The cluster cannot lose a node.'
-    : health.findings.some(({ check }) => check === 'links') ? 'A broken link can stop an election.'
+  const detail = !health.cluster_id ? '' : !health.leader_id ? 'No leader commits.'
+    : health.verdict === 'down' ? '' : spare === 0 ? 'The cluster cannot lose a node.'
       : `The cluster survives the loss of ${spare === 1 ? 'one node' : `${spare} nodes`}.`;
-  return [counts[0]?.[1] ?? 'ok', `${state}. ${reserve}`];
+  const tone = { healthy: 'ok', degraded: 'warning', down: 'failure' }[health.verdict];
+  return [tone, `${sentence(health.verdict)} ${detail}`];
 }
+
+const toneOf = findings => (findings.some(({ severity }) => severity !== 'warning') ? 'failure'
+  : findings.length ? 'warning' : '');
 
 /** Without any right, all servers refuse the viewer. That says nothing about their health. */
 const isLockedOut = () => ['NOT_AUTHENTICATED', 'NOT_ALLOWED'].includes(problems.list?.reason)
@@ -634,9 +633,7 @@ const maySignIn = () => answers.health?.accepts_token && isSecureContext;
 
 function serverCard(server, allFindings) {
   const findings = allFindings.filter(finding => finding.server === server.name);
-  const toneOf = found => (found.some(({ severity }) => severity === 'failure') ? 'failure'
-    : found.length ? 'warning' : '');
-  const about = check => toneOf(findings.filter(finding => finding.check === check));
+  const about = check => toneOf(findings.filter(finding => finding.reason === check));
   const figure = (title, value, format, tone = '') =>
     value && html('div', html('dt', title), html(`dd.${tone}`, format(value)));
   /** A figure that is shown if `isUsual`, or if a finding is about it. */
@@ -646,7 +643,7 @@ function serverCard(server, allFindings) {
   const [isLeader, isStore] = [role === 'leader', server.kind === 'store'];
   const readiness = (title, good, bad) =>
     figure(title, unready ? bad : good, String, unready ? 'warning' : '');
-  const tone = error ? 'failure' : toneOf(findings) || (unready ? 'warning' : 'ok');
+  const tone = !server.up ? 'failure' : error ? 'warning' : toneOf(findings) || (unready ? 'warning' : 'ok');
   return html(`div.card.${problems.health ? 'outdated' : ''}`,
     html('h2.line', html(`i.dot.${tone}`), html('span.clip', name === address ? server.kind : name),
       (error || !isStore) && html(`span.tag.${isLeader ? 'leader' : error ? 'failure' : ''}`,
@@ -655,29 +652,29 @@ function serverCard(server, allFindings) {
     error ? html('p.dim.clip', { title: error }, sentence(error)) : html('dl',
       isStore ? readiness('Writes', 'accepted', 'refused')
         : isLeader ? figure('Term', server.term, String) : readiness('Log', 'in step', 'not ready'),
-      checked('sync', true, 'Sync p99', server.sync_p99_us, latency),
-      checked('round trip', !isLeader, 'Round trip', server.round_trip_us, latency),
-      checked('disk', isLeader || isStore, 'Disk free', server.disk_free_bytes, size),
-      checked('pause', false, 'Pause p99', server.pause_p99_us, latency),
-      checked('clock rate', false, 'Clock', server.clock_rate_ppm,
+      checked('SLOW_DISK', true, 'Sync p99', server.sync_p99_us, latency),
+      checked('SLOW_LINK', !isLeader, 'Round trip', server.round_trip_us, latency),
+      checked('DISK_LOW', isLeader || isStore, 'Disk free', server.disk_free_bytes, size),
+      checked('PAUSES', false, 'Pause p99', server.pause_p99_us, latency),
+      checked('CLOCK_RATE', false, 'Clock', server.clock_rate_ppm,
         ({ value }) => `${value > 0 ? '+' : ''}${number(Math.round(value))} ppm`),
-      checked('certificate', false, 'Certificate', server.certificate_left_ms,
+      checked('CERTIFICATE', false, 'Certificate', server.certificate_left_ms,
         ms => (ms > 0 ? `ends in ${span(ms)}` : 'has ended')),
-      !['pause', 'clock rate', 'certificate'].some(about)
+      !['PAUSES', 'CLOCK_RATE', 'CERTIFICATE'].some(about)
         && figure('Up', server.uptime_ms, ms => span(ms - ms % (ms < MINUTE ? SECOND : MINUTE)))));
 }
 
-/** Findings with the same limit and remedy share a row, because one cause often hits all nodes. */
+/** Findings with the same remedy share a row, because one cause often hits all nodes. */
 function findingRows(findings) {
-  const keyOf = ({ severity, check, limit, remedy }) => [severity, check, limit, remedy].join();
+  const keyOf = ({ severity, reason, remedy }) => [severity, reason, remedy].join();
   return [...new Set(findings.map(keyOf))].map(key => {
     const group = findings.filter(finding => keyOf(finding) === key);
-    const [{ severity, check, limit, remedy }] = group;
+    const [{ severity, reason, remedy }] = group;
     const servers = [...new Set(group.map(({ server }) => server || 'cluster'))];
-    return html(`div.finding.${severity}`,
-      html('div', html('b', `${severity}: ${check}`), html('p.dim', servers.join(', '))),
-      html('div', group.map(({ value }) => html('p', value))),
-      facts({ Limit: limit, Remedy: withCode(remedy) }));
+    return html(`div.finding.${toneOf(group)}`,
+      html('div', html('b', `${severity}: ${reason}`), html('p.dim', servers.join(', '))),
+      html('div', group.map(({ problem }) => html('p', problem))),
+      facts({ Remedy: withCode(remedy) }));
   });
 }
 

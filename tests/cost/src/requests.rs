@@ -4,7 +4,7 @@
 //! - The load comes in waves. The node is paused while all clients write, so it finds all requests
 //!   at once.
 //! - The node's threads share one processor, and a thread that is woken waits for the running one.
-//! - The data is in memory, and the node's timers are long.
+//! - The data is in memory, and the node's heartbeat and election timers are long.
 //! - Each round is counted alone, and the lower quartile is the result, because a disturbance
 //!   splits batches and so raises a count.
 
@@ -65,7 +65,7 @@ const METERS: [Meter; 3] = [
 
 const LONG_TIMERS: &str = r#"
     timing = { heartbeat = "10s", election_min = "30s", election_max = "1m" }
-    cluster = { ttl_min = "1h", stamp_interval = "10m" }
+    cluster = { ttl_min = "1h" }
 "#;
 
 /// Counts all figures in nodes of this `leasehold` program. Prints each as a line of

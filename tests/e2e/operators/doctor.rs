@@ -16,21 +16,19 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, date_
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Endpoint;
 
-use super::{done, json, move_store_to_small_disk, run, until_missed};
+use super::{json, move_store_to_small_disk, run, until_missed};
 use crate::harness::patient::{eventually, until, until_rejoined};
 use crate::harness::{Cluster, binary, text, wait_for};
 use crate::security::Files;
 
 const DOCTOR: [&str; 3] = ["--output", "json", "doctor"];
 
-/// Each finding as "severity (check) server: value".
+/// Each finding as "severity (reason) server: problem".
 fn findings(output: &Output) -> String {
     let line = |it: &serde_json::Value| {
-        let [severity, check, server, value, limit, remedy] =
-            ["severity", "check", "server", "value", "limit", "remedy"]
-                .map(|field| it[field].as_str().unwrap());
-        assert!(!value.is_empty() && !limit.is_empty() && !remedy.is_empty(), "{it}");
-        format!("{severity} ({check}) {server}: {value}\n")
+        let [severity, reason, server, problem] =
+            ["severity", "reason", "server", "problem"].map(|field| it[field].as_str().unwrap());
+        format!("{severity} ({reason}) {server}: {problem}\n")
     };
     json(&text(output))["findings"].as_array().unwrap().iter().map(line).collect()
 }
@@ -88,7 +86,7 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
     cluster.kill(0);
     cluster.kill(1);
     until(&cluster, 2, |status| status.round_trips_us.is_empty() && status.leader_id == 0).await;
-    let expected = ["failure (majority)", "failure (answer) node-1"];
+    let expected = ["down (MEMBER_MISSING) : 2 of 3 nodes do not answer: node-1"];
     let output = assert_finds(async || cluster.cli(&DOCTOR).await, &expected).await;
     assert_eq!(output.status.code(), Some(69));
 }
@@ -97,8 +95,8 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
 async fn another_cluster_than_the_pinned_one_is_not_taken_for_an_outage() {
     let cluster = Cluster::start(1).await;
     let pinned = [&["--cluster-id", "prod-0000000000000000"], &DOCTOR[..]].concat();
-    let output = assert_finds(async || cluster.cli(&pinned).await, &["failure (config)"]).await;
-    assert!(!findings(&output).contains("(majority)"), "{output:?}");
+    let output = assert_finds(async || cluster.cli(&pinned).await, &["down (OTHER_CLUSTER)"]).await;
+    assert!(!findings(&output).contains("(NO_COMMIT)"), "{output:?}");
 }
 
 #[tokio::test]
@@ -135,20 +133,20 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
 
     let doctor = async || cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
     let expected = [
-        "warning (certificate) node-1: ",
+        "warning (CERTIFICATE) node-1: ",
         "old.pem of node-1 does not name 127.0.0.1",
-        "the last certificate of the client dns:bob.example ends at",
+        "the certificate of the client dns:bob.example expires at",
         "the values of [timing] differ",
         "the access files differ",
         "the grant keys differ",
-        "node-1 signs its grants with",
+        "cannot verify the grants of node-1",
         "node-2 still uses the old",
-        "node-3 was paused for",
+        "warning (PAUSES) node-3",
         "uses 2 of 4 (claims_max)",
-        "request(s) of 127.0.0.1, the last one at",
+        "request(s) of 127.0.0.1 were refused until",
     ];
     let output = assert_finds(doctor, &expected).await;
-    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(output.status.code(), Some(69));
 }
 
 #[tokio::test]
@@ -156,20 +154,17 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
 async fn doctor_finds_a_disk_with_little_space() {
     let mut cluster = Cluster::start(1).await;
     let _disk = move_store_to_small_disk(&mut cluster).await;
-    let output = assert_finds(async || cluster.cli(&DOCTOR).await, &["failure (disk)"]).await;
+    let output = assert_finds(async || cluster.cli(&DOCTOR).await, &["degraded (DISK_LOW)"]).await;
     assert_eq!(output.status.code(), Some(1));
 }
 
 #[tokio::test]
-async fn doctor_finds_a_forged_token_and_wrong_addresses_of_stores() {
+async fn doctor_finds_wrong_addresses_of_stores() {
     let (own, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    done(&own, &format!("data put r k v --token {}", u64::MAX / 2)).await;
-    done(&other, "lock r -- leasehold data put r k v --timeout=1m").await;
     let stores =
         format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
     let doctor = async || own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
-    let expected =
-        ["has issued only those", "belongs to cluster test-", "a lease node, not a store"];
+    let expected = ["down (WRONG_DATABASE)", "a lease node, not a store"];
     let output = assert_finds(doctor, &expected).await;
     assert_eq!(output.status.code(), Some(69));
     assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);
@@ -190,7 +185,7 @@ impl Clock for FastClock {
     }
 }
 
-/// Cuts the link to one port, and delays all others, once the switch is on.
+/// Once the switch is on, delays all links, and loses large packets to one port.
 #[derive(Debug)]
 struct BadLinks(Arc<AtomicBool>, u16);
 
@@ -212,7 +207,7 @@ impl Connector for BadLinks {
             let send = async {
                 while let count @ 1.. = calls.read(&mut bytes).await? {
                     match is_on.load(Ordering::Relaxed) {
-                        true if is_cut => break,
+                        true if is_cut && count > 9_000 => std::future::pending().await,
                         true => tokio::time::sleep(Duration::from_millis(60)).await,
                         false => {}
                     }
@@ -303,19 +298,22 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     let has_noticed = async || {
         let round_trips =
             Vec::from_iter(cluster.nodes[1].status().await?.round_trips_us.into_values());
-        matches!(round_trips[..], [us] if us > 50_000).then_some(())
+        matches!(round_trips[..], [one, other] if one.min(other) > 50_000).then_some(())
     };
     eventually("the bad links", has_noticed).await;
     let expected = [
-        "failure (clock rate) node-1: the clock of node-1 runs",
-        "failure (time of day) node-1",
-        "warning (links) node-2: node-2 cannot call node-3",
-        "the round trip from node-2 to node-1 takes",
-        "failure (sync) node-3",
+        "down (CLOCK_RATE) node-1: the clock of node-1 runs",
+        "warning (TIME_OF_DAY) node-1",
+        "degraded (BROKEN_LINK) node-2: node-2 cannot call node-3",
+        "the round trip from node-2 to node-1 is",
+        "warning (SLOW_DISK) node-3",
     ];
     let doctor = async || run_against(&cluster, &DOCTOR.join(" ")).await;
     let found = findings(&assert_finds(doctor, &expected).await);
-    assert_eq!(found.matches("(clock rate)").count(), 1, "{found}");
+    assert_eq!(found.matches("(CLOCK_RATE)").count(), 1, "{found}");
+    is_on.store(false, Ordering::Relaxed);
+    let is_repaired = async || (!findings(&doctor().await).contains("BROKEN_LINK")).then_some(());
+    eventually("the repaired link", is_repaired).await;
     let history = async || {
         Some(text(&run_against(&cluster, "history r").await))
             .filter(|it| it.contains("(from node-") && !it.contains("not answered"))

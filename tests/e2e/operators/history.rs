@@ -55,6 +55,9 @@ async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_
         assert!(shown.contains(part), "{part}\n{shown}");
     }
     assert!(done(&cluster, "history job").await.contains("ended it: ticket-7"));
+    assert_eq!(all["gaps"], json("[]"), "a new cluster has missed nothing");
+    let shown = done(&cluster, "history --prefix jo").await;
+    assert!(shown.contains("\njob2 ") && shown.contains("a late write on job:"), "{shown}");
     let (code, shown) = run(&cluster, "history job --at 1h").await;
     assert!(code == 1 && shown.contains("by (unknown)"), "{shown}");
 
@@ -195,6 +198,27 @@ async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
     assert!(code == 1 && shown.contains("by (unknown)") && shown.contains("moved   ~"), "{shown}");
     let shown = done(&cluster, "history saved").await;
     assert!(shown.contains("The cluster was "), "the crash has not erased the leaders: {shown}");
+}
+
+#[tokio::test]
+async fn each_expiry_forced_release_and_late_write_is_in_the_logs() {
+    let cluster = Cluster::start(3).await;
+    // Of ordinary lines, the log keeps five.
+    let names = Vec::from_iter((0..8).map(|number| format!("r{number}")));
+    for name in &names {
+        let token = done(&cluster, &format!("acquire {name} --ttl 1h")).await;
+        done(&cluster, &format!("data fence {name} --token {token}")).await;
+        run(&cluster, &format!("--timeout=1m data fence {name} --token 1")).await;
+        done(&cluster, &format!("force-release {name} --token {token} --reason test")).await;
+        run(&cluster, &format!("--timeout=1m acquire {name} --ttl 2s")).await;
+    }
+    let of_nodes = cluster.nodes.iter().flat_map(|it| [(it, "lease expired"), (it, "by force")]);
+    for (server, what) in of_nodes.chain([(cluster.store(), "refused a stale token")]) {
+        for name in names.iter().map(|name| format!("resource={name} ")) {
+            let is_there = |line: &str| line.contains(what) && line.contains(&name);
+            eventually(what, async || server.log().lines().any(is_there).then_some(())).await;
+        }
+    }
 }
 
 #[tokio::test]

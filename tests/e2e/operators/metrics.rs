@@ -134,6 +134,8 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     observer.sees(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
     done(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
     observer.sees(&cluster, &["renewals_total{late=false} +"]).await;
+    done(&cluster, "cluster backup -").await;
+    observer.sees(&cluster, &["last_backup_timestamp_seconds +"]).await;
 
     let wait = ["lock", "jobs/nightly/a", "--wait=1h", "--", "true"];
     let mut waiter = cluster.command(&wait).spawn().unwrap();

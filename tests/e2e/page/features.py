@@ -188,7 +188,7 @@ class NoLeader(ClusterTest):
         self.browser.wait_for_text("#notices", "The cluster has no leader")
         self.assertIn("earlier released its lease", self.browser.text("#panel"))
         self.assertRegex(self.browser.text("#panel .holder"), r"(?s)later.*Outdated")
-        self.browser.wait_for_match("#findings", "Failure: majority.*1 of 3 voters answer.*Remedy")
+        self.browser.wait_for_match("#findings", "Down: MEMBER_MISSING.*2 of 3 nodes do not answer.*Remedy")
         self.assertEqual(self.browser.texts("#servers .tag").count("no answer"), 2)
 
 

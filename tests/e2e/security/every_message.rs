@@ -132,6 +132,7 @@ fn table(leases: &Leases) -> Vec<Row> {
         row(diagnostics, "History", history.encode_to_vec(), needs);
     }
     row(diagnostics, "Diagnose", Vec::new(), AnyRight);
+    row(diagnostics, "RecordBackup", Vec::new(), Admin);
 
     let (write, read) = (Rights(&["write"], "t/owned"), Rights(&["read", "write"], "t/owned"));
     let changed = |change: fn(&mut pb::Lease)| {

@@ -132,7 +132,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
             streams_per_connection_max: 10,
             keepalive: TIMEOUT,
             keepalive_timeout: TIMEOUT,
-            message_bytes_max: leasehold_server::NodeLimits::default().message_bytes_max(),
+            message_bytes_max: leasehold_limits::table::MESSAGE_BYTES,
             members_only: false,
             access: access.clone(),
         };

@@ -6,16 +6,21 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold_api::kind_from_wire;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState, HistoryRequest, HistoryResponse};
-use leasehold_client::internal::{find_conflict, unreadable};
+use leasehold_client::internal::unreadable;
 use leasehold_types::BadField;
 use serde::Serialize;
 
-use super::{Inspector, Service, Target};
+use super::Inspector;
+use super::survey::{Server, conflict};
 use crate::error::Error;
 use crate::handle::human;
+use crate::node::straggler_wait;
 use crate::unreachable::silence;
 
+/// A history with the longest names and notes has about 5 MB.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Answers whose times differ by more than this have different clocks.
 const CLOCKS_APART_MS: u64 = 5_000;
 /// A leader records its term a moment after its first grant at the latest.
@@ -95,42 +100,36 @@ impl Inspector {
     /// Reads the history. Needs the right `inspect`, and one node that answers.
     pub async fn history(&self, query: HistoryQuery) -> Result<History, Error> {
         query.clone().checked()?;
-        if self.known.lock().is_empty() {
-            self.diagnose_all().await;
+        let mut servers = self.known.lock().clone();
+        if servers.is_empty() {
+            servers = self.find_servers(straggler_wait(self.admin.timeout() / 10)).await;
         }
-        let targets = self.known.lock().clone();
-        let members = targets.iter().filter(|it| !it.cluster_id.is_empty());
-        let pinned = Some(&*self.admin.config.cluster_id).filter(|id| !id.is_empty());
-        if let Some(fault) =
-            find_conflict(pinned, members.map(|it| (&*it.address, &*it.cluster_id)))
-        {
-            return Err(fault.into());
-        }
-        let ask = |request: HistoryRequest| async move |mut to: Service| to.history(request).await;
+        conflict(&servers, &self.admin.config.cluster_id).map_or(Ok(()), Err)?;
         let brief = HistoryRequest { limit: 0, ..query.clone() };
-        let mut all = self.ask_all(targets, false, |to| ask(brief.clone())(to)).await;
-        for (target, answer) in &mut all {
-            if answer.as_ref().is_ok_and(|it| it.is_store != target.is_store) {
-                *answer = Err(target.wrong_kind());
-            }
+        let calls = Vec::from_iter(servers.iter().map(|it| self.history_of(it, brief.clone())));
+        let answers = self.gather(calls, |it| it.as_ref().is_ok_and(|it| !it.is_store)).await;
+        let mut all = Vec::new();
+        for (server, answer) in servers.iter().cloned().zip(answers) {
+            let answer = answer.unwrap_or_else(|| Err(silence(&server.address)));
+            all.push((server, answer));
         }
-        let answers = all.iter().filter_map(|(target, it)| Some((target, it.as_ref().ok()?)));
+        let answers = all.iter().filter_map(|(server, it)| Some((server, it.as_ref().ok()?)));
         let (stores, mut nodes): (Vec<_>, Vec<_>) =
-            answers.partition(|(target, _)| target.is_store);
+            answers.partition(|(server, _)| server.is_store);
         keep_right_clocks(&mut nodes, self.admin.config.clock.time_of_day_ms());
-        let errors = || all.iter().filter_map(|(target, it)| Some((target, it.as_ref().err()?)));
+        let errors = || all.iter().filter_map(|(server, it)| Some((server, it.as_ref().err()?)));
         let Some(source) = best_node(&nodes, &query) else {
-            let of_nodes = || errors().filter(|(target, _)| !target.is_store);
-            let refusal = of_nodes().find(|(_, error)| error.is_denial());
-            let each: Vec<_> =
-                of_nodes().map(|(it, why)| format!("{} ({why})", it.address)).collect();
-            let silent = Error::NoAnswer(format!("no lease node answers: {}", each.join(", ")));
-            return Err(refusal.map_or(silent, |(_, error)| error.clone()));
+            let of_nodes = || errors().filter(|(server, _)| !server.is_store).map(|it| it.1);
+            let denial = of_nodes().find(|error| error.is_denial()).cloned();
+            let outage = self.sum_up(&servers).findings.into_iter().next();
+            let outage = outage.filter(|_| servers.iter().all(|server| server.node.is_none()));
+            let why = outage.map_or("no lease node answers".into(), |found| found.to_string());
+            return Err(denial.unwrap_or(Error::NoAnswer(why)));
         };
-        let whole = self.admin.in_time(ask(query.clone())(self.service(&source.address)?)).await;
-        let whole = self.answer_of(whole.ok_or_else(|| silence(&source.address))?)?;
+        let whole = self.history_of(source, query.clone()).await?;
 
-        let now_ms = nodes.iter().find(|(it, _)| *it == source).map_or(0, |(_, it)| it.now_ms);
+        let now_ms =
+            nodes.iter().find(|(it, _)| std::ptr::eq(*it, source)).map_or(0, |(_, it)| it.now_ms);
         // The clocks of the servers can differ.
         let shifted =
             |of: &HistoryResponse, time_ms: u64| (time_ms + now_ms).saturating_sub(of.now_ms);
@@ -159,7 +158,7 @@ impl Inspector {
         let forced: Vec<_> = nodes.iter().flat_map(|(_, node)| &node.forced_releases).collect();
         let claims =
             whole.claims.into_iter().map(|claim| explained(claim, &leaders, &whole.slow, &forced));
-        let silent = errors().filter(|(target, _)| target.is_store);
+        let silent = errors().filter(|(server, _)| server.is_store);
         let silent = silent.map(|(it, why)| {
             format!("The store {} does not say which writes it has refused: {why}.", it.name)
         });
@@ -185,10 +184,26 @@ impl Inspector {
             leaders: leaders.into_iter().filter(|span| span.to_ms >= query.from_ms).collect(),
         })
     }
+
+    async fn history_of(
+        &self,
+        server: &Server,
+        query: HistoryQuery,
+    ) -> Result<HistoryResponse, Error> {
+        // The address of a silent member can lead to another node.
+        let is_unfit = |error: &Error| server.node_id.is_some() || *error == Error::WrongService;
+        if server.error.as_ref().is_some_and(is_unfit) {
+            return Err(Error::NoAnswer(server.why_silent()));
+        }
+        let channel =
+            server.channel.clone().map_or_else(|| self.admin.channel(&server.address), Ok);
+        let service = DiagnosticsServiceClient::new(channel?);
+        self.call(server, service.max_decoding_message_size(MESSAGE_BYTES_MAX).history(query)).await
+    }
 }
 
 /// Leaves out the nodes whose time of day is far from the median of all nodes and this machine.
-fn keep_right_clocks(nodes: &mut Vec<(&Target, &HistoryResponse)>, own_ms: u64) {
+fn keep_right_clocks(nodes: &mut Vec<(&Server, &HistoryResponse)>, own_ms: u64) {
     let mut times = Vec::from_iter(nodes.iter().map(|(_, node)| node.now_ms).chain([own_ms]));
     times.sort_unstable();
     let error_ms = |node: &HistoryResponse| node.now_ms.abs_diff(times[times.len() / 2]);
@@ -200,9 +215,9 @@ fn keep_right_clocks(nodes: &mut Vec<(&Target, &HistoryResponse)>, own_ms: u64) 
 /// longest part of it, because a node that catches up can only estimate times. Then a follower,
 /// because the leader has more work.
 fn best_node<'a>(
-    nodes: &[(&'a Target, &HistoryResponse)],
+    nodes: &[(&'a Server, &HistoryResponse)],
     query: &HistoryQuery,
-) -> Option<&'a Target> {
+) -> Option<&'a Server> {
     let asked = (query.from_ms, if query.to_ms == 0 { u64::MAX } else { query.to_ms });
     let idle_ms = |it: &HistoryResponse| it.now_ms.saturating_sub(it.until_ms);
     let seen_ms = |node: &HistoryResponse| -> u64 {
@@ -213,17 +228,17 @@ fn best_node<'a>(
     let members = || nodes.iter().map(|(_, node)| *node).filter(|node| !node.leaders.is_empty());
     let (least_idle_ms, most_seen_ms) =
         (members().map(idle_ms).min(), members().map(seen_ms).max());
-    let rank = |(target, node): &&(&Target, &HistoryResponse)| {
+    let rank = |(server, node): &&(&Server, &HistoryResponse)| {
         let is_behind =
             idle_ms(node) > least_idle_ms.unwrap_or(0) + BEHIND_MS && node.until_ms < asked.1;
         let missing = node.gaps.iter().filter(|gap| gap.leases_missing);
         let missing = missing.map(|gap| (gap.from_ms, gap.to_ms)).chain([(0, node.since_ms)]);
         let missing_ms: u64 = missing.map(|gap| overlap_ms(gap, asked)).sum();
         let unseen_ms = most_seen_ms.unwrap_or(0) - seen_ms(node);
-        let leads = node.leaders.last().is_some_and(|span| span.name == target.name);
+        let leads = node.leaders.last().is_some_and(|span| span.name == server.name);
         (node.leaders.is_empty(), is_behind, missing_ms / 10_000, unseen_ms / 1_000, leads)
     };
-    nodes.iter().min_by_key(rank).map(|(target, _)| *target)
+    nodes.iter().min_by_key(rank).map(|(server, _)| *server)
 }
 
 fn overlap_ms(one: (u64, u64), other: (u64, u64)) -> u64 {

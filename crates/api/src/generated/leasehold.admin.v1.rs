@@ -161,11 +161,23 @@ pub struct PingRequest {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingResponse {
     /// Whether the node is a member, and has answered at its address for other nodes.
     #[prost(bool, tag = "1")]
     pub answered: bool,
+    /// Why a new connection to the member has not carried a message of 64 KiB. Empty if it has.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// Whether this node refuses the member's answers, because the member runs on an old copy of its disk.
+    #[prost(bool, tag = "3")]
+    pub is_refused: bool,
+    /// The members that do not answer the probes of the called member.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The longest of the called member's last writes to its log, in microseconds.
+    #[prost(uint64, tag = "5")]
+    pub sync_us: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureRequest {
@@ -186,7 +198,11 @@ pub struct ConfigureResponse {
     >,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupRequest {}
+pub struct BackupRequest {
+    /// Answers from this node's own state, which can be out of date. That needs no quorum.
+    #[prost(bool, tag = "1")]
+    pub local: bool,
+}
 /// The leases are not part of a backup: after it, they may end, and others may hold the resources.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupResponse {
@@ -423,7 +439,7 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Readdress"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this node call another member. So a client can tell a dead member from one that it cannot reach.
+        /// Makes this node test its link to another member. So a client can also tell a dead member from one that it cannot reach.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
@@ -596,7 +612,7 @@ pub mod admin_service_server {
             tonic::Response<super::ReaddressResponse>,
             tonic::Status,
         >;
-        /// Makes this node call another member. So a client can tell a dead member from one that it cannot reach.
+        /// Makes this node test its link to another member. So a client can also tell a dead member from one that it cannot reach.
         async fn ping(
             &self,
             request: tonic::Request<super::PingRequest>,
@@ -1151,6 +1167,10 @@ pub mod admin_service_server {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordBackupRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordBackupResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiagnoseRequest {
     /// Asks only for `clock_raw_ns` and `time_ms`, so that the answer comes quickly.
     #[prost(bool, tag = "1")]
@@ -1225,6 +1245,28 @@ pub struct DiagnoseResponse {
     /// Empty unless the caller has the right `admin`, or `force` for all resources.
     #[prost(message, repeated, tag = "21")]
     pub client_certificates: ::prost::alloc::vec::Vec<Certificate>,
+    /// Only from a member: the keys that are written in its section \[cluster\]. Those that differ from the replicated settings
+    /// are in an order in which Configure accepts them.
+    #[prost(message, repeated, tag = "22")]
+    pub configured_settings: ::prost::alloc::vec::Vec<ConfiguredSetting>,
+    /// When the server was started. It tells the processes behind one address apart, so `only_clocks` includes it.
+    #[prost(uint64, tag = "23")]
+    pub started_ms: u64,
+}
+/// A setting of the cluster, with values as in the config.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfiguredSetting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The value in this node's config.
+    #[prost(string, tag = "2")]
+    pub configured: ::prost::alloc::string::String,
+    /// The value that the cluster uses.
+    #[prost(string, tag = "3")]
+    pub effective: ::prost::alloc::string::String,
+    /// Why the cluster cannot change to `configured`. Empty if it can.
+    #[prost(string, tag = "4")]
+    pub refusal: ::prost::alloc::string::String,
 }
 /// A file with certificates. The dates are those of the first certificate of a chain to end, or of the last CA to end.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1513,7 +1555,7 @@ pub mod diagnostics_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    /// `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
     #[derive(Debug, Clone)]
     pub struct DiagnosticsServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1648,6 +1690,36 @@ pub mod diagnostics_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Sets the metric `last_backup_timestamp_seconds`, because only the client knows that it has saved a backup. Needs `admin`.
+        pub async fn record_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.DiagnosticsService/RecordBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "leasehold.admin.v1.DiagnosticsService",
+                        "RecordBackup",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1677,8 +1749,16 @@ pub mod diagnostics_service_server {
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
+        /// Sets the metric `last_backup_timestamp_seconds`, because only the client knows that it has saved a backup. Needs `admin`.
+        async fn record_backup(
+            &self,
+            request: tonic::Request<super::RecordBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordBackupResponse>,
+            tonic::Status,
+        >;
     }
-    /// `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    /// `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
     #[derive(Debug)]
     pub struct DiagnosticsServiceServer<T> {
         inner: Arc<T>,
@@ -1830,6 +1910,52 @@ pub mod diagnostics_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.DiagnosticsService/RecordBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordBackupSvc<T: DiagnosticsService>(pub Arc<T>);
+                    impl<
+                        T: DiagnosticsService,
+                    > tonic::server::UnaryService<super::RecordBackupRequest>
+                    for RecordBackupSvc<T> {
+                        type Response = super::RecordBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DiagnosticsService>::record_backup(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordBackupSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

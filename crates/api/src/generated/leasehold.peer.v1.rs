@@ -94,8 +94,12 @@ pub struct Call {
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct IntroduceRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IntroduceRequest {
+    /// Ignored. It tests whether a link carries large packets.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub padding: ::prost::bytes::Bytes,
+}
 /// The receiver belongs to the sender's cluster or to none. Otherwise the call fails.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceReply {

@@ -1,4 +1,4 @@
-//! `leasehold certs`: makes certificates for trying TLS out.
+//! `leasehold certs`: makes a private CA and certificates for TLS.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::dev::certs;
 use crate::exit::{Exit, Failure};
 use crate::output::{print_line, say};
 
-/// Make certificates for trying TLS out
+/// Make a private CA and certificates for TLS
 ///
 /// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
 /// CA and a certificate for the members among each other (peer-ca, peer). Each has a NAME.pem and a
@@ -17,7 +17,7 @@ use crate::output::{print_line, say};
 /// It never replaces a file. Run it again with --client for more clients. To renew a certificate,
 /// delete its two files and run it again; for those of the servers, name all hosts.
 ///
-/// In production, use the CA of your organisation.
+/// Keep ca.key and peer-ca.key away from the servers. If your organisation has a CA, use that.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
-use leasehold_admin::{ClusterMembers, Error, InitOptions, Member, StoreMismatch, Transfer};
+use leasehold_admin::{ClusterMembers, Error, InitOptions, Member, Transfer};
 use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_types::{Address, BadField, StoreRefusal};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::backup::ClusterBackup;
+use crate::backup::{ClusterBackup, Output, TargetArgs};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, human, say};
@@ -66,13 +66,22 @@ enum Verb {
         #[command(flatten)]
         after: AfterArgs,
     },
-    /// Write to a file what a new cluster must know of this one, should all its disks be lost
+    /// Save what a new cluster must know of this one, should all its disks be lost
     ///
     /// The file has the settings, the next token, and the longest leases. Its size does not depend
     /// on the number of leases.
+    #[command(after_long_help = "\
+Examples:
+  leasehold cluster backup cluster.backup
+  leasehold cluster backup /var/backups/leasehold --keep 30
+  leasehold cluster backup --local - > survivor.backup    # the majority is lost")]
     Backup {
-        /// The file. An earlier backup of a cluster is replaced. Any other file is refused
-        file: PathBuf,
+        #[command(flatten)]
+        target: TargetArgs,
+        /// Ask the most advanced member in --endpoints for its own state. That needs no quorum, but
+        /// the newest leases and settings can be missing
+        #[arg(long)]
+        local: bool,
     },
     /// Initialise a new cluster in place of a lost one. All nodes must be up, with empty data
     /// directories
@@ -80,8 +89,12 @@ enum Verb {
     /// The new cluster has the settings of the lost one, and larger tokens. It has no leases,
     /// because nobody knows which of them were released after the backup. So --grace-period must be
     /// long enough for all of them to end.
+    #[command(after_long_help = "\
+Examples:
+  leasehold cluster restore cluster.backup a:7100 b:7100 c:7100 --grace-period 2m
+  leasehold cluster restore - a:7100 b:7100 c:7100 --grace-period 2m < cluster.backup")]
     Restore {
-        /// A file of `cluster backup`, or the data directory of a stopped node
+        /// A file of `cluster backup`, "-" for stdin, or the data directory of a stopped node
         backup: PathBuf,
         #[command(flatten)]
         nodes: FirstNodes,
@@ -108,7 +121,8 @@ enum Verb {
     Replace {
         /// The member's name or address, as `leasehold status` shows them, or its id
         member: String,
-        /// The new node's address for clients; without it, the address of the old member
+        /// The new node's address for clients; without it, the empty node in --endpoints that has
+        /// the member's name, or else the address of the old member
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         node: Option<String>,
     },
@@ -232,13 +246,10 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let bound = stores.iter().map(|it| it.bind(common, &nodes.nodes, &members));
             join_all(bound).await.into_iter().collect::<Result<(), _>>()?;
         }
-        Verb::Backup { file } => {
-            let backup = ClusterBackup::from(common.cluster_admin()?.backup().await?);
-            backup.write(file)?;
-            output.show(&backup)?;
-        }
+        Verb::Backup { target, local } => return back_up(common, target, *local).await,
         Verb::Restore { backup, nodes, after, holders_stopped } => {
-            let options = restored(&ClusterBackup::read(backup)?, after, *holders_stopped)?;
+            let backup = ClusterBackup::read(backup, common.timeout)?;
+            let options = restored(&backup, after, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
             say(&format!(
@@ -281,6 +292,18 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         }
     }
     Ok(Exit::Done)
+}
+
+async fn back_up(common: &Common, target: &TargetArgs, local: bool) -> Result<Exit, Failure> {
+    let admin = common.cluster_admin()?;
+    let write = async |output: &mut Output| {
+        let answer = if local { admin.local_backup().await } else { admin.backup().await };
+        let backup = ClusterBackup::from(answer?);
+        output.write(backup.encode()?.into()).await.map(|()| backup)
+    };
+    // A local backup can be out of date, so it must not silence the alert.
+    let record = async { if local { Ok(()) } else { admin.record_backup(None).await } };
+    target.save(common, &ClusterBackup::KIND, write, record).await
 }
 
 /// Prints `done` if the command has changed nothing.
@@ -347,8 +370,12 @@ impl<'a> NewStore<'a> {
                 true => say(&format!("leasehold: the store {address} is bound to the cluster")),
                 false => say(&format!("leasehold: {address}: {}", StoreRefusal::Unbound)),
             }
-        } else if let Some(found) = StoreMismatch::find(&status, id, None) {
-            say(&format!("leasehold: the store {address} {}; {}", found.problem, found.remedy));
+        } else if status.cluster_id != *id {
+            let (presented, cluster_id) = (id.clone(), status.cluster_id);
+            say(&format!(
+                "leasehold: {address}: {}",
+                StoreRefusal::WrongCluster { presented, cluster_id }
+            ));
         }
         Ok(())
     }

@@ -1,23 +1,24 @@
 //! `leasehold data`: reads and writes the store, and backs it up.
 
-use std::io::{BufWriter, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering;
 
 use leasehold_admin::{Adoption, MarkReset, OldestLease, PruneResult};
+use leasehold_client::internal::address_of_store;
 use leasehold_client::{Entry, Mutation, StoreClient, StoreStatus, WriteResult};
-use leasehold_store::{BACKUP_HEAD, BackupWriter, Config};
+use leasehold_store::{BACKUP_HEAD, Config, encode_backup_part};
 use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;
 
 use super::daemon::ConfigArgs;
-use crate::backup::{NewFile, cannot_write};
+use crate::backup::{Input, Kind, Output, TargetArgs};
 use crate::common::Common;
 use crate::connect;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::lock::environment::OuterLease;
 use crate::output::{Format, Show, print_bytes, say};
-use crate::signals;
 
 /// Read and write the fenced store
 ///
@@ -54,6 +55,13 @@ pub(crate) struct DataArgs {
     verb: DataVerb,
 }
 
+impl DataArgs {
+    /// A restore calls only the cluster, because its store does not run yet.
+    pub(crate) fn is_restore(&self) -> bool {
+        matches!(self.verb, DataVerb::Restore { .. })
+    }
+}
+
 #[derive(Debug, clap::Subcommand)]
 enum DataVerb {
     /// Set a value. Text: no output. JSON: resource, token, sequence, revision (the key's new
@@ -70,20 +78,28 @@ enum DataVerb {
     Append(ValueArgs),
     /// Write nothing, but make the store refuse smaller tokens from now on
     Fence(FenceArgs),
-    /// Write all values of the store to a file, while it runs. Text: what is in the file. JSON:
-    /// keys, highest_token, cluster_id
-    Backup {
-        /// The file. An earlier backup of a store is replaced when the new one is complete. Any
-        /// other file is refused
-        file: PathBuf,
-    },
+    /// Save all values of the store, while it runs
+    ///
+    /// The transfer may take any time. It fails if the store sends nothing for --timeout. Text:
+    /// what is in the backup. JSON: keys, highest_token, cluster_id
+    #[command(after_long_help = "\
+Examples:
+  leasehold data backup store.backup
+  leasehold data backup /var/backups/leasehold --keep 30
+  leasehold data backup - | gzip > store.backup.gz")]
+    Backup(TargetArgs),
     /// Make a new store from a backup. Run this where the store will run, before it is started
     ///
     /// The config is that of the new store, and its data directory must have no bound store. Writes
     /// after the backup are lost. So the new store refuses all tokens that were issued before now,
-    /// also those of present holders. JSON: keys
+    /// also those of present holders. Stop the old store first, because it could accept newer
+    /// tokens. JSON: keys
+    #[command(after_long_help = "\
+Examples:
+  leasehold data restore store.backup --config /etc/leasehold/store.toml
+  gunzip < store.backup.gz | leasehold data restore - --config /etc/leasehold/store.toml")]
     Restore {
-        /// A file of `data backup`
+        /// A file of `data backup`, or "-" for stdin, which may pause for 30 times --timeout
         file: PathBuf,
         #[command(flatten)]
         config: ConfigArgs,
@@ -279,17 +295,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataVerb::Fence(fence) => store.write(&fence.resource, &fence.write, None).await,
         DataVerb::Get(get) => store.get(get).await,
         DataVerb::List(list) => store.list(list).await,
-        DataVerb::Backup { file } => {
-            // The signals are caught, so that an interrupted backup deletes its unfinished file.
-            let mut signals = signals::ending().map_err(Failure::because)?;
-            let end = tokio::select! {
-                end = back_up(common, file) => end?,
-                signal = signals.next() => return Ok(Exit::signalled(signal.as_raw())),
-            };
-            let StoreStatus { keys, highest_token, cluster_id, .. } = end;
-            common.output.show(&Saved { keys, highest_token, cluster_id })?;
-            Ok(Exit::Done)
-        }
+        DataVerb::Backup(target) => back_up(common, target).await,
         DataVerb::Restore { file, config, floor } => {
             let keys = restore(common, config, file, *floor).await?;
             common.output.show(&Restored { keys })?;
@@ -325,15 +331,23 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
     }
 }
 
-async fn back_up(common: &Common, file: &Path) -> Result<StoreStatus, Failure> {
-    let store = common.store_client("")?;
-    let new = NewFile::create(file, |start| start.starts_with(BACKUP_HEAD))?;
-    let at_file = |error: std::io::Error| cannot_write(file, &error);
-    let mut writer = BackupWriter::new(BufWriter::new(&new.file)).map_err(at_file)?;
-    let end =
-        common.admin().back_up_store(&store, |part| writer.write(part).map_err(at_file)).await?;
-    writer.finish().map_err(at_file)?;
-    new.finish().map(|()| end)
+async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit, Failure> {
+    let kind = Kind { name: "store", is_binary: true, is_backup: |it| it.starts_with(BACKUP_HEAD) };
+    let (admin, store) = (common.admin(), common.store_client("")?);
+    let write = async |output: &mut Output| {
+        admin.check_cluster_of(&store).await?;
+        let address = address_of_store(&store).await?;
+        // From here on the transfer has its own time limit, and a long one needs no explanation.
+        common.is_under_way.store(true, Ordering::Relaxed);
+        // The head goes with the first part, so that a refused backup prints nothing.
+        let mut head = BACKUP_HEAD;
+        let end = admin.back_up_store(address.as_str(), async |part| {
+            output.write([std::mem::take(&mut head), &encode_backup_part(part)].concat()).await
+        });
+        let StoreStatus { keys, highest_token, cluster_id, .. } = end.await?;
+        Ok(Saved { keys, highest_token, cluster_id })
+    };
+    target.save(common, &kind, write, admin.record_backup(Some(&store))).await
 }
 
 /// Makes a store from a backup, while no store runs in its data directory. Returns the number of
@@ -345,6 +359,7 @@ async fn restore(
     floor: Option<u64>,
 ) -> Result<u64, Failure> {
     let config = config.load(Config::load)?;
+    let mut input = Input::open(file, common.timeout)?;
     let (floor, cluster_id) = match floor {
         Some(floor) => {
             (floor, ClusterId::if_told(&common.cluster_id)?.or(config.cluster_id.clone()))
@@ -354,7 +369,7 @@ async fn restore(
             (cluster.next_token, Some(ClusterId::new(&cluster.cluster_id)?))
         }
     };
-    leasehold_store::restore(&config, file, connect::token(floor)?, cluster_id.as_ref())
+    leasehold_store::restore(&config, &mut input, connect::token(floor)?, cluster_id.as_ref())
         .map_err(Failure::because)
 }
 

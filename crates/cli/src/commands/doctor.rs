@@ -1,20 +1,25 @@
-//! `leasehold doctor`: checks a cluster and its stores, and says what to do.
+//! `leasehold doctor`: the long view of the health of a cluster and its stores.
 
-use leasehold_admin::{Finding, Health, ServerHealth, Severity};
-use serde::Serialize;
+use std::time::Duration;
 
+use leasehold_admin::{Finding, Health, ServerHealth};
+
+use super::status::conclude;
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, aligned};
+use crate::output::{Format, aligned, say};
+
+/// The time over which the rates of the clocks are compared.
+const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Check links, clocks, disks, certificates, configs and limits
 ///
-/// Asks the nodes in --endpoints, the other members of their cluster, and the stores in --store.
-/// Takes ten seconds, to compare the rates of the clocks. Changes nothing, and needs any one right.
+/// Runs the same checks as `status`, and has the same exit codes: 0 for healthy, 1 for degraded, 69
+/// for down. Unless the cluster is down, it takes ten seconds, to compare the rates of the clocks
+/// more precisely. Changes nothing, and needs any one right.
 ///
-/// Text: the measurements, then each finding with its value, its limit and its remedy. JSON: one
-/// object with the lists servers and findings. Exits with 0 if there are only warnings, with 69 if
-/// the cluster cannot commit or a store cannot write, and with 1 for any other failure.
+/// Text: the measurements, then each finding with its remedy. JSON: one object with verdict, and
+/// the lists servers and findings.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -22,9 +27,6 @@ Examples:
   leasehold doctor --endpoints 10.0.0.1:7100 --store 10.0.0.9:7300
   leasehold --output json doctor | jq '.findings[]'")]
 pub(crate) struct DoctorArgs {}
-
-#[derive(Debug, Serialize)]
-struct Report(Health);
 
 const HEADER: &str =
     "SERVER\tROLE\tVERSION\tSYNC P99\tPAUSE P99\tROUND TRIP\tCLOCK RATE\tDISK FREE\tCERTIFICATE";
@@ -52,27 +54,24 @@ fn row(server: &ServerHealth) -> String {
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).join("\t")
 }
 
-impl Show for Report {
-    fn text(&self) -> String {
-        let Health { servers, findings, .. } = &self.0;
-        let table = aligned([HEADER.to_owned()].into_iter().chain(servers.iter().map(row)));
-        let paragraphs =
-            findings.iter().map(|Finding { severity, check, value, limit, remedy, .. }| {
-                let severity = if *severity == Severity::Failure { "FAILURE" } else { "warning" };
-                format!("{severity} ({check}): {value}\n  limit:  {limit}\n  remedy: {remedy}")
-            });
-        let passed = findings.is_empty().then(|| "All checks have passed.".to_owned());
-        [table].into_iter().chain(paragraphs).chain(passed).collect::<Vec<_>>().join("\n\n")
-    }
+fn text(Health { verdict, servers, findings, .. }: &Health) -> String {
+    let table = aligned([HEADER.to_owned()].into_iter().chain(servers.iter().map(row)));
+    let findings = findings.iter().map(|Finding { severity, reason, problem, remedy, .. }| {
+        format!("{severity:?} ({reason}): {problem}\n  remedy: {remedy}")
+    });
+    let paragraphs = [table, format!("verdict  {verdict}")].into_iter().chain(findings);
+    Vec::from_iter(paragraphs).join("\n\n")
 }
 
 pub(crate) async fn run(common: &Common, _args: &DoctorArgs) -> Result<Exit, Failure> {
-    let mut health = common.inspector()?.doctor().await;
-    if let Some(denial) = health.denial.take() {
-        return Err(denial.into());
+    let (inspector, clocks_run) = (common.inspector()?, tokio::time::sleep(INTERVAL));
+    let (mut health, is_json) = (inspector.health().await, common.output == Format::Json);
+    if health.verdict != "down" {
+        if !is_json {
+            say(&format!("leasehold: comparing the clocks for {INTERVAL:?}"));
+        }
+        clocks_run.await;
+        health = inspector.health().await;
     }
-    let worst = health.findings.iter().rev().max_by_key(|finding| finding.exit_code());
-    let failure = worst.map(|it| Failure::new(it.exit_code(), "CHECK_FAILED", &it.value));
-    common.output.show(&Report(health))?;
-    failure.filter(|failure| failure.code != 0).map_or(Ok(Exit::Done), Err)
+    conclude(&health, if is_json { |health| serde_json::json!(health).to_string() } else { text })
 }

@@ -17,7 +17,7 @@ const DAY_MS: u64 = 86_400_000;
 ///
 /// Shows the last leases, each with its holder, its grant, its last renewal and its end. Also shows
 /// the times without a leader, and the late writes that the store in --store has refused. Needs the
-/// right `inspect` and one node that answers, but no leader. The last line says how far back the
+/// right `inspect` and one node that answers, but no leader. The last lines say how far back the
 /// history reaches. All times are in UTC. A time with ~ is an estimate, which can be too late.
 ///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
@@ -26,13 +26,18 @@ const DAY_MS: u64 = 86_400_000;
 #[command(after_long_help = "\
 Examples:
   leasehold history jobs/nightly
+  leasehold history jobs/
+  leasehold history --prefix order-
   leasehold history jobs/nightly --at 03:12
   leasehold history jobs/nightly --at '2026-12-28 04:12:30+01:00'
   leasehold history jobs/nightly --at '10m ago'
   leasehold --output json history jobs/nightly | jq '.claims[] | select(.state == \"expired\")'")]
 pub(crate) struct HistoryArgs {
-    /// Name of the resource
+    /// Name of the resource, or a prefix that ends with /
     name: String,
+    /// Show all resources whose names start with NAME; "" for all
+    #[arg(long)]
+    prefix: bool,
     /// Show who held it in this minute or second, and the leases before: [DATE] HH:MM[:SS][+HH:MM],
     /// in UTC unless it has an offset, or a duration such as "10m ago"
     #[arg(long, value_name = "TIME")]
@@ -87,9 +92,16 @@ struct Report {
     history: History,
     /// With --at: its first and its last millisecond.
     at_ms: Option<(u64, u64)>,
+    #[serde(skip)]
+    is_prefix: bool,
 }
 
 impl Report {
+    /// Names a resource, if the report is about several.
+    fn on(&self, resource: &str) -> String {
+        if self.is_prefix { format!(" on {resource}") } else { String::new() }
+    }
+
     /// The time of day, with the date unless it is today's.
     fn time(&self, time_ms: u64) -> String {
         let (time, now) = (utc(time_ms), utc(self.history.now_ms));
@@ -108,7 +120,8 @@ impl Report {
         // A lease that ended in a gap can have begun at any time before it.
         let mut gaps =
             self.history.gaps.iter().filter(|it| it.leases_missing || it.from_ms <= last);
-        self.history.since_ms <= last && !gaps.any(|gap| gap.to_ms >= first)
+        let is_whole = self.history.since_ms <= last && !self.history.more_resources;
+        is_whole && !gaps.any(|gap| gap.to_ms >= first)
     }
 
     /// Whether the node was down at this time. It dates such events back from the next one that it
@@ -128,7 +141,9 @@ impl Report {
         if holders.is_empty() || is_doubtful {
             return self.covers(at).then(|| "nobody".to_owned());
         }
-        let names = holders.iter().map(|it| format!("{} (token {})", it.holder, it.token));
+        let names = holders
+            .iter()
+            .map(|it| format!("{}{} (token {})", it.holder, self.on(&it.resource), it.token));
         let is_cut = self.history.more_leases && self.history.since_ms >= at.0;
         let others = is_cut.then(|| "and others that --limit leaves out".to_owned());
         Some(names.chain(others).collect::<Vec<_>>().join(", "))
@@ -161,6 +176,7 @@ impl Report {
         let delay = human(Duration::from_millis(claim.lock_delay_ms));
         let delay = (claim.lock_delay_ms > 0).then(|| format!("It had a lock-delay of {delay}."));
         let explanation = Some(claim.explanation.clone()).filter(|text| !text.is_empty());
+        let row = if self.is_prefix { format!("{}\t{row}", claim.resource) } else { row };
         (row, explanation.into_iter().chain(delay).collect())
     }
 
@@ -177,6 +193,7 @@ impl Report {
             } else {
                 format!(" of {}", it.principal)
             };
+            let by = by + &self.on(&it.resource);
             let (time, token, mark) = (self.time(it.time_ms), it.token, it.mark);
             format!("At {time} the store refused {what}{by}: token {token} is older than {mark}.")
         })
@@ -187,7 +204,8 @@ impl Show for Report {
     fn text(&self) -> String {
         let History { claims, leaders, gaps, source, .. } = &self.history;
         let (rows, remarks): (Vec<_>, Vec<_>) = claims.iter().map(|it| self.row(it)).unzip();
-        let header = "TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE".to_owned();
+        let first = if self.is_prefix { "RESOURCE\t" } else { "" };
+        let header = format!("{first}TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE");
         let table = aligned([header].into_iter().chain(rows));
         let (mut table, mut lines) = (table.lines().map(str::to_owned), Vec::new());
         lines.extend(self.at_ms.map(|at| self.headline(at) + "\n"));
@@ -201,7 +219,10 @@ impl Show for Report {
             shown.push(claim.token);
         }
         lines.push(match (claims.is_empty(), self.at_ms) {
-            (true, None) => "The history has no lease with exactly this name.\n".into(),
+            (true, _) if self.is_prefix => "The history has no lease with this prefix.\n".into(),
+            (true, None) => {
+                "The history has no lease with exactly this name. Try --prefix.\n".into()
+            }
             (true, Some(_)) => "The history has no lease with this name until then.\n".into(),
             (false, _) => String::new(),
         });
@@ -242,6 +263,9 @@ impl Show for Report {
                 self.time(gap.to_ms)
             ));
         }
+        if self.history.more_resources {
+            lines.push("Only 100 resources show their living claims. Use a longer prefix.".into());
+        }
         let silent = self.history.silent_nodes.iter();
         lines.extend(silent.map(|name| format!("{name} has not answered, and may know more.")));
         lines.extend(self.history.notes.iter().cloned());
@@ -255,20 +279,25 @@ impl Show for Report {
         let since = utc(self.history.since_ms + if self.history.more_leases { 1_000 } else { 0 });
         let refusals = refusals.unwrap_or_default();
         lines.push(format!("This shows all leases since {since} (from {source}){refusals}.{more}"));
+        lines.push(
+            "The servers' logs have earlier expiries, forced releases and late writes.".into(),
+        );
         lines.join("\n")
     }
 }
 
 pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Failure> {
-    let HistoryArgs { name, at, limit } = args;
+    let HistoryArgs { name, prefix, at, limit } = args;
+    let is_prefix = *prefix || name.ends_with('/');
+    common.client()?;
     if let Some(whole) = resource_of_slot(name) {
         return Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")));
     }
     let (prefix, to_ms) = (name.clone(), at.map_or(0, |(_, last)| last));
-    let query = HistoryQuery { prefix, exact: true, from_ms: 0, to_ms, limit: *limit };
+    let query = HistoryQuery { prefix, exact: !is_prefix, from_ms: 0, to_ms, limit: *limit };
     let mut history = common.inspector()?.history(query).await?;
     history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
-    let report = Report { history, at_ms: *at };
+    let report = Report { history, at_ms: *at, is_prefix };
     common.output.show(&report)?;
     let Some((first, _)) = at.filter(|at| report.answer(*at).is_none()) else {
         return Ok(Exit::Done);

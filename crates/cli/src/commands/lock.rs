@@ -34,7 +34,8 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 /// HUP, INT, QUIT or TERM to `lock`.
 ///
 /// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other
-/// groups of the session. For a program that stops its helpers itself, use --term-cmd-only.
+/// groups of the session. For a program that stops its helpers itself, use --term-cmd-only. A
+/// systemd unit needs KillMode=mixed, or CMD gets TERM twice.
 ///
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for
 /// stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
@@ -46,7 +47,8 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 /// With --hold-at-least, `lock` exits when CMD does, but the resource stays closed until that long
 /// after the grant, and for the whole --lock-delay. So a short job runs on only one of the hosts
 /// that start it within this time. Only a CMD that exits by itself with 1 to 128, and leaves no
-/// process, frees the resource at once.
+/// process, frees the resource at once. An outage of the cluster lengthens this time, so the next
+/// run of a cron job can be skipped.
 ///
 /// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL
 /// before the lease ends, so that none runs beside the next holder. If another process releases the
@@ -62,7 +64,8 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 ///
 /// This works even if either `lock` or its watchdog process is killed or suspended. It does not
 /// work if both are killed or suspended, or if the whole machine is suspended. Then only a store
-/// that checks the token prevents late writes.
+/// that checks the token prevents late writes. A CMD that uses up its container's CPU quota can
+/// delay its own KILL, because the kernel throttles `lock` with it.
 ///
 /// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a change
 /// of leader may stop CMD, because there is too little time to renew at the new leader. `lock`
@@ -180,7 +183,7 @@ impl JobArgs {
             (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED => Failure { code, ..failure },
             _ => failure,
         })?;
-        let is_first = !common.has_acquired.swap(true, Ordering::Relaxed);
+        let is_first = !common.is_under_way.swap(true, Ordering::Relaxed);
         let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
         // The cluster's `ttl_max` can be less than the default ttl.
         if let Err(failure) = self.check_kill_after(lease.ttl()) {

@@ -159,6 +159,9 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Elect(args) => of_cluster(common, elect::run(common, args)).boxed_local(),
         Command::Observe(args) => of_cluster(common, observe::run(common, args)).boxed_local(),
         Command::Bench(args) => of_cluster(common, bench::run(common, args)).boxed_local(),
+        Command::Data(args) if args.is_restore() => {
+            of_cluster(common, data::run(common, args)).boxed_local()
+        }
         Command::Data(args) => of_store(common, data::run(common, args)).boxed_local(),
         Command::Status(args) => status::run(common, args).boxed_local(),
         Command::History(args) => history::run(common, args).boxed_local(),

@@ -46,6 +46,7 @@ pub(crate) struct UiArgs {
 
 pub(crate) async fn run(common: &Common, args: &UiArgs) -> Result<Exit, Failure> {
     let (mut signals, Tls { ca, cert, bearer_file, .. }) = (signals::stopping()?, &common.tls);
+    common.client()?;
     common.inspector()?;
     let is_shared = !args.listen.ip().to_canonical().is_loopback();
     if is_shared && (cert.is_some() || bearer_file.is_some()) {

@@ -35,6 +35,7 @@ pub(crate) fn is_looked_up(connector: &dyn Connector, address: &Address) -> bool
 /// The connection to one address.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
+    pub(crate) address: Address,
     pub(crate) channel: Channel,
     write_stream: Arc<Mutex<Option<Arc<WriteStream>>>>,
 }
@@ -74,7 +75,7 @@ impl Channels {
         let create = || {
             let endpoint = endpoint(address, self.connect_timeout, KEEPALIVE);
             let channel = self.connector.connect_lazily(endpoint);
-            (Link { channel, write_stream: Arc::default() }, now)
+            (Link { address: address.clone(), channel, write_stream: Arc::default() }, now)
         };
         open.entry(address.clone()).or_insert_with(create).0.clone()
     }

@@ -10,7 +10,7 @@ pub(crate) mod scrape;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -103,6 +103,7 @@ pub struct Monitor {
     disk_free_bytes: Mutex<Option<u64>>,
     daemon: OnceLock<Weak<dyn Daemon>>,
     is_stopping: AtomicBool,
+    last_backup_ms: AtomicU64,
     /// Ends the thread of the HTTP port when it is dropped.
     http: OnceLock<oneshot::Sender<()>>,
 }
@@ -128,6 +129,7 @@ impl Monitor {
             disk_free_bytes: Mutex::default(),
             daemon: OnceLock::new(),
             is_stopping: AtomicBool::new(false),
+            last_backup_ms: AtomicU64::new(0),
             http: OnceLock::new(),
         })
     }
@@ -236,11 +238,23 @@ impl Monitor {
         self.started.1
     }
 
+    /// Notes that a client has just saved a backup.
+    pub fn record_backup(&self) {
+        self.last_backup_ms.store(self.clock.time_of_day_ms(), Ordering::Relaxed);
+    }
+
+    /// Adds the time of the last [`Self::record_backup`] to the metrics.
+    pub fn export_last_backup(&self, scrape: &mut Scrape) {
+        let seconds = self.last_backup_ms.load(Ordering::Relaxed) / 1_000;
+        let help = "When a client last reported a complete backup; 0 if none has since the start";
+        scrape.gauge("last_backup_timestamp_seconds", help, seconds as f64);
+    }
+
     /// The two clocks in the answer to `Diagnose`.
     pub fn clocks(&self) -> pb::DiagnoseResponse {
         let clock_raw_ns = self.clock.read().raw.as_nanos() as u64;
-        let time_ms = self.clock.time_of_day_ms();
-        pb::DiagnoseResponse { clock_raw_ns, time_ms, ..Default::default() }
+        let (time_ms, started_ms) = (self.clock.time_of_day_ms(), self.started_ms());
+        pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, ..Default::default() }
     }
 
     /// The fields in the answer to `Diagnose` that both daemons fill in the same way.
@@ -293,9 +307,9 @@ impl Monitor {
             used: used as u64,
             max: limit.value as u64,
         };
-        let pb::DiagnoseResponse { clock_raw_ns, time_ms, .. } = self.clocks();
+        let pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, .. } = self.clocks();
         let limits = limits.into_iter().map(usage).collect();
-        pb::DiagnoseResponse { clock_raw_ns, time_ms, limits, ..report }
+        pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, limits, ..report }
     }
 
     /// The files that are read again when they change, each with the reason if that has failed.

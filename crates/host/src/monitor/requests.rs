@@ -10,7 +10,9 @@ use leasehold_access::Principal;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1::LimitRefusal;
-use leasehold_limits::table::{NODE_SETTINGS, OF_NODES, OF_PORTS, OF_STORES, REPLICATED};
+use leasehold_limits::table::{
+    NODE_BUFFERS, NODE_SETTINGS, OF_NODES, OF_PORTS, OF_STORES, REPLICATED,
+};
 use leasehold_types::{Fault, LimitReached};
 use parking_lot::Mutex;
 
@@ -43,7 +45,9 @@ impl Requests {
     /// All counters start at 0, because Prometheus sees no increase in a series that is new.
     pub(super) fn new(kind: DaemonKind) -> Self {
         let limits = match kind {
-            DaemonKind::Node => [NODE_SETTINGS, OF_NODES, REPLICATED, OF_PORTS].concat(),
+            DaemonKind::Node => {
+                [NODE_SETTINGS, NODE_BUFFERS, OF_NODES, REPLICATED, OF_PORTS].concat()
+            }
             DaemonKind::Store => [OF_STORES, OF_PORTS].concat(),
         };
         let problems = Mutex::new(Problems {

@@ -43,6 +43,10 @@ impl LogReader {
         self.memory.read().committed
     }
 
+    pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry> {
+        self.memory.read().range(index..).cloned().collect()
+    }
+
     /// See [`MemoryLog::cut_for`].
     pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
         self.memory.read().cut_for(bytes)

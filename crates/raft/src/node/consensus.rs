@@ -16,8 +16,8 @@ use openraft_rt::AsyncRuntime;
 use crate::barrier::BarrierPassed;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, Members, MembersChange};
+use crate::peer::calls::LinkTest;
 use crate::peer::latency::{LatencyReport, Measurements};
-use crate::peer::transport::Lane;
 use crate::propose::proposal::Reply;
 use crate::propose::queued::Origin;
 use crate::replica::Replica;
@@ -40,10 +40,11 @@ pub(crate) trait Consensus: Any + Send + Sync {
     async fn barrier(&self, passed: BarrierPassed) -> Option<Result<(), Fault>>;
     /// Drops `read` if the node is stopping.
     async fn query(&self, read: Read);
+    async fn state_at_end_of_log(&self) -> Option<LeaseState>;
     async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem>;
     async fn change(&self, add: Vec<Member>, remove: &NodeIds) -> Result<MembersChange, Problem>;
     async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem>;
-    async fn ping(&self, node_id: NodeId) -> bool;
+    async fn ping(&self, node_id: NodeId) -> Option<LinkTest>;
     async fn hand_over_to(&self, successor: Option<NodeId>) -> bool;
     async fn take_snapshot(&self);
     async fn shutdown(&self);
@@ -85,6 +86,14 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         Some(passed.unwrap_or(Err(Fault::ShuttingDown)))
     }
 
+    async fn state_at_end_of_log(&self) -> Option<LeaseState> {
+        let log = self.replica.log.clone();
+        let state = self.replica.raft.with_state_machine(move |machine| {
+            Box::pin(std::future::ready(machine.state_at_end_of(&log)))
+        });
+        state.await.ok()?
+    }
+
     async fn query(&self, read: Read) {
         let done = self.replica.raft.with_state_machine(|machine| {
             read(machine.state());
@@ -105,10 +114,14 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         Members::readdress(self, nodes).await
     }
 
-    async fn ping(&self, node_id: NodeId) -> bool {
+    async fn ping(&self, node_id: NodeId) -> Option<LinkTest> {
         let member = self.replica.others().into_iter().find(|other| other.node_id() == node_id);
-        let Some(member) = member else { return false };
-        self.replica.introduce_to(&member, Lane::Urgent).await.is_ok()
+        // The handshakes and TCP's slow start need about seven round trips.
+        let within = match self.replica.latencies.report().round_trips.remove(&node_id) {
+            Some(None) => Duration::from_secs(1),
+            measured => Duration::from_secs(4) + measured.flatten().unwrap_or_default() * 10,
+        };
+        Some(self.replica.peers.test_link(&member?, within).await)
     }
 
     async fn hand_over_to(&self, successor: Option<NodeId>) -> bool {

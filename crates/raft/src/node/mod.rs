@@ -23,6 +23,7 @@ use crate::barrier::BarrierWaiter;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, MembersChange};
 use crate::peer::auth::PeerAuth;
+use crate::peer::calls::LinkTest;
 use crate::peer::latency::{LatencyReport, Measurements};
 use crate::peer::transport::PeerHandler;
 use crate::propose::proposal::{Outcomes, Proposal};
@@ -144,6 +145,15 @@ impl Node {
         answer.await.map_err(|_| Fault::ShuttingDown)?.ok_or_else(|| self.no_leader())
     }
 
+    /// A copy of the state with all entries of this node's log, because a node without a leader
+    /// cannot learn that the last ones are committed. No entry is applied while the copy is made.
+    ///
+    /// # Errors
+    /// [`Fault::NoLeader`] if the node has no state, or is stopping.
+    pub async fn state_at_end_of_log(&self) -> Result<LeaseState, Fault> {
+        self.inner.consensus.state_at_end_of_log().await.ok_or_else(|| self.no_leader())
+    }
+
     fn no_leader(&self) -> Fault {
         let status = self.inner.status.borrow();
         let leader = status.leader.as_ref().filter(|leader| leader.node_id() != status.node_id);
@@ -247,8 +257,8 @@ impl Node {
         self.inner.consensus.readdress(nodes).await
     }
 
-    /// Whether another member answers a call of this node now.
-    pub async fn ping(&self, node_id: NodeId) -> bool {
+    /// Tests the link to another member now. `None` if this node knows no such member.
+    pub async fn ping(&self, node_id: NodeId) -> Option<LinkTest> {
         self.inner.consensus.ping(node_id).await
     }
 

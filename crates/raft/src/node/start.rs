@@ -262,11 +262,10 @@ fn log_cluster(auth: &PeerAuth) {
     match auth.cluster() {
         Some(cluster) => tracing::info!(cluster = %cluster.id, "this node belongs to a cluster"),
         None => tracing::info!(
-            "this node belongs to no cluster yet. If it was a member and lost its disk, run \
-             `leasehold cluster replace {name} {address}`. If it is new in a running cluster, run \
-             `leasehold cluster add {address}`. Only if no cluster exists, initialise one: run \
-             `leasehold cluster init` once, with the addresses of all its nodes. If a cluster has \
-             lost all disks, add --grace-period, because clients may still hold its leases"
+            "this node belongs to no cluster yet. If it is a member that has lost its disk, and \
+             the others still serve, run `leasehold cluster replace {name}`. If it is new in a \
+             running cluster, run `leasehold cluster add {address}`. Otherwise run `leasehold \
+             status` with all nodes in --endpoints, which says what to do"
         ),
     }
 }

@@ -1,13 +1,12 @@
 //! Sends calls to the other nodes, on one link for each node and lane.
 
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_types::{Address, NodeId};
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
 use super::auth::PeerAuth;
@@ -16,15 +15,32 @@ use crate::config::Member;
 use crate::config::execution::Execution;
 use crate::library::wire;
 
+/// The message that tests a link. It fills packets of every usual MTU.
+const PADDING_BYTES: usize = 64 << 10;
+/// The least time between two tests of a link, because each client can ask for one.
+const TEST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The result of a test of the link to a member.
+#[derive(Clone, Debug)]
+pub struct LinkTest {
+    /// The answer to a small message on the open connection.
+    pub small: Result<pb::IntroduceReply, PeerFault>,
+    /// The answer to a large message on a new connection.
+    pub large: Result<pb::IntroduceReply, PeerFault>,
+}
+
+/// When the last test of a link began, and its result. Locked during a test.
+type LastTest<I> = Arc<tokio::sync::Mutex<Option<(I, Option<LinkTest>)>>>;
+
 /// Sends calls to peers, and verifies the node behind every answer.
-pub(crate) struct Peers<RT> {
+pub(crate) struct Peers<RT: AsyncRuntime> {
     transport: Arc<dyn Transport>,
     pub(crate) auth: Arc<PeerAuth>,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
     pub(crate) execution: Execution,
     /// Held while the rollback detector writes, so that a disk that hangs blocks only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,
-    runtime: PhantomData<fn() -> RT>,
+    tests: Mutex<BTreeMap<NodeId, LastTest<RT::Instant>>>,
 }
 
 /// A link, and the address that it leads to.
@@ -32,8 +48,8 @@ type Link = (Address, Arc<dyn PeerLink>);
 
 impl<RT: AsyncRuntime> Peers<RT> {
     pub(crate) fn new(transport: Arc<dyn Transport>, auth: PeerAuth, execution: Execution) -> Self {
-        let (links, writing, runtime) = Default::default();
-        Self { transport, auth: Arc::new(auth), links, execution, writing, runtime }
+        let (links, writing, tests) = Default::default();
+        Self { transport, auth: Arc::new(auth), links, execution, writing, tests }
     }
 
     /// Runs `work`. If it `writes` to the disk, it runs on another thread.
@@ -97,8 +113,41 @@ impl<RT: AsyncRuntime> Peers<RT> {
         rpc: R,
         within: Duration,
     ) -> Result<R::Reply, PeerFault> {
+        self.call_on(self.link(member, lane), member, rpc, within).await
+    }
+
+    /// Tests the link to a member. Callers share a test that has begun after their calls.
+    ///
+    /// The large message has a connection of its own, because a lost packet would block the
+    /// heartbeats behind it. A restarted node needs new connections, too.
+    pub(crate) async fn test_link(&self, member: &Member, within: Duration) -> LinkTest {
+        let asked = RT::Instant::now();
+        let last = self.tests.lock().entry(member.node_id()).or_default().clone();
+        let mut last = last.lock().await;
+        match &*last {
+            Some((began, Some(test))) if *began >= asked => return test.clone(),
+            Some((began, _)) => RT::sleep_until(*began + TEST_INTERVAL).await,
+            None => {}
+        }
+        let (_, result) = last.insert((RT::Instant::now(), None));
+        let message = |len| rpc::Introduce(pb::IntroduceRequest { padding: vec![0; len].into() });
+        let new = self.transport.link(member, Lane::Log, &self.auth.identity);
+        let (small, large) = tokio::join!(
+            self.call(member, Lane::Urgent, message(0), within),
+            self.call_on(new, member, message(PADDING_BYTES), within),
+        );
+        result.insert(LinkTest { small, large }).clone()
+    }
+
+    async fn call_on<R: Rpc>(
+        &self,
+        link: Arc<dyn PeerLink>,
+        member: &Member,
+        rpc: R,
+        within: Duration,
+    ) -> Result<R::Reply, PeerFault> {
         let call = self.auth.call_to(member);
-        let answered = self.link(member, lane).call(call, rpc, within).await?;
+        let answered = link.call(call, rpc, within).await?;
         let (expected, by) = (member.clone(), answered.by.clone());
         let check = move |auth: &PeerAuth| auth.verify_answer(&expected, &by);
         let verified = self.verify(&answered.by, check).await;
@@ -114,7 +163,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         within: Duration,
     ) -> Option<Member> {
         let (link, question) = (self.link(member, Lane::Urgent), pb::Call::default());
-        let answered = link.call(question, rpc::Introduce(pb::IntroduceRequest {}), within).await;
+        let answered =
+            link.call(question, rpc::Introduce(pb::IntroduceRequest::default()), within).await;
         wire::member_from_wire(answered.ok()?.reply.node?).ok()
     }
 }

@@ -236,7 +236,7 @@ async fn an_old_copy_of_a_disk_that_is_started_again_and_again_is_refused_all_th
     let answer = cluster
         .node(away)
         .peer_handler()
-        .answer(cluster.call(copied, away), rpc::Introduce(pb::IntroduceRequest {}))
+        .answer(cluster.call(copied, away), rpc::Introduce(pb::IntroduceRequest::default()))
         .await;
     let refused = matches!(&answer, Err(PeerFault::Rejected { why }) if why.contains("old copy"));
     assert!(refused, "{answer:?}");

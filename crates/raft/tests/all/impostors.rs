@@ -137,17 +137,17 @@ async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_wa
 #[tokio::test]
 async fn a_proof_opens_only_the_connection_that_it_was_made_for() {
     let cluster = joined().await;
-    let (node, ask) = (cluster.node(2), pb::IntroduceRequest {});
+    let (node, ask) = (cluster.node(2), pb::IntroduceRequest::default());
     let (port, to_it) = (port_of(node).await, call(cluster.node(1), node.own()));
     let (mut client, greeting) = greeted(&port, &[]).await;
     let good = proof(node.identity().secret().unwrap(), &greeting);
-    client.introduce(request(&to_it, &good, ask)).await.expect("its own connection");
+    client.introduce(request(&to_it, &good, ask.clone())).await.expect("its own connection");
     let others = [[9; 16], node.own().disk_id.0].map(|key| proof(key, &greeting));
     for bad in [&[][..], &good[..31], &greeting.proof, &others[0], &others[1]] {
-        client.introduce(request(&to_it, bad, ask)).await.expect_err("no proof");
+        client.introduce(request(&to_it, bad, ask.clone())).await.expect_err("no proof");
     }
     for (port, to) in [(port, node), (port_of(cluster.node(3)).await, cluster.node(3))] {
-        let replayed = request(&call(cluster.node(1), to.own()), &good, ask);
+        let replayed = request(&call(cluster.node(1), to.own()), &good, ask.clone());
         greeted(&port, &[]).await.0.introduce(replayed).await.expect_err("another connection");
     }
     cluster.shutdown().await;
@@ -181,7 +181,7 @@ async fn a_refused_call_leaves_nothing_behind_even_if_its_caller_knows_the_secre
     let vote = Some(pb::Vote { term: 0, node_id: from, committed: true });
     for forged in [later(cluster.call(from, to)), further, unknown] {
         let astray = pb::Call { to_node_id: from, ..forged.clone() };
-        handler.answer(astray, rpc::Introduce(pb::IntroduceRequest {})).await.unwrap_err();
+        handler.answer(astray, rpc::Introduce(pb::IntroduceRequest::default())).await.unwrap_err();
         let known = vec![forged.from.clone().unwrap(), pb::Facts::default()];
         for request in [
             PeerRequest::PreVote(pb::VoteRequest { vote, ..Default::default() }),
@@ -203,7 +203,7 @@ async fn a_refused_call_leaves_nothing_behind_even_if_its_caller_knows_the_secre
     assert!(memory.seen().all(|(id, start)| id.0 != 77 && start.incarnation == 1));
     cluster.kill(from).await;
     cluster.start_node(from).await;
-    let introduce = rpc::Introduce(pb::IntroduceRequest {});
+    let introduce = rpc::Introduce(pb::IntroduceRequest::default());
     handler.answer(cluster.call(from, to), introduce).await.expect("the real node is accepted");
     cluster.shutdown().await;
 }

@@ -75,7 +75,7 @@ impl Stranger {
         };
         let chunk =
             pb::SnapshotChunk { vote, size: 3, offset: 0, data: Bytes::from_static(b"bad") };
-        let _ = client.introduce(request(call, proof, pb::IntroduceRequest {})).await;
+        let _ = client.introduce(request(call, proof, pb::IntroduceRequest::default())).await;
         let _ = client.append(request(call, proof, append.clone())).await;
         if let Ok(answer) = client.stream_append(request(call, proof, stream::iter([append]))).await
         {
@@ -205,12 +205,12 @@ async fn a_node_says_to_strangers_who_it_is_only_if_configured_and_never_the_sec
         }
         let stranger = Stranger::of(&cluster);
         let ask = || {
-            let question = rpc::Introduce(pb::IntroduceRequest {});
+            let question = rpc::Introduce(pb::IntroduceRequest::default());
             let link = stranger.link(1);
             async move { link.call(pb::Call::default(), question, WITHIN).await }
         };
         let call = support::call(cluster.node(2), cluster.node(1).own());
-        let introduce = rpc::Introduce(pb::IntroduceRequest {});
+        let introduce = rpc::Introduce(pb::IntroduceRequest::default());
         stranger.link(1).call(call, introduce, WITHIN).await.expect("it knows the disk");
         match ask().await {
             Ok(answer) => {

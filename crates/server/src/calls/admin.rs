@@ -14,7 +14,11 @@ use leasehold_core::{
 };
 use leasehold_disk::DiskId;
 use leasehold_host::{Act, Context};
-use leasehold_raft::{ClusterInit, CommittedMembers, Member, MembersChange, Node, NodeStatus};
+use leasehold_raft::pb::IntroduceReply;
+use leasehold_raft::transport::PeerFault;
+use leasehold_raft::{
+    ClusterInit, CommittedMembers, LinkTest, Member, MembersChange, Node, NodeStatus,
+};
 use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, check_text,
 };
@@ -136,13 +140,17 @@ impl Call for pb::PingRequest {
     const RPC: Rpc = rpcs::PING;
     type Response = pb::PingResponse;
 
-    async fn serve(
-        self,
-        pipeline: &Arc<Pipeline>,
-        context: Context,
-    ) -> Result<Self::Response, Problem> {
-        let _permit = pipeline.admission.read_turns.acquire(context.source()).await?;
-        Ok(pb::PingResponse { answered: pipeline.node.ping(NodeId(self.node_id)).await })
+    async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
+        let Some(LinkTest { small, large }) = pipeline.node.ping(NodeId(self.node_id)).await else {
+            return Ok(pb::PingResponse { error: "no such member".into(), ..Default::default() });
+        };
+        let error = large.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        // The handshake has proven the member's id, so only its disk can be wrong.
+        let is_refused = matches!(large, Err(PeerFault::AnswerRejected { .. }));
+        let reply = small.or(large);
+        let answered = reply.is_ok() || is_refused;
+        let IntroduceReply { unreachable_node_ids, sync_us, .. } = reply.unwrap_or_default();
+        Ok(pb::PingResponse { answered, error, is_refused, unreachable_node_ids, sync_us })
     }
 }
 
@@ -175,8 +183,12 @@ impl Call for pb::BackupRequest {
     ) -> Result<Self::Response, Problem> {
         let permit = pipeline.admission.large_answer_turns.acquire(context.source()).await?;
         let backup = async {
-            pipeline.node.barrier().await?;
-            let state = pipeline.node.query(LeaseState::freeze).await?;
+            let state = if self.local {
+                pipeline.node.state_at_end_of_log().await?.freeze()
+            } else {
+                pipeline.node.barrier().await?;
+                pipeline.node.query(LeaseState::freeze).await?
+            };
             let cluster_id = pipeline.cluster_id();
             // On another thread, because it reads every claim. The thread keeps the permit, because
             // it goes on when the call is cancelled.

@@ -1,4 +1,4 @@
-//! Diagnose and History. Both answer from this node's memory, so they need no leader.
+//! Diagnose, History and RecordBackup. They use only this node's memory, so they need no leader.
 
 use std::sync::Arc;
 
@@ -42,8 +42,19 @@ impl Call for pb::DiagnoseRequest {
             election_min_us: timing.election_min.as_micros() as u64,
             election_max_us: timing.election_max.as_micros() as u64,
             node: Some(StatusRequest {}.serve(pipeline, context.clone()).await?),
+            configured_settings: pipeline.written_settings.compare(&pipeline.node).await,
             ..monitor.diagnose(&context).await
         })
+    }
+}
+
+impl Call for pb::RecordBackupRequest {
+    const RPC: Rpc = rpcs::RECORD_BACKUP;
+    type Response = pb::RecordBackupResponse;
+
+    async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
+        pipeline.monitor.record_backup();
+        Ok(pb::RecordBackupResponse {})
     }
 }
 

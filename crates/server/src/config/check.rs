@@ -7,11 +7,14 @@ use leasehold_core::Settings;
 use leasehold_host::{
     check_files, data_directory, host_name, listen_address, public_address, required,
 };
-use leasehold_raft::{Limits, SnapshotPolicy, Timing};
+use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
 
 use super::sections::{LOG_FILTER, RUNTIME_THREADS, Raw, RawCluster};
-use super::{Config, TimingSection};
+use super::{Config, TimingSection, WrittenSettings};
+
+/// The leader commits lease time at least this many times within `ttl_min`.
+const STAMPS_PER_TTL: u64 = 4;
 
 impl TryFrom<Raw> for Config {
     type Error = BadField;
@@ -29,7 +32,6 @@ impl TryFrom<Raw> for Config {
         }
         raw.timing.check()?;
         raw.limits.check().map_err(|bad| bad.inside("limits"))?;
-        Limits::from(&raw.limits).check()?;
         check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
         let client_address = raw.client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
@@ -50,7 +52,9 @@ impl TryFrom<Raw> for Config {
             timing: raw.timing,
             limits: raw.limits,
             snapshots: checked_snapshots(raw.snapshots).map_err(|bad| bad.inside("snapshots"))?,
-            cluster: checked_cluster(&raw.cluster).map_err(|bad| bad.inside("cluster"))?,
+            cluster: checked_cluster(&raw.cluster, &Settings::default())
+                .map_err(|bad| bad.inside("cluster"))?,
+            written_settings: WrittenSettings::from(&raw.cluster),
             log: raw.log.checked(LOG_FILTER)?,
         })
     }
@@ -70,32 +74,45 @@ fn checked_snapshots(policy: SnapshotPolicy) -> Result<SnapshotPolicy, BadField>
     Ok(policy)
 }
 
-pub(super) fn checked_cluster(raw: &RawCluster) -> Result<Settings, BadField> {
-    let ttl = |field, duration| {
-        let ms = whole_ms(field, duration)?;
+/// The settings `base`, with the values of the keys that are written in `raw`.
+pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Settings, BadField> {
+    let ms = |field, written: Option<_>, base| written.map_or(Ok(base), |it| whole_ms(field, it));
+    let ttl = |field, written, base: LeaseTtl| {
+        let ms = ms(field, written, base.as_ms())?;
         LeaseTtl::from_ms(ms).map_err(|bad| BadField { field: field.into(), ..bad })
     };
+    let ttl_min = ttl("ttl_min", raw.ttl_min, base.ttl_min)?;
+    if ttl_min.as_ms() < STAMPS_PER_TTL {
+        let allowed = format!("{STAMPS_PER_TTL} ms or more");
+        return Err(BadField::new("ttl_min", ttl_min.to_string(), allowed));
+    }
+    let lock_delay_max = ms("lock_delay_max", raw.lock_delay_max, base.lock_delay_max.as_ms())?;
     let settings = Settings {
-        claims_max: raw.claims_max,
-        claim_bytes_max: raw.claim_bytes_max,
-        waiters_per_resource_max: raw.waiters_per_resource_max,
-        claims_per_client_max: raw.claims_per_client_max,
-        waiters_per_client_max: raw.waiters_per_client_max,
-        ttl_min: ttl("ttl_min", raw.ttl_min)?,
-        ttl_max: ttl("ttl_max", raw.ttl_max)?,
-        lock_delay_max: LockDelay::from_ms(whole_ms("lock_delay_max", raw.lock_delay_max)?)
+        claims_max: raw.claims_max.unwrap_or(base.claims_max),
+        claim_bytes_max: raw.claim_bytes_max.unwrap_or(base.claim_bytes_max),
+        waiters_per_resource_max: raw
+            .waiters_per_resource_max
+            .unwrap_or(base.waiters_per_resource_max),
+        claims_per_client_max: raw.claims_per_client_max.unwrap_or(base.claims_per_client_max),
+        waiters_per_client_max: raw.waiters_per_client_max.unwrap_or(base.waiters_per_client_max),
+        ttl_min,
+        ttl_max: ttl("ttl_max", raw.ttl_max, base.ttl_max)?,
+        lock_delay_max: LockDelay::from_ms(lock_delay_max)
             .map_err(|bad| BadField { field: "lock_delay_max".into(), ..bad })?,
-        ended_memory_ms: whole_ms("ended_memory", raw.ended_memory)?,
-        ended_memory_max: raw.ended_memory_max,
-        stamp_interval_ms: whole_ms("stamp_interval", raw.stamp_interval)?,
-        ends_per_entry: raw.ends_per_entry,
+        ended_memory_ms: ms("ended_memory", raw.ended_memory, base.ended_memory_ms)?,
+        ended_memory_max: raw.ended_memory_max.unwrap_or(base.ended_memory_max),
+        stamp_interval_ms: match ttl_min == base.ttl_min {
+            true => base.stamp_interval_ms,
+            false => Settings::default().stamp_interval_ms.min(ttl_min.as_ms() / STAMPS_PER_TTL),
+        },
+        ends_per_entry: base.ends_per_entry,
     };
     settings.check().map_err(as_spelled_in_the_file)?;
     Ok(settings)
 }
 
-/// Names a field as in the config file: `stamp_interval` instead of the state machine's
-/// `stamp_interval_ms`.
+/// Names a field as in the config file: `ended_memory` instead of the state machine's
+/// `ended_memory_ms`.
 pub(super) fn as_spelled_in_the_file(bad: BadField) -> BadField {
     match bad.field.strip_suffix("_ms") {
         None => bad,
@@ -130,23 +147,7 @@ impl TimingSection {
             return Err(BadField::new("timing.election_min", got, allowed));
         }
         self.of_raft().check()?;
-        let hour = Duration::from_secs(3_600);
-        let keepalive_min = Duration::from_millis(100);
-        let bounds = [
-            ("drain", self.drain, Duration::ZERO, Duration::from_secs(300)),
-            ("client_keepalive", self.client_keepalive, keepalive_min, hour),
-            ("client_keepalive_timeout", self.client_keepalive_timeout, keepalive_min, hour),
-            (
-                "watch_progress",
-                self.watch_progress,
-                Duration::from_millis(10),
-                Duration::from_secs(10),
-            ),
-        ];
-        for (field, got, least, most) in bounds {
-            within(field, got, least, most).map_err(|bad| bad.inside("timing"))?;
-        }
-        let (least, year) = (Duration::from_secs(1), hour * 24 * 365);
+        let (least, year) = (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3_600));
         if !self.replace_emptied.is_zero() && !(least..=year).contains(&self.replace_emptied) {
             let got = format!("{:?}", self.replace_emptied);
             let allowed = "1s to 365days, or 0s for never";

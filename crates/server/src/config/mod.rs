@@ -11,6 +11,7 @@
 mod check;
 mod sections;
 mod setting;
+mod written;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -26,6 +27,7 @@ use leasehold_types::{Address, Name};
 
 pub use sections::TimingSection;
 pub(crate) use setting::{settings_as_text, with_setting, with_settings};
+pub use written::WrittenSettings;
 
 /// A node's configuration, every value checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,6 +67,8 @@ pub struct Config {
     pub snapshots: SnapshotPolicy,
     /// Initial values of the replicated settings, used only when the cluster is initialised.
     pub cluster: Settings,
+    /// The part of `cluster` that the operator has written.
+    pub written_settings: WrittenSettings,
     /// Log format and filter. The program must set up logging before it calls [`crate::serve()`].
     pub log: LogConfig,
 }
@@ -78,9 +82,9 @@ impl Config {
         load_config::<sections::Raw, _>(sources)
     }
 
-    /// The text of a config file with all settings.
+    /// The text of a config file with all keys, but only the written ones of `[cluster]`.
     pub fn to_toml(&self) -> String {
-        config_text(&sections::Raw::from(self))
+        config_text(&sections::Raw::from(self)) + &self.written_settings.to_toml()
     }
 
     /// Parses and checks the text of a config file.

@@ -32,6 +32,7 @@ pub(super) struct Raw {
     pub(super) timing: TimingSection,
     pub(super) limits: NodeLimits,
     pub(super) snapshots: SnapshotPolicy,
+    #[serde(skip_serializing)]
     pub(super) cluster: RawCluster,
     pub(super) log: LogSection,
 }
@@ -56,7 +57,7 @@ impl From<&Config> for Raw {
             timing: config.timing.clone(),
             limits: config.limits.clone(),
             snapshots: config.snapshots.clone(),
-            cluster: (&config.cluster).into(),
+            cluster: RawCluster::default(),
             log: (&config.log).into(),
         }
     }
@@ -81,18 +82,13 @@ pub struct TimingSection {
     /// before a follower considers it lost: above `election_min`, up to 60 s.
     #[serde(with = "humantime_serde")]
     pub election_max: Duration,
-    /// How long a stopping node waits for the calls under way: 0 to 5 min.
-    #[serde(with = "humantime_serde")]
-    pub drain: Duration,
-    /// A client connection idle for this long is probed: 100 ms to 1 h.
-    #[serde(with = "humantime_serde")]
+    /// The node probes a client connection after this much silence, and closes it after as much
+    /// again. It is not a config key: only tests change it.
+    #[serde(skip)]
     pub client_keepalive: Duration,
-    /// If the client does not answer a probe within this time, the node closes the connection and
-    /// stops renewing the claims of its waiting calls: 100 ms to 1 h.
-    #[serde(with = "humantime_serde")]
-    pub client_keepalive_timeout: Duration,
-    /// How often a watch without events receives its current revision: 10 ms to 1 h.
-    #[serde(with = "humantime_serde")]
+    /// How often a watch without events receives its current revision. The libraries leave a node
+    /// after 12 s of silence. It is not a config key: only tests change it.
+    #[serde(skip)]
     pub watch_progress: Duration,
     /// How long a member must be silent before the leader replaces it by a node on an empty disk
     /// that has the same name and address: 1 s to 365 days. Zero: never.
@@ -107,58 +103,46 @@ impl Default for TimingSection {
             heartbeat,
             election_min,
             election_max,
-            drain: Duration::from_secs(5),
             client_keepalive: Duration::from_secs(5),
-            client_keepalive_timeout: Duration::from_secs(5),
             watch_progress: Duration::from_secs(5),
             replace_emptied: Duration::ZERO,
         }
     }
 }
 
-#[derive(Debug, PartialEq, Deserialize, Serialize)]
+/// The section `[cluster]`. A key that is not written is `None`.
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawCluster {
-    pub(super) claims_max: u64,
-    pub(super) claim_bytes_max: u64,
-    pub(super) waiters_per_resource_max: u64,
-    pub(super) claims_per_client_max: u64,
-    pub(super) waiters_per_client_max: u64,
+    pub(super) claims_max: Option<u64>,
+    pub(super) claim_bytes_max: Option<u64>,
+    pub(super) waiters_per_resource_max: Option<u64>,
+    pub(super) claims_per_client_max: Option<u64>,
+    pub(super) waiters_per_client_max: Option<u64>,
     #[serde(with = "humantime_serde")]
-    pub(super) ttl_min: Duration,
+    pub(super) ttl_min: Option<Duration>,
     #[serde(with = "humantime_serde")]
-    pub(super) ttl_max: Duration,
+    pub(super) ttl_max: Option<Duration>,
     #[serde(with = "humantime_serde")]
-    pub(super) lock_delay_max: Duration,
+    pub(super) lock_delay_max: Option<Duration>,
     #[serde(with = "humantime_serde")]
-    pub(super) ended_memory: Duration,
-    pub(super) ended_memory_max: u64,
-    #[serde(with = "humantime_serde")]
-    pub(super) stamp_interval: Duration,
-    pub(super) ends_per_entry: u64,
-}
-
-impl Default for RawCluster {
-    fn default() -> Self {
-        Self::from(&Settings::default())
-    }
+    pub(super) ended_memory: Option<Duration>,
+    pub(super) ended_memory_max: Option<u64>,
 }
 
 impl From<&Settings> for RawCluster {
     fn from(settings: &Settings) -> Self {
         Self {
-            claims_max: settings.claims_max,
-            claim_bytes_max: settings.claim_bytes_max,
-            waiters_per_resource_max: settings.waiters_per_resource_max,
-            claims_per_client_max: settings.claims_per_client_max,
-            waiters_per_client_max: settings.waiters_per_client_max,
-            ttl_min: LeaseTtl::as_duration(settings.ttl_min),
-            ttl_max: LeaseTtl::as_duration(settings.ttl_max),
-            lock_delay_max: Duration::from_millis(settings.lock_delay_max.as_ms()),
-            ended_memory: Duration::from_millis(settings.ended_memory_ms),
-            ended_memory_max: settings.ended_memory_max,
-            stamp_interval: Duration::from_millis(settings.stamp_interval_ms),
-            ends_per_entry: settings.ends_per_entry,
+            claims_max: Some(settings.claims_max),
+            claim_bytes_max: Some(settings.claim_bytes_max),
+            waiters_per_resource_max: Some(settings.waiters_per_resource_max),
+            claims_per_client_max: Some(settings.claims_per_client_max),
+            waiters_per_client_max: Some(settings.waiters_per_client_max),
+            ttl_min: Some(LeaseTtl::as_duration(settings.ttl_min)),
+            ttl_max: Some(LeaseTtl::as_duration(settings.ttl_max)),
+            lock_delay_max: Some(Duration::from_millis(settings.lock_delay_max.as_ms())),
+            ended_memory: Some(Duration::from_millis(settings.ended_memory_ms)),
+            ended_memory_max: Some(settings.ended_memory_max),
         }
     }
 }

@@ -11,15 +11,16 @@ use super::sections::RawCluster;
 
 /// All settings by name, as in the config file.
 pub(crate) fn settings_as_text(settings: &Settings) -> BTreeMap<String, String> {
-    let text = |value: Value| match value {
-        Value::String(text) => text,
-        other => other.to_string(),
-    };
-    table(settings).into_iter().map(|(name, value)| (name, text(value))).collect()
+    table(&settings.into()).into_iter().map(|(name, value)| (name, text(&value))).collect()
 }
 
-fn table(settings: &Settings) -> Table {
-    Table::try_from(RawCluster::from(settings)).expect("numbers and texts fit into a table")
+/// The canonical text of a value. It has no spaces, so that a shell needs no quotes for it.
+pub(super) fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |duration| duration.replace(' ', ""))
+}
+
+pub(super) fn table(raw: &RawCluster) -> Table {
+    Table::try_from(raw).expect("numbers and texts fit into a table")
 }
 
 /// The settings with a new value for one of them.
@@ -44,7 +45,7 @@ pub(crate) fn with_settings<'a>(
     settings: &Settings,
     values: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Settings, BadField> {
-    let mut table = table(settings);
+    let mut table = table(&settings.into());
     for (name, value) in values {
         let Some(old) = table.get_mut(name) else {
             let names = table.keys().cloned().collect::<Vec<_>>().join(", ");
@@ -62,7 +63,7 @@ pub(crate) fn with_settings<'a>(
         table.clone().try_into::<RawCluster>().map_err(|_| bad())?;
     }
     let raw: RawCluster = table.try_into().expect("each value was checked");
-    checked_cluster(&raw).map_err(|bad| bad.inside("cluster"))
+    checked_cluster(&raw, settings).map_err(|bad| bad.inside("cluster"))
 }
 
 #[cfg(test)]
@@ -77,10 +78,19 @@ mod tests {
     fn each_setting_can_be_set_to_the_value_that_it_has() {
         let settings = Settings::default();
         let settings_as_text = settings_as_text(&settings);
-        assert_eq!(settings_as_text.len(), 12);
+        assert_eq!(settings_as_text.len(), 10);
         assert_eq!(settings_as_text["ttl_max"], "1day");
         for (name, value) in settings_as_text {
             assert_eq!(set(&name, &value).as_ref(), Ok(&settings), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_stamp_interval_follows_ttl_min() {
+        let mut settings = Settings::default();
+        for (ttl_min, interval_ms) in [("400ms", 100), ("4ms", 1), ("10s", 250)] {
+            settings = with_setting(&settings, "ttl_min", ttl_min).expect(ttl_min);
+            assert_eq!(settings.stamp_interval_ms, interval_ms);
         }
     }
 

@@ -13,6 +13,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
 use leasehold_host::Routes;
+use leasehold_limits::table::MESSAGE_BYTES;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::calls::acquire::acquire;
@@ -21,7 +22,7 @@ use crate::pipeline::{Call, LeaseCommand, Pipeline};
 
 /// Adds the services for clients and operators.
 pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
-    let (max, grpc) = (pipeline.admission.limits.message_bytes_max, Grpc(pipeline));
+    let (max, grpc) = (MESSAGE_BYTES.value, Grpc(pipeline));
     routes
         .add_service(LeaseServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(ClusterServiceServer::new(grpc.clone()).max_decoding_message_size(max))
@@ -112,5 +113,6 @@ routes! {
     DiagnosticsService {
         diagnose: admin::DiagnoseRequest,
         history: admin::HistoryRequest,
+        record_backup: admin::RecordBackupRequest,
     }
 }

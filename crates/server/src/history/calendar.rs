@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use leasehold_types::LeaseTime;
 
 /// Offsets that differ by less than this share a range.
-const JITTER_MS: i64 = 100;
+pub(super) const JITTER_MS: i64 = 100;
 /// A range takes batches for this long. Then only a large error is corrected, because otherwise a
 /// leader with a fast clock would move the whole past.
 const OPEN_MS: u64 = 60_000;

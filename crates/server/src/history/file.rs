@@ -72,6 +72,7 @@ impl History {
         disk: &dyn Disk,
         incarnation: u64,
     ) -> Result<(), Box<dyn std::error::Error>> {
+        self.state.lock().first = (incarnation > 1).then_some(LeaseTime(0));
         let Some(bytes) = read_checked(disk, FILE)? else { return Ok(()) };
         let saved = Saved::decode(&bytes[..])?;
         let (history, state) = (saved.history, &mut *self.state.lock());

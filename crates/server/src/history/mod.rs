@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
-use leasehold_host::Monitor;
+use leasehold_host::{EVIDENCE, Monitor};
 use leasehold_raft::{AppliedBatch, Member};
 use leasehold_types::{
     EndReason, Event, EventKind, FencingToken, Holder, LeaseKind, LeaseTime, RequestId,
@@ -79,6 +79,8 @@ struct State {
     rings: Vec<Ring>,
     /// The history has every change up to this one, apart from `missing`.
     reached: (Revision, LeaseTime),
+    /// The time of the first event, if the history begins with it. Zero after a restart.
+    first: Option<LeaseTime>,
     /// The ranges of lease time whose events a snapshot has replaced.
     missing: VecDeque<(LeaseTime, LeaseTime)>,
     /// The times in which this node was paused, or was down and had not found a leader again. Until
@@ -125,6 +127,9 @@ impl History {
         if batch.revision <= state.reached.0 {
             return;
         }
+        if state.reached.1 == LeaseTime(0) {
+            state.first.get_or_insert(batch.at);
+        }
         state.reached = (batch.revision, batch.at);
         state.calendar.note(batch.at, now_ms);
         for (request, silence_ms) in &batch.renewals.late {
@@ -152,8 +157,25 @@ impl History {
                 lock_delay_ms: event.details.lock_delay_ms,
                 late_renewal_ms: late.map_or(0, |(_, silence_ms)| silence_ms as u32),
             };
+            if end != ClaimState::Released {
+                self.log(&record, batch.is_proposed_here);
+            }
             self.add(state, record);
         }
+    }
+
+    /// Every node logs a lost lease, because the leader can crash before it has written its line.
+    /// Only the `leader`'s line surely has the right time, because other nodes may replay the log.
+    fn log(&self, record: &Record, leader: bool) {
+        let (Record { resource, holder, ttl_ms, .. }, token) = (record, record.token.get());
+        let prefixes = &self.monitor.prefixes;
+        let prefix = prefixes.labels().nth(prefixes.group_of(resource.as_str()));
+        let how =
+            if record.state == ClaimState::Forced { "was released by force" } else { "expired" };
+        tracing::info!(
+            name: EVIDENCE, target: "audit", %resource, %holder, token, ttl_ms, prefix, leader,
+            "a lease {how}"
+        );
     }
 
     #[inline]
@@ -274,7 +296,11 @@ impl View<'_> {
             to_ms: self.shown(gap.to_ms),
             leases_missing: false,
         };
-        self.state.downtimes.iter().map(shown)
+        // The node has missed nothing before the first event of its cluster.
+        let State { first, reached, downtimes, .. } = &*self.state;
+        let unknown = if reached.1 == LeaseTime(0) { u64::MAX } else { 0 };
+        let first_ms = first.map_or(unknown, |at| self.time_of(at) + calendar::JITTER_MS as u64);
+        downtimes.iter().map(shown).filter(move |gap| gap.to_ms > first_ms)
     }
 
     fn slow(&self) -> impl Iterator<Item = pb::SlowSpan> {

@@ -195,10 +195,11 @@ mod tests {
             client_listen = "127.0.0.1:1"
             peer_listen = "127.0.0.1:2"
             timing = {{ heartbeat = "30ms", election_min = "90ms", election_max = "150ms" }}
-            cluster = {{ ttl_min = "400ms", stamp_interval = "50ms" }}
+            cluster = {{ ttl_min = "400ms" }}
             "#
         );
-        let config = Config::parse(&text).expect("a good config");
+        let mut config = Config::parse(&text).expect("a good config");
+        config.cluster.stamp_interval_ms = 50;
         let machine = Machine::open(&config).expect("a disk");
         let node =
             crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1))

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use leasehold_limits::table::NODE_BUFFERS;
 use leasehold_server::{BadConfig, Config, ConfigError, ConfigSources};
 use leasehold_types::with_causes;
 
@@ -38,18 +39,24 @@ fn refused_field(line: &str, other: &str) -> String {
 fn the_example_spells_out_the_defaults() {
     let example = Config::parse(&example()).expect("the example is a good config");
     let short = Config::parse(SHORT).expect("the short one as well");
-    assert_eq!(example, short);
+    assert_eq!(Config { written_settings: Default::default(), ..example }, short);
 }
 
 #[test]
-fn the_example_names_every_key() {
+fn the_example_names_every_key_and_a_fixed_value_is_no_key() {
     let example = example();
     let shape = format!("{:#?}", Config::parse(&example).expect("a good config"));
-    let spelled_otherwise = ["ended_memory_ms", "stamp_interval_ms", "monitor"];
+    let spelled_otherwise = ["ended_memory_ms", "monitor", "written_settings"];
+    let fixed = ["stamp_interval_ms", "ends_per_entry", "client_keepalive", "watch_progress"];
     for line in shape.lines() {
         let Some((key, _)) = line.trim().split_once(':') else { continue };
         let is_key = key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        if is_key && !key.is_empty() && !spelled_otherwise.contains(&key) {
+        if fixed.contains(&key) || NODE_BUFFERS.iter().any(|limit| limit.name == key) {
+            for section in ["[timing]", "[limits]", "[cluster]"] {
+                let error = with(section, &format!("{section}\n{key} = 1")).expect_err(key);
+                assert!(with_causes(&error).contains("unknown"), "{error:?}");
+            }
+        } else if is_key && !key.is_empty() && !spelled_otherwise.contains(&key) {
             assert!(
                 ["", "#   "].iter().any(|mark| example.contains(&format!("\n{mark}{key} = ")))
                     || example.contains(&format!("[{key}]")),
@@ -101,7 +108,7 @@ fn a_value_of_the_wrong_type_is_named_by_its_line_and_key() {
     let cases = [
         ("heartbeat = \"50ms\"", "heartbeat = 100"),
         ("heartbeat = \"50ms\"", "heartbeat = \"a while\""),
-        ("drain = \"5s\"", "drain = \"-5s\""),
+        ("heartbeat = \"50ms\"", "heartbeat = \"-5s\""),
         ("name = \"lease-1\"", "name = 1"),
         ("runtime_threads = 1", "runtime_threads = 1.5"),
         ("format = \"text\"", "format = \"xml\""),
@@ -140,13 +147,7 @@ fn a_value_out_of_its_bounds_is_named_by_its_key() {
         ("election_min = \"150ms\"", "election_min = \"300ms\"", "timing.election_min"),
         ("election_min = \"150ms\"", "election_min = \"0s\"", "timing.election_min"),
         ("election_max = \"300ms\"", "election_max = \"2min\"", "timing.election_max"),
-        ("drain = \"5s\"", "drain = \"1h\"", "timing.drain"),
-        ("client_keepalive = \"5s\"", "client_keepalive = \"1ms\"", "timing.client_keepalive"),
-        ("watch_progress = \"5s\"", "watch_progress = \"0s\"", "timing.watch_progress"),
         ("connections_max = 10000", "connections_max = 0", "limits.connections_max"),
-        ("message_bytes_max = 1048576", "message_bytes_max = 1000", "limits.message_bytes_max"),
-        ("batch_bytes_max = 262144", "batch_bytes_max = 99999999", "limits.batch_bytes_max"),
-        ("queue_bytes_max = 16777216", "queue_bytes_max = 1000", "limits.queue_bytes_max"),
         ("entries = 10000", "entries = 0", "snapshots.entries"),
         ("entries = 10000", "entries = 999", "snapshots.keep"),
         ("keep = 1000", "keep = 10001", "snapshots.keep"),
@@ -158,9 +159,6 @@ fn a_value_out_of_its_bounds_is_named_by_its_key() {
         ("ended_memory = \"1m\"", "ended_memory = \"10ms\"", "cluster.ended_memory"),
         ("lock_delay_max = \"1h\"", "lock_delay_max = \"2days\"", "cluster.lock_delay_max"),
         ("claims_max = 2000000", "claims_max = 0", "cluster.claims_max"),
-        ("stamp_interval = \"250ms\"", "stamp_interval = \"251ms\"", "cluster.stamp_interval"),
-        ("stamp_interval = \"250ms\"", "stamp_interval = \"0s\"", "cluster.stamp_interval"),
-        ("ends_per_entry = 256", "ends_per_entry = 0", "cluster.ends_per_entry"),
         ("filter = \"info,openraft=error,openraft::raft=off\"", "filter = \" \"", "log.filter"),
         (
             "filter = \"info,openraft=error,openraft::raft=off\"",
@@ -175,9 +173,8 @@ fn a_value_out_of_its_bounds_is_named_by_its_key() {
 
 #[test]
 fn a_complaint_says_what_came_and_what_is_allowed() {
-    let error =
-        with("stamp_interval = \"250ms\"", "stamp_interval = \"300ms\"").expect_err("too long");
-    assert_eq!(error.to_string(), "cluster.stamp_interval: got 300 ms, expected 1 to 250 ms");
+    let error = with("ttl_min = \"1s\"", "ttl_min = \"3ms\"").expect_err("too short");
+    assert_eq!(error.to_string(), "cluster.ttl_min: got 3 ms, expected 4 ms or more");
 }
 
 #[test]
@@ -201,7 +198,7 @@ fn what_is_wrong_in_a_file_is_said_with_the_files_name() {
 /// Loads the short file with these variables.
 fn with_variables(variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, format!("{SHORT}timing.drain = '7s'\n")).expect("written");
+    std::fs::write(&file, format!("{SHORT}timing.election_max = '7s'\n")).expect("written");
     let variables = variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
     Config::load(&ConfigSources { variables, ..ConfigSources::file(file.path()) })
 }
@@ -224,8 +221,18 @@ fn variables_alone_can_set_every_printed_key() {
             None => set(name, value),
         }
     }
-    assert!(sources.variables.len() > 50);
+    assert!(sources.variables.len() > 30);
     assert_eq!(Config::load(&sources).expect("good variables"), config);
+}
+
+#[test]
+fn the_printed_config_has_only_the_written_settings_of_the_cluster_and_their_commands() {
+    assert!(!with_variables(&[]).expect("a good config").to_toml().contains("[cluster]"));
+    let config = with_variables(&[("LEASEHOLD__CLUSTER__TTL_MAX", "90min")]).expect("a good value");
+    let end = "only at `leasehold cluster init`. For an existing cluster, run:\n\
+               #   leasehold cluster set ttl_max 1h30m\n[cluster]\nttl_max = \"1h 30m\"\n";
+    assert!(config.to_toml().ends_with(end), "{}", config.to_toml());
+    assert_eq!(Config::parse(&config.to_toml()).expect("a good config"), config);
 }
 
 #[test]
@@ -237,7 +244,7 @@ fn a_variable_replaces_only_its_key_and_gets_the_type_of_that_key() {
         ("LEASEHOLD__TIMING__HEARTBEAT", "20ms"),
     ]);
     let others = "prefixes = ['jobs/', '12']\nruntime_threads = 2\n\
-                  timing = { drain = '7s', heartbeat = '20ms' }";
+                  timing = { election_max = '7s', heartbeat = '20ms' }";
     let same = Config::parse(&format!("{}{others}", SHORT.replace("lease-1", "007")));
     assert_eq!(config.expect("good variables"), same.expect("a good config"));
 }

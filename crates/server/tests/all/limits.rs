@@ -31,7 +31,7 @@ async fn take_away_hold(cluster: &Cluster) {
 
 #[tokio::test]
 async fn idle_sessions_give_way_to_a_holder_with_their_address() {
-    let cluster = Cluster::start_with(1, "sessions_max = 8").await;
+    let cluster = Cluster::start_with(1, |limits| limits.sessions_max = 8).await;
     let lease = granted(&mut cluster.lease(0), acquire_long("r")).await;
     let open = async || Session::open(&mut cluster.lease(0)).await.0;
     let mut oldest = open().await;
@@ -46,7 +46,7 @@ async fn idle_sessions_give_way_to_a_holder_with_their_address() {
 
 #[tokio::test]
 async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_events() {
-    let cluster = Cluster::start_with(1, "subscriptions_max = 32").await;
+    let cluster = Cluster::start_with(1, |limits| limits.subscriptions_max = 32).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let mut leases = Vec::new();
     for number in 0..33 {

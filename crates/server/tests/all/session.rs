@@ -254,7 +254,7 @@ async fn right_after_a_grant_only_a_successful_release_on_the_session_ends_its_p
 
 #[tokio::test]
 async fn a_session_that_breaks_ends_nothing() {
-    let cluster = Cluster::start_with(1, "sessions_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.sessions_max = 1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
@@ -347,7 +347,7 @@ async fn a_client_that_asks_nothing_more_gets_its_last_answers_and_a_clean_end()
 
 #[tokio::test]
 async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
-    let cluster = Cluster::start_with(1, "session_attempts_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.session_attempts_max = 1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     let mut acquires = Vec::new();
@@ -485,7 +485,7 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
 /// connection.
 #[tokio::test]
 async fn each_kind_of_stream_has_its_limit_for_one_client() {
-    let cluster = Cluster::start_with(1, "streams_per_client_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.streams_per_client_max = 1).await;
     granted(&mut cluster.lease(0), acquire_long("r")).await;
     let (mut evicted, _) = Session::open(&mut cluster.lease(0)).await;
     let _session = Session::open(&mut cluster.lease(0)).await;
@@ -504,7 +504,7 @@ async fn each_kind_of_stream_has_its_limit_for_one_client() {
 
 #[tokio::test]
 async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim() {
-    let cluster = Cluster::start_with(1, "requests_per_client_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.requests_per_client_max = 1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut client).await;
     let request_id = acquire("r").request_id;

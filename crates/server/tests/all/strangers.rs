@@ -41,7 +41,7 @@ async fn a_connection_to_the_peer_port_that_makes_no_call_is_closed() {
 
 #[tokio::test]
 async fn strangers_on_every_place_keep_out_neither_a_holder_nor_a_newcomer() {
-    let cluster = Cluster::start_with(1, "connections_max = 20").await;
+    let cluster = Cluster::start_with(1, |limits| limits.connections_max = 20).await;
     let [client_port, _] = cluster.ports(0);
     let mut holder = cluster.lease(0);
     let lease = granted(&mut holder, acquire_long("r")).await;

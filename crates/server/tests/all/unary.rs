@@ -247,7 +247,7 @@ async fn a_call_that_does_not_wait_joins_the_waiting_claim_of_its_request_id() {
 
 #[tokio::test]
 async fn calls_that_wait_are_bounded_and_the_one_too_many_is_surely_not_applied() {
-    let cluster = Cluster::start_with(1, "waiting_calls_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.waiting_calls_max = 1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(0);

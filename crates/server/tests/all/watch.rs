@@ -138,7 +138,7 @@ async fn a_watch_to_which_nothing_happens_is_told_how_far_it_has_come() {
 
 #[tokio::test]
 async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_limits() {
-    let cluster = Cluster::start_with(1, "events_retained_max = 4").await;
+    let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 4).await;
     let mut client = cluster.lease(0);
     let request = pb::WatchRequest { prefix: "api".into(), after_revision: None, exact: true };
     let open = async |_| watched(&mut client.clone(), request.clone()).await.expect("room");
@@ -155,7 +155,7 @@ async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_lim
 
 #[tokio::test]
 async fn what_is_not_retained_is_refused_with_the_oldest_that_is() {
-    let cluster = Cluster::start_with(1, "events_retained_max = 2").await;
+    let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 2).await;
     let mut client = cluster.lease(0);
     let (mut slow, start) = watch(&mut client, "", None).await.expect("watching");
     for name in ["a", "b", "c", "d", "e"] {
@@ -232,7 +232,7 @@ async fn a_watch_on_a_node_that_lost_the_others_ends_so_that_its_client_goes_els
 
 #[tokio::test]
 async fn watches_are_bounded_and_the_end_of_one_makes_room() {
-    let cluster = Cluster::start_with(1, "watches_max = 1").await;
+    let cluster = Cluster::start_with(1, |limits| limits.watches_max = 1).await;
     let mut client = cluster.lease(0);
     let (stream, _) = watch(&mut client, "", None).await.expect("watching");
     assert_eq!(reason(&watch(&mut client, "", None).await.expect_err("full")), "QUEUE_FULL");

@@ -74,6 +74,9 @@ pub(crate) trait Engine: Debug + Send + Sync {
     /// backups.
     async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault>;
 
+    /// False if operators back up the data with the tools of the database.
+    fn makes_backups(&self) -> bool;
+
     /// Refuses new requests, answers the queued ones, and closes the database.
     async fn stop(&self);
 }

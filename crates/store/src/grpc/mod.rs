@@ -25,8 +25,10 @@ use crate::engine::USE_DATABASE_TOOLS;
 use crate::pipeline::{Call, Pipeline};
 use crate::store::Store;
 
-/// How long a client may leave a part of a backup unread. Until then, the store keeps its data.
-const UNREAD_MAX: Duration = Duration::from_secs(30);
+/// How long a client may take to read one part of a backup. Until then, the store keeps its
+/// snapshot. The limit is long, because the store sees no progress within a part. Keepalive pings
+/// find a dead client much sooner.
+const UNREAD_MAX: Duration = Duration::from_secs(3_600);
 
 pub(crate) type DataServer = StoreServiceServer<Service>;
 type Reply<T> = Result<Response<T>, Status>;
@@ -141,6 +143,13 @@ impl DiagnosticsService for Service {
         &self,
         it: Request<admin::DiagnoseRequest>,
     ) -> Reply<admin::DiagnoseResponse> {
+        self.call(it).await
+    }
+
+    async fn record_backup(
+        &self,
+        it: Request<admin::RecordBackupRequest>,
+    ) -> Reply<admin::RecordBackupResponse> {
         self.call(it).await
     }
 

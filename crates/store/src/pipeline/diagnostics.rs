@@ -1,4 +1,4 @@
-//! What operators see of a store: its metrics, its readiness, and the calls Diagnose and History.
+//! What operators see of a store: its metrics, its readiness, and the calls for diagnostics.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_access::{Right, rpcs};
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
-use leasehold_host::{Context, Daemon, Protection, Scrape, Timer};
+use leasehold_host::{Context, Daemon, EVIDENCE, Protection, Scrape, Timer};
 use leasehold_limits::Limit;
 use leasehold_types::{AccessRefusal, BadField, Source, StoreRefusal, resource_of_slot};
 use tokio::sync::oneshot;
@@ -52,11 +52,19 @@ impl Pipeline {
         let is_same = |it: &&mut pb::StaleRefusal| {
             (it.token, it.is_write) == (token, is_write) && it.resource == resource
         };
+        let (principal, address) = context.identity();
         if let Some(earlier) = last.find(is_same) {
             earlier.count += 1;
-            return;
+            return tracing::info!(
+                target: "audit", %principal, address, %resource, token,
+                "refused a stale token again"
+            );
         }
-        let (principal, count) = (context.call.principal.to_string(), 1);
+        tracing::info!(
+            name: EVIDENCE, target: "audit", %principal, address, %resource, token, mark, is_write,
+            "refused a stale token"
+        );
+        let (principal, count) = (principal.to_string(), 1);
         let time_ms = self.monitor.clock.time_of_day_ms();
         recent.push_back(pb::StaleRefusal {
             resource,
@@ -120,6 +128,9 @@ impl Daemon for Pipeline {
     }
 
     async fn export(&self, scrape: &mut Scrape) {
+        if self.store.engine.makes_backups() {
+            self.monitor.export_last_backup(scrape);
+        }
         let probed = self.probe(true).await;
         let (is_writable, is_unbound) = (probed == Ok(true), probed == Ok(false));
         scrape.gauge("store_unbound", "Whether the store belongs to no cluster", is_unbound.into());
@@ -159,6 +170,29 @@ impl Operation for pb::DiagnoseRequest {
             Err(why) => why,
         };
         Ok(pb::DiagnoseResponse { unready, ..pipeline.monitor.diagnose(context).await })
+    }
+}
+
+impl Call for pb::RecordBackupRequest {
+    const RPC: rpcs::Rpc = rpcs::RECORD_BACKUP;
+    type Operation = Self;
+    type Response = pb::RecordBackupResponse;
+
+    fn check(self) -> Result<Self, BadField> {
+        Ok(self)
+    }
+
+    fn encode((): Answer<Self>, _: &Context) -> Self::Response {
+        pb::RecordBackupResponse {}
+    }
+}
+
+impl Operation for pb::RecordBackupRequest {
+    type Answer = ();
+
+    async fn run(self, pipeline: &Pipeline, _: &Context) -> Result<(), Problem> {
+        pipeline.monitor.record_backup();
+        Ok(())
     }
 }
 

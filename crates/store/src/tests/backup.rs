@@ -11,7 +11,7 @@ use leasehold_host::{DaemonKind, Monitor};
 use leasehold_types::with_causes;
 
 use super::*;
-use crate::backup_file::BackupWriter;
+use crate::backup_file::{HEAD, encode_backup_part};
 use crate::engine::redb::restore::RestoreError;
 use crate::offline::restore;
 use crate::pipeline::Pipeline;
@@ -41,9 +41,12 @@ async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
 }
 
 fn save(parts: &[pb::BackupResponse], file: &Path) {
-    let mut writer = BackupWriter::new(fs::File::create(file).expect("makes")).expect("writes");
-    parts.iter().for_each(|part| writer.write(part).expect("writes"));
-    writer.finish().expect("writes");
+    let parts: Vec<_> = parts.iter().map(encode_backup_part).collect();
+    fs::write(file, [HEAD, &parts.concat()].concat()).expect("writes");
+}
+
+fn input(file: &Path) -> fs::File {
+    fs::File::open(file).expect("opens")
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
             save(&[pb::BackupResponse { entries: Vec::new(), end: Some(end) }], &file);
         };
         let refusal = |floor, cluster: &Option<ClusterId>| {
-            restore(&new, &file, token(floor), cluster.as_ref()).expect_err("refused")
+            restore(&new, &mut input(&file), token(floor), cluster.as_ref()).expect_err("refused")
         };
         save_with(1);
         assert!(matches!(refusal(least, &home), RestoreError::Backup { .. }), "a key is missing");
@@ -79,7 +82,7 @@ fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
             refusal(least, &away),
             RestoreError::Open(OpenError::WrongCluster { .. })
         ));
-        restore(&new, &file, token(least), home.as_ref()).expect("restores");
+        restore(&new, &mut input(&file), token(least), home.as_ref()).expect("restores");
 
         // The old store may have had this resource, so its versions must not start again.
         let mut store = opened(&new.data_dir);
@@ -114,12 +117,15 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     back_up(store, &file, write("a", 10, 1, [put("later", "lost")])).await;
 
     let cluster = ClusterId::new("home").expect("a good id");
-    let low = restore(&config(&new), &file, token(9), None).expect_err("the backup has token 9");
+    let low = restore(&config(&new), &mut input(&file), token(9), None)
+        .expect_err("the backup has token 9");
     assert!(matches!(low, RestoreError::Floor { highest: 9, .. }), "{low}");
-    let keys = restore(&config(&new), &file, token(11), Some(&cluster)).expect("restores");
+    let keys =
+        restore(&config(&new), &mut input(&file), token(11), Some(&cluster)).expect("restores");
     assert_eq!(keys, before.values.len() as u64);
     crate::verify(&config(&new)).expect("is consistent");
-    let twice = restore(&config(&new), &file, token(11), None).expect_err("there is one");
+    let twice =
+        restore(&config(&new), &mut input(&file), token(11), None).expect_err("there is one");
     assert!(matches!(twice, RestoreError::NotEmpty { .. }), "{twice}");
 
     let mut store = opened(&new);
@@ -138,7 +144,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     // A supervisor has started an unbound store there.
     let again = dir.path().join("again");
     drop(crate::engine::redb::open::open_directory(&again, &options()).expect("opens"));
-    restore(&config(&again), &file, token(11), None).expect("restores");
+    restore(&config(&again), &mut input(&file), token(11), None).expect("restores");
     assert_eq!(crate::verify(&config(&again)).expect("is well").cluster_id, after.cluster_id);
     assert_ne!(contents(&opened(&again)).revision, after.revision, "two restores share versions");
 }
@@ -170,7 +176,7 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_the_store_unbound
     ];
     for (bytes, why) in cases {
         fs::write(&file, bytes).expect("writes");
-        let refused = restore(&config(&new), &file, token(9), None).expect_err(why);
+        let refused = restore(&config(&new), &mut input(&file), token(9), None).expect_err(why);
         assert!(with_causes(&refused).contains(why), "{}", with_causes(&refused));
         if why.starts_with("not made") {
             assert!(!new.exists(), "nothing was begun");
@@ -181,7 +187,7 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_the_store_unbound
         assert_eq!(contents(&started.expect("starts")).cluster_id, None);
     }
     fs::write(&file, whole).expect("writes");
-    restore(&config(&new), &file, token(9), None).expect("the backup is whole again");
+    restore(&config(&new), &mut input(&file), token(9), None).expect("the backup is whole again");
 }
 
 #[test]
@@ -211,6 +217,6 @@ async fn restored_resources_count_for_their_creators() {
     apply(&mut store, write("a", 1, 0, ["1", "2", "3"].map(|key| put(key, &long)))).expect("fits");
     back_up(store, &file, write("a", 1, 0, [])).await;
     let new = config(&dir.path().join("new"));
-    restore(&new, &file, token(2), None).expect("restores");
+    restore(&new, &mut input(&file), token(2), None).expect("restores");
     assert_eq!(usage::create_all(&mut opened(&new.data_dir), 1, 2), 375, "a quarter had values");
 }

@@ -69,7 +69,7 @@ async fn capture(target: Target, stream: TcpStream, captured: Captured) -> Outco
         if request.uri().path() != crate::wire::INTRODUCE {
             target.evidence.harm("call to a stranger", request.uri().path());
         }
-        let mut relayed = Request::new(pb::IntroduceRequest {});
+        let mut relayed = Request::new(pb::IntroduceRequest::default());
         *relayed.metadata_mut() = MetadataMap::from_headers(request.headers().clone());
         captured.lock().push(relayed.metadata().clone());
         if let Err(answer) = leader.introduce(relayed).await {

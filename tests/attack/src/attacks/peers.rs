@@ -74,7 +74,8 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
             mask.facts.cluster_id.clone_from(&nodes[to].1);
             let mut client = client(&target, to);
             target.evidence.count("forged calls", 1);
-            let introduced = client.introduce(mask.request(to_node, pb::IntroduceRequest {})).await;
+            let introduced =
+                client.introduce(mask.request(to_node, pb::IntroduceRequest::default())).await;
             target.evidence.count("forged calls believed", usize::from(introduced.is_ok()));
             forge(&target, &mut client, &mask, to_node).await;
         }
@@ -165,7 +166,7 @@ pub(crate) async fn refused_calls(target: &Target) -> Outcome<()> {
         let (to, from) = (number % nodes, (number + 1) % nodes);
         let (mut client, mask) = (client(&target, to), Mask::of(from as u64 + 1));
         while !target.is_over() {
-            let refused = client.introduce(mask.request(7, pb::IntroduceRequest {})).await;
+            let refused = client.introduce(mask.request(7, pb::IntroduceRequest::default())).await;
             target.evidence.count("refused calls", usize::from(refused.is_err()));
         }
         Ok(())

@@ -51,8 +51,6 @@ pub(crate) fn prepare(
         node_config: format!(
             "client_address = \"{{name}}:{CLIENT_PORT}\"\npeer_address = \"{{name}}:{PEER_PORT}\"\n\
              [timing]\nheartbeat = \"75ms\"\nelection_min = \"250ms\"\nelection_max = \"500ms\"\n\
-             client_keepalive = \"2s\"\nclient_keepalive_timeout = \"2s\"\n\
-             watch_progress = \"1s\"\n\
              [snapshots]\nentries = {entries}\nkeep = {keep}\n\
              [tls]\nplain_text = true\n[peer_tls]\nplain_text = true"
         ),

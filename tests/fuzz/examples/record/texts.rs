@@ -50,7 +50,7 @@ pub(crate) fn server_config(folder: &Path, client: u16, peer: u16) -> String {
         "cluster_name = \"recorded\"\nname = \"alone\"\ndata_dir = {:?}\n\
          client_listen = \"127.0.0.1:{client}\"\npeer_listen = \"127.0.0.1:{peer}\"\n\
          [timing]\nheartbeat = \"50ms\"\nelection_min = \"150ms\"\nelection_max = \"300ms\"\n\
-         [cluster]\nttl_min = \"1s\"\nstamp_interval = \"100ms\"\nended_memory = \"7s\"\n",
+         [cluster]\nttl_min = \"1s\"\nended_memory = \"7s\"\n",
         folder.join("node").display().to_string(),
     )
 }

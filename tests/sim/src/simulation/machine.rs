@@ -197,6 +197,7 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
         limits,
         snapshots: node.snapshots.clone(),
         cluster: node.settings.clone(),
+        written_settings: Default::default(),
         log: LogConfig { format: LogFormat::Text, filter: String::new() },
     }
 }

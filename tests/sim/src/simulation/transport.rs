@@ -109,7 +109,7 @@ impl Link {
 /// never arrives twice.
 fn repeated(request: &PeerRequest) -> Option<PeerRequest> {
     Some(match request {
-        PeerRequest::Introduce(message) => PeerRequest::Introduce(*message),
+        PeerRequest::Introduce(message) => PeerRequest::Introduce(message.clone()),
         PeerRequest::Append(message) => PeerRequest::Append(message.clone()),
         PeerRequest::Vote(message) => PeerRequest::Vote(*message),
         PeerRequest::PreVote(message) => PeerRequest::PreVote(*message),

@@ -70,11 +70,6 @@ impl Node {
             heartbeat = "50ms"
             election_min = "150ms"
             election_max = "300ms"
-            client_keepalive = "1s"
-            client_keepalive_timeout = "1s"
-            [cluster]
-            ttl_min = "1s"
-            stamp_interval = "200ms"
             [tls]
             plain_text = true
             [peer_tls]
@@ -82,7 +77,10 @@ impl Node {
             "#,
             number = self.number
         );
-        Config::parse(&text).expect("a good config")
+        let mut config = Config::parse(&text).expect("a good config");
+        config.timing.client_keepalive = Duration::from_secs(1);
+        config.cluster.stamp_interval_ms = 200;
+        config
     }
 }
 

@@ -117,7 +117,7 @@ impl GrpcTransport {
     async fn open_proven(self, handshake: Arc<Handshake>) -> Result<Arc<Connection>, PeerFault> {
         let mut open = self.open(&handshake.listener.peer_address).await?;
         let (hello, mut request) =
-            (pb::Hello { nonce: nonce() }, Request::new(pb::IntroduceRequest {}));
+            (pb::Hello { nonce: nonce() }, Request::new(pb::IntroduceRequest::default()));
         put(request.metadata_mut(), HELLO, &hello);
         let answer = tokio::time::timeout(self.answer_max, open.client.introduce(request)).await;
         let greeting = match answer.map_err(not_delivered)? {

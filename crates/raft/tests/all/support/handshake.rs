@@ -15,7 +15,7 @@ pub async fn greeted(
     nonce: &[u8],
 ) -> (PeerServiceClient<Channel>, pb::Greeting) {
     let mut client = PeerServiceClient::connect(format!("http://{address}")).await.unwrap();
-    let mut request = Request::new(pb::IntroduceRequest {});
+    let mut request = Request::new(pb::IntroduceRequest::default());
     let hello = MetadataValue::from_bytes(&seal(&pb::Hello { nonce: nonce.to_vec().into() }));
     request.metadata_mut().insert_bin("leasehold-hello-bin", hello);
     let refusal = client.introduce(request).await.expect_err("a greeting comes in a refusal");

@@ -16,7 +16,7 @@ use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_disk::MachineDisk;
 use leasehold_host::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
-use leasehold_server::{Config, Listeners, ServeError, serve_on};
+use leasehold_server::{Config, Listeners, NodeLimits, ServeError, serve_on};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -34,7 +34,7 @@ pub(crate) type Lease = LeaseServiceClient<Channel>;
 pub(crate) struct Cluster {
     nodes: Vec<TestNode>,
     directory: tempfile::TempDir,
-    extra: String,
+    limits: NodeLimits,
 }
 
 struct TestNode {
@@ -51,11 +51,13 @@ struct Running {
 impl Cluster {
     /// Starts `size` nodes and waits until they agree on a leader.
     pub(crate) async fn start(size: usize) -> Self {
-        Self::start_with(size, "").await
+        Self::start_with(size, |_| ()).await
     }
 
-    /// As [`Self::start`], with more lines for the `[limits]` section.
-    pub(crate) async fn start_with(size: usize, limits: &str) -> Self {
+    /// As [`Self::start`], with other limits.
+    pub(crate) async fn start_with(size: usize, change: fn(&mut NodeLimits)) -> Self {
+        let mut limits = NodeLimits::default();
+        change(&mut limits);
         Self::start_in(tempfile::tempdir().expect("a temporary directory"), size, limits).await
     }
 
@@ -63,14 +65,14 @@ impl Cluster {
     pub(crate) async fn start_with_access(rules: &str) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("access.toml"), rules).expect("a new file");
-        Self::start_in(directory, 1, "").await
+        Self::start_in(directory, 1, NodeLimits::default()).await
     }
 
     pub(crate) fn access_file(&self) -> PathBuf {
         self.directory.path().join("access.toml")
     }
 
-    async fn start_in(directory: tempfile::TempDir, size: usize, limits: &str) -> Self {
+    async fn start_in(directory: tempfile::TempDir, size: usize, limits: NodeLimits) -> Self {
         // Logs what RUST_LOG selects. The test runner shows it for a failed test.
         let filter: Targets =
             std::env::var("RUST_LOG").unwrap_or_default().parse().expect("RUST_LOG");
@@ -85,7 +87,7 @@ impl Cluster {
             nodes.push(TestNode { client_port, peer_port, running: None });
             listeners.push(Listeners::tcp(client, peer));
         }
-        let mut cluster = Self { nodes, directory, extra: limits.to_owned() };
+        let mut cluster = Self { nodes, directory, limits };
         for (at, bound) in listeners.into_iter().enumerate() {
             cluster.run(at, bound);
         }
@@ -107,20 +109,19 @@ impl Cluster {
         if self.access_file().exists() {
             text += &format!("access = {:?}\n", self.access_file());
         }
-        text += "[timing]\ndrain = \"5s\"\n";
-        // A test of limits can have too many watches for this rate.
-        if self.extra.is_empty() {
-            text += "watch_progress = \"100ms\"\n";
-        }
         // The deadlines of calls follow from these times. A single node needs no quick election,
         // and its tests repeat few calls.
         if self.nodes.len() == 1 {
-            text += "election_min = \"5s\"\nelection_max = \"6s\"\n";
+            text += "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n";
         }
-        text +=
-            "[cluster]\nttl_min = \"2400ms\"\nstamp_interval = \"100ms\"\nended_memory = \"7s\"\n";
-        text += &format!("[limits]\n{}\n", self.extra);
-        Config::parse(&text).expect("a good config")
+        text += "[cluster]\nttl_min = \"2400ms\"\nended_memory = \"7s\"\n";
+        let mut config = Config::parse(&text).expect("a good config");
+        config.cluster.stamp_interval_ms = 100;
+        // A test of limits can have too many watches for this rate.
+        if self.limits == config.limits {
+            config.timing.watch_progress = Duration::from_millis(100);
+        }
+        Config { limits: self.limits.clone(), ..config }
     }
 
     fn data_dir(&self, at: usize) -> PathBuf {

@@ -211,6 +211,10 @@ impl Engine for Postgres {
         vec![self.queue.usage()]
     }
 
+    fn makes_backups(&self) -> bool {
+        false
+    }
+
     async fn backup(&self, _: Source) -> Result<Option<Backup>, Fault> {
         Ok(None)
     }

@@ -128,6 +128,10 @@ impl Engine for Redb {
         resources.into_iter().chain([self.queue.usage()]).collect()
     }
 
+    fn makes_backups(&self) -> bool {
+        true
+    }
+
     async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault> {
         let snapshot = Arc::new(self.reader.run(source, Snapshot::take).await?);
         let reader = self.reader.clone();

@@ -1,5 +1,6 @@
 //! Makes a new store from a backup.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use leasehold_api::pb::store::v1 as pb;
@@ -31,8 +32,8 @@ const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum RestoreError {
-    #[error("{path} cannot be restored")]
-    Backup { path: PathBuf, source: AnyError },
+    #[error("the backup cannot be restored")]
+    Backup { source: AnyError },
     #[error(
         "{path} is a store already; to replace it, move the files out of its data directory first"
     )]
@@ -51,12 +52,12 @@ pub enum RestoreError {
 pub(crate) fn restore_directory(
     dir: &Path,
     options: &Options,
-    backup: &Path,
+    backup: &mut dyn Read,
     floor: FencingToken,
     cluster_id: Option<&ClusterId>,
 ) -> Result<u64, RestoreError> {
-    let bad = |why: BadBackup| RestoreError::Backup { path: backup.to_owned(), source: why.into() };
-    let mut parts = BackupReader::open(backup).map_err(bad)?;
+    let bad = |why: BadBackup| RestoreError::Backup { source: why.into() };
+    let mut parts = BackupReader::new(backup).map_err(bad)?;
     let (path, unfinished) = (directory::database(dir), directory::unfinished(dir));
     let (at_directory, at_path) = (OpenError::directory(dir), OpenError::database(&unfinished));
     let (mut marker, _) = lock_directory(dir)?;

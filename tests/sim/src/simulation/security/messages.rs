@@ -105,7 +105,7 @@ impl Method {
             ("AdminService", "NodeInfo") => Self::NodeInfo,
             ("DiagnosticsService", "History") => Self::History,
             (_, "Status" | "Ping" | "Diagnose") => Self::Status,
-            ("AdminService" | "StoreAdminService", _) => Self::Admin,
+            ("AdminService" | "StoreAdminService", _) | (_, "RecordBackup") => Self::Admin,
             _ => panic!("the simulator does not know which right {path} needs"),
         }
     }

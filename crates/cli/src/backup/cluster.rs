@@ -1,9 +1,8 @@
-//! The files of backups: that of a cluster, and how every backup is written.
+//! The file of `cluster backup`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io::Read;
+use std::path::Path;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::BackupResponse;
@@ -11,72 +10,12 @@ use leasehold_server::backup_of_stopped;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::{Input, Kind};
 use crate::exit::Failure;
-use crate::output::{human, say};
+use crate::output::human;
 
 /// The version of the file of a cluster.
 const FORMAT: u64 = 1;
-
-/// How much of an existing file is read to recognise a backup. The backup of a cluster is smaller.
-const START_BYTES: u64 = 1 << 20;
-
-/// A backup that gets its name only when it is complete. Until then, dropping it deletes it.
-#[derive(Debug)]
-pub(crate) struct NewFile {
-    path: PathBuf,
-    replaces: bool,
-    pub(crate) file: tempfile::NamedTempFile,
-}
-
-impl NewFile {
-    /// Refuses to replace anything but an empty file or an earlier backup of the same kind.
-    /// `is_backup` recognises such a backup by the start of its file.
-    pub(crate) fn create(path: &Path, is_backup: fn(&[u8]) -> bool) -> Result<Self, Failure> {
-        let at_path = |error: io::Error| cannot_write(path, &error);
-        let replaces = path.try_exists().map_err(at_path)?;
-        if replaces && !may_replace(path, is_backup).map_err(at_path)? {
-            return Err(Failure::usage(format!(
-                "{} exists, and is no earlier backup of this command; choose another name, or \
-                 delete it first",
-                path.display()
-            )));
-        }
-        // A link stays, and its target is replaced.
-        let path = if replaces { path.canonicalize().map_err(at_path)? } else { path.to_owned() };
-        let file = tempfile::NamedTempFile::with_prefix_in(".unfinished-", folder_of(&path));
-        Ok(Self { path, replaces, file: file.map_err(at_path)? })
-    }
-
-    pub(crate) fn finish(self) -> Result<(), Failure> {
-        let Self { path, replaces, file } = self;
-        let done = file.as_file().sync_all().and_then(|()| {
-            file.persist(&path)?;
-            File::open(folder_of(&path))?.sync_all()
-        });
-        done.map_err(|error| cannot_write(&path, &error))?;
-        if replaces {
-            say(&format!("leasehold: replaced {}", path.display()));
-        }
-        Ok(())
-    }
-}
-
-fn may_replace(path: &Path, is_backup: fn(&[u8]) -> bool) -> io::Result<bool> {
-    if !path.is_file() {
-        return Ok(false);
-    }
-    let mut start = Vec::new();
-    File::open(path)?.take(START_BYTES).read_to_end(&mut start)?;
-    Ok(start.is_empty() || is_backup(&start))
-}
-
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-pub(crate) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
-    Failure::other(format!("{} cannot be written: {error}", path.display()))
-}
 
 /// What a new cluster must know of a lost one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,9 +51,18 @@ impl From<BackupResponse> for ClusterBackup {
 }
 
 impl ClusterBackup {
-    /// Writes the file. The checksum is that of the compact JSON of `backup`, with its keys in
+    pub(crate) const KIND: Kind = Kind {
+        name: "cluster",
+        is_binary: false,
+        is_backup: |start| {
+            let document = serde_json::from_slice::<Value>(start);
+            document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
+        },
+    };
+
+    /// The text of the file. The checksum is that of the compact JSON of `backup`, with its keys in
     /// order.
-    pub(crate) fn write(&self, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn encode(&self) -> Result<String, Failure> {
         let backup = serde_json::to_value(self).map_err(Failure::because)?;
         let checksum = checksum(&backup);
         let document = serde_json::json!({
@@ -122,25 +70,23 @@ impl ClusterBackup {
             "checksum": checksum,
             "backup": backup,
         });
-        let new = NewFile::create(path, |start| {
-            let document = serde_json::from_slice::<Value>(start);
-            document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
-        })?;
-        serde_json::to_writer_pretty(&new.file, &document)
-            .map_err(|error| cannot_write(path, &error.into()))?;
-        new.finish()
+        Ok(format!("{document:#}\n"))
     }
 
-    /// Reads a file that [`Self::write`] has written, or the data directory of a stopped node.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        if path.is_dir() {
+    /// Reads the text of [`Self::encode`], or the data directory of a stopped node.
+    pub(crate) fn read(path: &Path, timeout: Duration) -> Result<Self, Failure> {
+        if path != Path::new("-") && path.is_dir() {
             let read = backup_of_stopped(path).map_err(Failure::because)?;
             let nothing =
                 || Failure::usage(format!("{} belongs to no cluster yet", path.display()));
             return read.map(Self::from).ok_or_else(nothing);
         }
-        let bad = |why: &str| Failure::usage(format!("{}: {why}", path.display()));
-        let text = fs::read(path).map_err(|error| bad(&error.to_string()))?;
+        let bad =
+            |why: &str| Failure::usage(format!("cannot restore from {}: {why}", path.display()));
+        let mut text = Vec::new();
+        Input::open(path, timeout)?
+            .read_to_end(&mut text)
+            .map_err(|error| bad(&error.to_string()))?;
         let document: Value = serde_json::from_slice(&text).map_err(|error| {
             bad(&format!("this is no backup of a cluster, or damaged: {error}"))
         })?;
@@ -201,6 +147,8 @@ fn checksum(backup: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn example() -> ClusterBackup {
@@ -222,9 +170,10 @@ mod tests {
     fn a_backup_is_read_as_it_was_written_and_damage_is_named() {
         let folder = tempfile::tempdir().expect("a folder for the test");
         let path = folder.path().join("backup");
-        example().write(&path).expect("there is room");
-        assert_eq!(ClusterBackup::read(&path), Ok(example()));
-        let text = fs::read_to_string(&path).expect("it is there");
+        let read = |path: &Path| ClusterBackup::read(path, Duration::from_secs(10));
+        let text = example().encode().expect("it is JSON");
+        fs::write(&path, &text).expect("there is room");
+        assert_eq!(read(&path), Ok(example()));
         for (from, to, why) in [
             ("2251799813685248", "2251799813685249", "is damaged"),
             ("cluster_backup\": 1", "cluster_backup\": 2", "use a newer version"),
@@ -232,10 +181,10 @@ mod tests {
             ("}", "", "no backup of a cluster, or damaged"),
         ] {
             fs::write(&path, text.replacen(from, to, 1)).expect("there is room");
-            let refused = ClusterBackup::read(&path).expect_err(why);
+            let refused = read(&path).expect_err(why);
             assert!(refused.message.contains(why), "{refused}");
         }
-        let refused = ClusterBackup::read(&folder.path().join("none")).expect_err("not there");
+        let refused = read(&folder.path().join("none")).expect_err("not there");
         assert!(refused.message.contains("No such file"), "{refused}");
     }
 

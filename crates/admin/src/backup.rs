@@ -1,0 +1,169 @@
+//! Fetches the backups of a cluster and of a store.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use http_body_util::BodyExt;
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
+use leasehold_api::pb::store::v1 as store;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use leasehold_client::internal::{call_cluster, call_store};
+use leasehold_client::{StoreClient, StoreStatus};
+use leasehold_net::{Channel, for_cluster};
+use tokio::sync::Notify;
+use tonic::body::Body;
+use tonic::codegen::http::Response;
+use tower::ServiceExt;
+
+use crate::error::Error;
+use crate::handle::{Admin, AdminService};
+use crate::store::unsupported;
+
+/// A part of a backup may have several values of a megabyte.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// Shorter than the interval of the store's keepalive pings.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+
+impl Admin {
+    /// What a new cluster must know of this one, should all its disks be lost.
+    pub async fn backup(&self) -> Result<pb::BackupResponse, Error> {
+        let request = pb::BackupRequest { local: false };
+        self.ask(request, |mut to, it| async move { to.backup(it).await }).await
+    }
+
+    /// A backup from the most advanced member among the endpoints. It needs no quorum, so it can
+    /// be out of date.
+    pub async fn local_backup(&self) -> Result<pb::BackupResponse, Error> {
+        let addresses = self.config.endpoints.iter().map(|it| self.in_time(self.addresses_of(it)));
+        let addresses: Vec<_> = join_all(addresses).await.into_iter().flatten().flatten().collect();
+        let answers = join_all(addresses.iter().map(|it| self.in_time(self.contact(it)))).await;
+        let (mut members, mut others, wanted) = (Vec::new(), String::new(), self.cluster_id()?);
+        for (address, answer) in addresses.iter().zip(answers) {
+            let why = match answer {
+                None => "no answer".to_owned(),
+                Some(Err(error)) if error.is_denial() => return Err(error),
+                Some(Err(error)) => error.to_string(),
+                Some(Ok(node)) if node.report.members.is_empty() || node.report.is_removed() => {
+                    "belongs to no cluster".to_owned()
+                }
+                Some(Ok(node)) if wanted.iter().any(|id| id.as_str() != node.report.cluster_id) => {
+                    format!("belongs to cluster {}", node.report.cluster_id)
+                }
+                Some(Ok(node)) => {
+                    members.push(node);
+                    continue;
+                }
+            };
+            others += &format!("{address}: {why}; ");
+        }
+        let best = members.iter().max_by_key(|it| it.report.applied_index).ok_or_else(|| {
+            Error::NoAnswer(format!("no member answers; {others}name a survivor in --endpoints"))
+        })?;
+        let id = &best.report.cluster_id;
+        if let Some(other) = members.iter().map(|it| &it.report.cluster_id).find(|it| *it != id) {
+            return Err(Error::Usage(format!(
+                "the endpoints belong to the clusters {id} and {other}; choose one with \
+                 --cluster-id"
+            )));
+        }
+        let mut node = AdminService::new(for_cluster(best.channel.clone(), wanted.as_ref()));
+        self.answer(node.backup(pb::BackupRequest { local: true })).await
+    }
+
+    /// Tells the store, or else one node, that its backup is saved. That only sets a metric.
+    pub async fn record_backup(&self, store: Option<&StoreClient>) -> Result<(), Error> {
+        let attempt = |channel: Channel| async {
+            let mut server = DiagnosticsServiceClient::new(channel);
+            Ok(server.record_backup(pb::RecordBackupRequest {}).await.map(drop)?)
+        };
+        Ok(match store {
+            Some(store) => call_store(store, attempt).await,
+            None => call_cluster(&self.client()?, attempt).await,
+        }?)
+    }
+
+    /// Passes all values of the store at `address` to `write`, in parts. Returns the state of the
+    /// store at the moment of the backup.
+    ///
+    /// The timeout limits only a silence of the store. A part and `write` may take any time.
+    pub async fn back_up_store<E: From<Error>>(
+        &self,
+        address: &str,
+        mut write: impl AsyncFnMut(&store::BackupResponse) -> Result<(), E>,
+    ) -> Result<StoreStatus, E> {
+        let (channel, arrived) = (self.channel(address).map_err(Error::from)?, Arc::default());
+        let mut store = StoreAdminServiceClient::new(notify_of_data(channel.clone(), &arrived))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let early = || Error::Failed("the store ended the backup too early; try again".into());
+        let transfer = async {
+            let call = self.unless_silent(&arrived, store.backup(store::BackupRequest {})).await?;
+            let (mut parts, mut progress, mut keys) = (call.into_inner(), self.progress(), 0);
+            loop {
+                let part =
+                    self.unless_silent(&arrived, parts.message()).await?.ok_or_else(early)?;
+                write(&part).await?;
+                if let Some(end) = part.end {
+                    return Ok(end.into());
+                }
+                keys += part.entries.len();
+                progress.report(format!("{keys} keys"));
+            }
+        };
+        tokio::select! {
+            biased;
+            end = transfer => end,
+            never = self.send_heartbeats(channel) => match never {},
+        }
+    }
+
+    /// Waits for an answer. The timeout begins again whenever some of its bytes have `arrived`.
+    async fn unless_silent<T>(
+        &self,
+        arrived: &Notify,
+        answer: impl Future<Output = Result<T, tonic::Status>>,
+    ) -> Result<T, Error> {
+        let silence = async { while self.in_time(arrived.notified()).await.is_some() {} };
+        tokio::select! {
+            biased;
+            answer = answer => answer.map_err(|it| unsupported(&it).unwrap_or_else(|| it.into())),
+            () = silence => Err(Error::NoAnswer(format!(
+                "the store sent nothing for {:?}; try again, or raise --timeout",
+                self.timeout()
+            ))),
+        }
+    }
+
+    /// Sends cheap calls, because the store pings a connection without new calls. On a slow link,
+    /// a ping would wait behind the backup until its timeout closes the connection. For the same
+    /// reason, `channel` must send no pings itself.
+    async fn send_heartbeats(&self, channel: Channel) -> Infallible {
+        let (mut calls, mut due) = (FuturesUnordered::new(), self.config.runtime.sleep(HEARTBEAT));
+        loop {
+            tokio::select! {
+                biased;
+                // The transfer itself reports a broken connection.
+                Some(_) = calls.next() => continue,
+                () = &mut due => due = self.config.runtime.sleep(HEARTBEAT),
+            }
+            let mut store = DiagnosticsServiceClient::new(channel.clone());
+            let request = pb::DiagnoseRequest { only_clocks: true };
+            calls.push(async move { store.diagnose(request).await });
+        }
+    }
+}
+
+/// Notifies `arrived` of each HTTP/2 frame of an answer.
+fn notify_of_data(channel: Channel, arrived: &Arc<Notify>) -> Channel {
+    let arrived = arrived.clone();
+    Channel::new(channel.map_response(move |response: Response<Body>| {
+        let notify = move |frame| {
+            arrived.notify_one();
+            frame
+        };
+        response.map(|body| Body::new(body.map_frame(notify)))
+    }))
+}

@@ -1,0 +1,112 @@
+//! Compares the clocks of the servers with that of this machine.
+
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1::DiagnoseRequest;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
+use leasehold_client::ClientConfig;
+use leasehold_net::Channel;
+use serde::Serialize;
+
+/// A clock is read this often, unless that takes longer than [`READS_FOR`].
+const READS: usize = 10;
+const READS_FOR: Duration = Duration::from_millis(100);
+/// A rate is measured over this time at most, so that it shows a change soon.
+const SAMPLES_KEPT: Duration = Duration::from_secs(60);
+
+/// A measured value, which can be wrong by at most `uncertainty`.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Estimate {
+    /// The most likely value.
+    pub value: f64,
+    /// In the unit of the value.
+    pub uncertainty: f64,
+}
+
+/// One reading of a server's clocks.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    /// `CLOCK_MONOTONIC_RAW` of this machine in the middle of the round trip, and of the server.
+    own: Duration,
+    remote: Duration,
+    round_trip: Duration,
+    offset_ms: f64,
+    /// `CLOCK_BOOTTIME` of this machine, which also runs while it is suspended.
+    taken: Duration,
+    /// Identifies the server's process, because a new connection can lead to another machine.
+    started_ms: u64,
+}
+
+/// The recent readings of one process, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClockSamples(Vec<Sample>);
+
+impl ClockSamples {
+    /// Adds the reading with the fastest round trip (Cristian, "Probabilistic clock
+    /// synchronization").
+    pub(super) async fn read(&mut self, config: &ClientConfig, channel: Channel) -> Option<()> {
+        let (clock, mut service) = (&config.clock, DiagnosticsServiceClient::new(channel));
+        let (began, mut samples) = (clock.read().boot, Vec::new());
+        while samples.len() < READS && clock.read().boot < began + READS_FOR {
+            let sent = clock.read();
+            let call = service.diagnose(DiagnoseRequest { only_clocks: true });
+            let answer = config.runtime.timeout(READS_FOR * 20, call).await?.ok()?.into_inner();
+            let round_trip = clock.read().raw.saturating_sub(sent.raw);
+            let middle_ms = clock.time_of_day_ms() as f64 - round_trip.as_secs_f64() * 1e3 / 2.0;
+            samples.push(Sample {
+                own: sent.raw + round_trip / 2,
+                remote: Duration::from_nanos(answer.clock_raw_ns),
+                round_trip,
+                offset_ms: answer.time_ms as f64 - middle_ms,
+                taken: sent.boot,
+                started_ms: answer.started_ms,
+            });
+        }
+        let new = samples.into_iter().min_by_key(|sample| sample.round_trip)?;
+        self.0.retain(|old| old.started_ms == new.started_ms && began < old.taken + SAMPLES_KEPT);
+        self.0.push(new);
+        Some(())
+    }
+
+    /// How far the server's time of day is ahead, in milliseconds.
+    pub(super) fn offset_ms(&self) -> Option<Estimate> {
+        let Sample { offset_ms, round_trip, .. } = *self.0.last()?;
+        Some(Estimate { value: offset_ms, uncertainty: round_trip.as_secs_f64() * 1e3 / 2.0 + 1.0 })
+    }
+
+    /// How much faster the server's clock runs, in parts per million.
+    pub(super) fn rate_ppm(&self) -> Option<Estimate> {
+        let [old, .., new] = self.0[..] else { return None };
+        let own = new.own.checked_sub(old.own)?.as_secs_f64();
+        let remote = new.remote.as_secs_f64() - old.remote.as_secs_f64();
+        let round_trips = (old.round_trip + new.round_trip).as_secs_f64() / 2.0;
+        Some(Estimate { value: (remote / own - 1.0) * 1e6, uncertainty: round_trips / own * 1e6 })
+    }
+}
+
+/// The clocks that surely differ from another one by more than `limit`. Of the two that differ
+/// most, the one farther from the median is the outlier. Each result has both names, and their
+/// difference. `clocks` must not be empty.
+pub(super) fn outliers(
+    mut clocks: Vec<(&str, Estimate)>,
+    limit: f64,
+) -> Vec<(&str, &str, Estimate)> {
+    clocks.sort_by(|a, b| a.1.value.total_cmp(&b.1.value));
+    let (median, mut found) = (clocks[clocks.len() / 2].1.value, Vec::new());
+    loop {
+        let at_least = |at: &usize| clocks[*at].1.value - clocks[*at].1.uncertainty;
+        let at_most = |at: &usize| clocks[*at].1.value + clocks[*at].1.uncertainty;
+        let high =
+            (0..clocks.len()).max_by(|a, b| at_least(a).total_cmp(&at_least(b))).unwrap_or(0);
+        let low = (0..clocks.len()).min_by(|a, b| at_most(a).total_cmp(&at_most(b))).unwrap_or(0);
+        if at_least(&high) - at_most(&low) <= limit {
+            return found;
+        }
+        let is_high = clocks[high].1.value - median >= median - clocks[low].1.value;
+        let (outlier, (other, of_other)) =
+            if is_high { (high, clocks[low]) } else { (low, clocks[high]) };
+        let (name, own) = clocks.remove(outlier);
+        let uncertainty = own.uncertainty + of_other.uncertainty;
+        found.push((name, other, Estimate { value: own.value - of_other.value, uncertainty }));
+    }
+}

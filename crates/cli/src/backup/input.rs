@@ -1,0 +1,73 @@
+//! Reads a backup from a file or from stdin.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use super::{PAUSE_TIMEOUTS, PIECE_BYTES};
+use crate::exit::Failure;
+use crate::output::human;
+
+/// The bytes of a backup. A read fails if the input has stalled.
+pub(crate) struct Input {
+    pieces: Receiver<io::Result<Vec<u8>>>,
+    rest: VecDeque<u8>,
+    pause_max: Duration,
+}
+
+impl Input {
+    /// Waits for the first bytes.
+    pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Self, Failure> {
+        // Opening /dev/stdin fails for a socket, and for the pipe of another user.
+        let (name, file) = match path.to_str() {
+            Some("-" | "/dev/stdin") => {
+                (Path::new("stdin"), io::stdin().as_fd().try_clone_to_owned().map(File::from))
+            }
+            _ => (path, File::open(path)),
+        };
+        let bad = |why: &str| Failure::usage(format!("{} {why}", name.display()));
+        let unreadable = |error: io::Error| bad(&format!("cannot be read: {error}"));
+        let mut file = file.map_err(unreadable)?;
+        if file.is_terminal() {
+            return Err(bad("is a terminal; add `< FILE`, and give a container no terminal"));
+        }
+        let (sender, pieces) = sync_channel(1);
+        std::thread::Builder::new().spawn(move || {
+            let mut piece = vec![0; PIECE_BYTES];
+            while let read @ (Ok(1..) | Err(_)) = file.read(&mut piece)
+                && sender.send(read.map(|length| piece[..length].to_vec())).is_ok()
+            {}
+        })?;
+        let mut input = Self { pieces, rest: VecDeque::new(), pause_max: timeout * PAUSE_TIMEOUTS };
+        if input.fill().map_err(unreadable)?.is_empty() {
+            return Err(bad("is empty; check the backup. A container gets stdin only with -i"));
+        }
+        Ok(input)
+    }
+
+    /// The next bytes. They are empty at the end.
+    fn fill(&mut self) -> io::Result<&mut VecDeque<u8>> {
+        if self.rest.is_empty() {
+            match self.pieces.recv_timeout(self.pause_max) {
+                Ok(piece) => self.rest = piece?.into(),
+                Err(RecvTimeoutError::Disconnected) => {}
+                Err(RecvTimeoutError::Timeout) => {
+                    let pause = human(self.pause_max);
+                    let why = format!("no data came for {pause}; try again, or raise --timeout");
+                    return Err(io::Error::other(why));
+                }
+            }
+        }
+        Ok(&mut self.rest)
+    }
+}
+
+impl Read for Input {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.fill()?.read(bytes)
+    }
+}

@@ -1,0 +1,134 @@
+//! Tests of where backups go, and of slow transfers.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
+
+use crate::harness::patient::status;
+use crate::harness::{Cluster, Options, closed_pipe, full_disk, stopped_pipe, text};
+use crate::operators::metrics::scrape;
+
+/// Runs a script that must end with this code. Returns its stdout.
+fn sh(cluster: &Cluster, code: i32, script: &str) -> String {
+    let mut shell = cluster.program("sh");
+    let output = shell.args(["-ec", script]).current_dir(cluster.directory()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{script}: {output:?}");
+    text(&output)
+}
+
+/// A node and a store with metrics, and with a value of a megabyte.
+async fn start() -> Cluster {
+    let http = || "[http]\nlisten = '127.0.0.1:0'\n".to_owned();
+    let options = Options { node_config: http(), store_config: http(), ..Options::default() };
+    let cluster = Cluster::start_with(1, options).await;
+    fs::write(cluster.directory().join("value"), vec![b'v'; 1 << 20]).unwrap();
+    sh(&cluster, 0, "leasehold data put r k - --token $(leasehold acquire r --ttl 1h) < value");
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
+    let mut cluster = start().await;
+    let recorded = || scrape(&cluster)["last_backup_timestamp_seconds"];
+    for kind in ["cluster", "data"] {
+        let before = recorded();
+        for stdout in full_disk().into_iter().chain([closed_pipe()]) {
+            let output = cluster.command(&[kind, "backup", "-"]).stdout(stdout).output().unwrap();
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+        }
+        let mut stalled = cluster.command(&[kind, "backup", "-", "--timeout=50ms"]);
+        assert!(!stalled.stdout(stopped_pipe()).output().unwrap().status.success());
+        sh(&cluster, 0, "leasehold cluster backup --local -");
+        assert!(recorded() <= before);
+        sh(&cluster, 0, &format!("leasehold {kind} backup /dev/stdout | cat > {kind}.backup"));
+        assert!(recorded() > before);
+    }
+    cluster.kill_store();
+    cluster.store().wipe().unwrap();
+    let mut stalled = cluster.command(&["cluster", "restore", "-", "a:1", "--timeout=1ms"]);
+    let mut stalled = stalled.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let _open = stalled.stdin.take();
+    assert!(format!("{:?}", stalled.wait_with_output()).contains("no data came"));
+    for (code, input) in [(2, "true"), (1, "head -c 99999"), (0, "cat")] {
+        let script = format!("{input} data.backup | leasehold data restore - --config store.toml");
+        sh(&cluster, code, &script);
+    }
+    cluster.start_store();
+    cluster.wait_for_store().await;
+    sh(&cluster, 0, "leasehold data get r k | cmp - value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_loses_only_old_backups_of_the_same_kind_and_only_to_a_complete_one() {
+    let cluster = start().await;
+    let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");
+    let [old, future, newest, foreign] = [2001, 2998, 2999, 2000].map(|it| name("store", it));
+    let script = format!(
+        "mkdir all; cd all; leasehold cluster backup . >&2; echo mine > {foreign}
+         leasehold data backup - | tee {old} {future} {newest} > store-1.backup; ls"
+    );
+    let before = sh(&cluster, 0, &script);
+    sh(&cluster, 1, "leasehold data backup all --keep 1 --cluster-id another");
+    sh(&cluster, 2, "leasehold data backup absent --keep 1");
+    let after = sh(&cluster, 0, "leasehold data backup all --keep 2 >&2; ls all");
+    assert_eq!(Vec::from_iter(before.lines().filter(|it| !after.contains(it))), [old, future]);
+    assert_eq!(after.lines().filter(|it| !before.contains(it)).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_survivor_backs_up_its_last_entry_without_a_quorum() {
+    let mut cluster = Cluster::start(1).await;
+    // Each commit needs both nodes, so the survivor has every entry.
+    let [survivor, lost] = [cluster.start_new_node(), cluster.start_new_node()];
+    let nodes = format!("{},{}", cluster.address(survivor), cluster.address(lost));
+    let cli = format!("leasehold --timeout 1m --endpoints {nodes} cluster");
+    sh(&cluster, 0, &format!("{cli} init {nodes}; {cli} set ttl_max 7h"));
+    let id = status(&cluster, survivor).await.cluster_id;
+    cluster.kill(survivor);
+    cluster.start_wiped(lost);
+    cluster.start_node(survivor);
+    status(&cluster, survivor).await;
+    sh(&cluster, 2, "leasehold cluster backup --local -");
+    sh(&cluster, 0, &format!("leasehold cluster backup --local - --cluster-id {id} > saved"));
+    cluster.start_wiped(survivor);
+    let script = format!("cat saved | {cli} restore - {nodes} --grace-period 0s; {cli} set");
+    assert!(sh(&cluster, 0, &script).contains("ttl_max = 7h"));
+}
+
+/// A proxy that passes on 80 KiB a second from the store, and stalls after `bytes_max`.
+fn slow_link(cluster: &Cluster, bytes_max: u64) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (own, store) = (listener.local_addr().unwrap(), cluster.store_address().to_owned());
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let store = TcpStream::connect(&store).unwrap();
+            let (mut from, mut to) = (client.try_clone().unwrap(), store.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let (mut store, mut piece) = (store.take(bytes_max), [0; 8 << 10]);
+                while let Ok(length @ 1..) = store.read(&mut piece)
+                    && client.write_all(&piece[..length]).is_ok()
+                {
+                    thread::sleep(Duration::from_millis(100));
+                }
+            });
+        }
+    });
+    own.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_may_outlast_the_timeout_and_the_keepalive_unless_it_stalls() {
+    let cluster = start().await;
+    let backup = |bytes_max| {
+        format!(
+            "leasehold data backup saved --timeout 5s --store {}",
+            slow_link(&cluster, bytes_max)
+        )
+    };
+    let (stalled, slow) = (backup(50_000), backup(u64::MAX));
+    sh(&cluster, 69, &format!("{stalled} & {slow} || exit 1; wait $!"));
+}

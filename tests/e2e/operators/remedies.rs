@@ -1,0 +1,171 @@
+//! Stages incidents, runs the commands of each remedy as they are printed, and sees the finding go.
+
+use serde_json::Value;
+
+use super::doctor::sign;
+use super::{done, json};
+use crate::harness::patient::{eventually, until_rejoined};
+use crate::harness::{Cluster, Options, free_ports, text};
+use crate::security::Files;
+
+/// The exit code and the findings of `status`.
+async fn status(cluster: &Cluster) -> (i32, Vec<Value>) {
+    let output = cluster.cli(&["--output=json", "status"]).await;
+    let last = json(str::from_utf8(&output.stdout).unwrap().lines().last().unwrap());
+    eprintln!("{last}");
+    (output.status.code().unwrap(), last["findings"].as_array().unwrap().clone())
+}
+
+/// Waits until this is the first finding of `status`. Returns the commands of its remedy.
+async fn remedy(cluster: &Cluster, code: i32, reason: &str) -> Vec<String> {
+    let first = async || {
+        let (exit, findings) = status(cluster).await;
+        findings.into_iter().next().filter(|it| exit == code && it["reason"] == reason)
+    };
+    let finding = eventually(reason, first).await;
+    let quoted = finding["remedy"].as_str().unwrap().split('`').skip(1).step_by(2);
+    quoted.filter(|it| it.starts_with("leasehold ")).map(str::to_owned).collect()
+}
+
+/// Fills in the values that only an operator knows.
+async fn shell(cluster: &Cluster, line: &str) {
+    let newest = cluster.address(cluster.nodes.len() - 1);
+    let line = line.replace("DURATION", "0s").replace("RESOURCE", "r").replace("HOST:PORT", newest);
+    let mut shell = tokio::process::Command::from(cluster.program("sh"));
+    let shell = shell.arg("-c").arg(format!("{line} --timeout=1m"));
+    let output = shell.current_dir(cluster.directory()).output().await.unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+async fn until_healthy_without(cluster: &Cluster, reason: &str) {
+    let is_gone = async || {
+        let (code, findings) = status(cluster).await;
+        (code == 0 && findings.iter().all(|it| it["reason"] != reason)).then_some(())
+    };
+    eventually(&format!("the end of {reason}"), is_gone).await;
+}
+
+/// Follows a remedy whose first command is enough.
+async fn repair(cluster: &Cluster, code: i32, reason: &str) {
+    shell(cluster, &remedy(cluster, code, reason).await[0]).await;
+    until_healthy_without(cluster, reason).await;
+}
+
+/// Restarts a node on a copy of its disk from before its last start.
+async fn roll_back(cluster: &mut Cluster, node: usize) {
+    let data = cluster.nodes[node].data.display().to_string();
+    cluster.kill(node);
+    shell(cluster, &format!("cp -Rp {data} copy #")).await;
+    cluster.start_node(node);
+    done(cluster, "lock r -- leasehold data fence r --timeout=1m").await;
+    until_healthy_without(cluster, "").await;
+    cluster.kill(node);
+    shell(cluster, &format!("rm -r {data} && mv copy {data} #")).await;
+    cluster.start_node(node);
+}
+
+#[tokio::test]
+async fn the_remedies_for_one_member_work_also_if_it_announces_an_unreachable_address() {
+    let node_keys = "client_address = '127.0.0.1:9'".to_owned();
+    let mut cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
+    until_healthy_without(&cluster, "").await;
+    cluster.kill(1);
+    assert_eq!(remedy(&cluster, 1, "MEMBER_MISSING").await, ["leasehold status"]);
+    cluster.nodes[1].wipe().unwrap();
+    cluster.start_node(1);
+    repair(&cluster, 1, "DISK_LOST").await;
+
+    roll_back(&mut cluster, 2).await;
+    // Without a quorum, starting the silent node could give the old disk a majority.
+    remedy(&cluster, 1, "OLD_DISK").await;
+    cluster.kill(0);
+    assert_eq!(remedy(&cluster, 69, "OLD_DISK").await, ["leasehold status"]);
+    cluster.start_wiped(2);
+    remedy(&cluster, 69, "MEMBER_MISSING").await;
+    cluster.start_node(0);
+    remedy(&cluster, 1, "DISK_LOST").await;
+    let log = cluster.log(2);
+    shell(&cluster, log.split('`').find(|it| it.contains("cluster replace")).unwrap()).await;
+    until_healthy_without(&cluster, "DISK_LOST").await;
+}
+
+#[tokio::test]
+async fn the_remedies_for_the_list_of_members_work() {
+    let mut cluster = Cluster::start(2).await;
+    let commands = remedy(&cluster, 1, "TOO_FEW_VOTERS").await;
+    cluster.start_new_node();
+    shell(&cluster, &commands[0]).await;
+    cluster.start_new_node();
+    repair(&cluster, 0, "NOT_VOTING").await;
+    for (node, port) in free_ports(4).into_iter().enumerate() {
+        cluster.kill(node);
+        let moved = format!("peer_listen = '127.0.0.1:{port}'\n#");
+        cluster.configure(node, |config| config.replace("peer_listen", &moved));
+    }
+    cluster.start_daemons().unwrap();
+    repair(&cluster, 69, "MOVED").await;
+}
+
+#[tokio::test]
+async fn the_remedies_for_a_lost_majority_keep_the_settings_and_those_for_all_disks_work() {
+    let mut cluster = Cluster::start(3).await;
+    done(&cluster, "cluster set ttl_max 7m").await;
+    until_rejoined(&cluster, 0).await;
+    cluster.kill(1);
+    cluster.start_wiped(2);
+    remedy(&cluster, 69, "MEMBER_MISSING").await;
+    assert!(!text(&cluster.cli(&["doctor"]).await).contains("cluster replace"));
+    cluster.nodes[1].wipe().unwrap();
+    cluster.start_node(1);
+    let commands = remedy(&cluster, 69, "MAJORITY_LOST").await;
+    shell(&cluster, &commands[0]).await;
+    cluster.start_wiped(0);
+    shell(&cluster, &commands[1]).await;
+    repair(&cluster, 69, "WRONG_CLUSTER").await;
+    assert!(done(&cluster, "cluster set").await.contains("ttl_max = 7m"));
+
+    (0..3).for_each(|node| cluster.start_wiped(node));
+    shell(&cluster, &remedy(&cluster, 69, "NO_CLUSTER").await[0]).await;
+    repair(&cluster, 69, "WRONG_CLUSTER").await;
+}
+
+#[tokio::test]
+async fn the_remedies_for_stores_settings_and_limits_work() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill_store();
+    remedy(&cluster, 69, "NO_ANSWER").await;
+    cluster.store().wipe().unwrap();
+    cluster.start_store();
+    shell(&cluster, remedy(&cluster, 69, "UNBOUND").await.last().unwrap()).await;
+    done(&cluster, &format!("data fence r --token {}", u64::MAX / 2)).await;
+    repair(&cluster, 69, "STORE_AHEAD").await;
+
+    cluster.configure(0, |config| config + "[cluster]\nttl_max = '1h 30m'");
+    roll_back(&mut cluster, 0).await;
+    let commands = remedy(&cluster, 69, "STORE_AHEAD").await;
+    shell(&cluster, &commands[0]).await;
+    cluster.start_wiped(0);
+    shell(&cluster, &commands[1]).await;
+    repair(&cluster, 69, "WRONG_CLUSTER").await;
+    repair(&cluster, 0, "SETTING_DIFFERS").await;
+
+    done(&cluster, "cluster set claims_max 2").await;
+    done(&cluster, "acquire held --ttl 1h").await;
+    repair(&cluster, 0, "NEAR_LIMIT").await;
+}
+
+#[tokio::test]
+async fn an_expired_certificate_is_named_briefly_and_a_new_one_needs_no_restart() {
+    let files = Files::new();
+    sign(&files, "server", "127.0.0.1", 2020);
+    let cluster = Cluster::start_with(3, files.options()).await;
+    for command in [&["status"][..], &["doctor"], &["history", "r"]] {
+        let output = files.cli(&cluster, "ann", command).await;
+        let said = str::from_utf8(&output.stderr).unwrap();
+        assert!(said.contains("has expired") && said.contains("replace the certificate"), "{said}");
+        assert!(output.status.code() == Some(69) && said.len() < 300, "{said}");
+    }
+    sign(&files, "server", "127.0.0.1", 4000);
+    let status = async || files.cli(&cluster, "ann", &["status"]).await.status;
+    eventually("a healthy cluster", async || status().await.success().then_some(())).await;
+}
