@@ -10,6 +10,30 @@
 #
 # Ports are published on 127.0.0.1 only, because this cluster has no TLS. docker-compose.tls.yml adds it.
 # `leasehold server --help` explains the variables LEASEHOLD__*.
+#
+# Back up. Move earlier files away first, because the shell empties them even if the backup fails:
+#
+#   docker compose exec -T lease-1 leasehold cluster backup - > cluster.backup
+#   docker compose exec -T lease-1 leasehold data backup - > store.backup
+#
+# Run the commands that `status` prints with `docker compose exec -T lease-1` before them. If it tells you to move the files
+# out of a node's data directory, delete that volume. Its name begins with the name of this folder:
+#
+#   docker compose rm --stop --force lease-2
+#   docker volume rm deploy_lease-2
+#   docker compose up --detach lease-2
+#
+# Restore the cluster on three empty nodes. The grace period is the longest ttl of any client plus its lock-delay:
+#
+#   docker compose up --detach lease-1 lease-2 lease-3
+#   docker compose exec -T lease-1 leasehold cluster restore - lease-{1,2,3}:7100 --grace-period 2m < cluster.backup
+#
+# Restore the store, while the nodes run. This deletes its present data:
+#
+#   docker compose rm --stop --force store
+#   docker volume rm --force deploy_store
+#   docker compose run --rm -T store data restore - < store.backup
+#   docker compose up --wait
 
 x-container: &container
   image: leasehold:local

@@ -167,6 +167,18 @@ groups:
           summary: "{{ $labels.job }} has refused requests because of {{ $labels.limit }}: {{ $value }} in 15 minutes."
           runbook: docs/operating.md#limitreached
 
+      # Only one server records a backup, and a restart resets its gauge to 0. So the first line takes the maximum over all servers and
+      # a day. The second line exempts a removed cluster. `for` gives a new cluster a day for its first backup.
+      - alert: BackupOld
+        expr: |
+          time() - max by (cluster, job) (max_over_time(leasehold_last_backup_timestamp_seconds[26h])) > 26 * 3600
+          and on (cluster, job) last_over_time(leasehold_last_backup_timestamp_seconds[2h])
+        for: 26h
+        labels: {service: leasehold, severity: ticket}
+        annotations:
+          summary: "The daily backup of {{ $labels.job }} is missing."
+          runbook: docs/operating.md#backupold
+
       - alert: CertificateEnds
         expr: leasehold_certificate_end_timestamp_seconds and leasehold_certificate_left_ratio < 0.2
         for: 10m

@@ -22,7 +22,7 @@ nodes:
     size: 4Gi
     # Empty: the default class.
     storageClass: ""
-  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}.
+  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}. The section `cluster` acts only on a new cluster.
   settings: {}
   # Set no limit for the processor, because throttling pauses the leader.
   resources:
@@ -61,11 +61,29 @@ page:
   podAnnotations: {}
   podSpec: {}
 
+# A CronJob that backs up the cluster and the embedded store. Like all Jobs, it uses nodes.podAnnotations, and nodes.podSpec without the affinity.
+backup:
+  # The name of your PersistentVolumeClaim for the files, one for each release. Empty: no backups.
+  existingClaim: ""
+  schedule: "0 3 * * *"
+  # The number of backups that stay, of the cluster and of the store each.
+  keep: 7
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+# A CronJob that runs `leasehold data prune` for each prefix.
+prune:
+  # Such as [orders/, jobs/]. Empty: no pruning.
+  prefixes: []
+  schedule: "30 * * * *"
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
 # Secrets with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes them.
 tls:
   # For the ports that clients connect to. Needs `clientSecret`.
   serverSecret: ""
-  # For `kubectl exec POD -- leasehold`, the Job and the page. An access file must give this client the right `admin`.
+  # For `kubectl exec POD -- leasehold`, the Jobs and the page. An access file must give this client `admin` and `inspect`.
   clientSecret: ""
   # For the port between the nodes. Its CA must sign nothing else.
   peerSecret: ""

@@ -27,8 +27,8 @@ def an_install_without_init_or_with_wrong_values_says_how_to_go_on(release):
     release.wait(lambda: "QUEUE_MX" in kubectl("describe", "pod", "leasehold-store-0"), "the store to name the wrong key")
     command = advice(refused(release.try_helm("upgrade", "--set=init=true", "--wait"), "WARNING"), "cluster init")
     expect(command == advice(notes, "cluster init"), notes)
+    release.helm("upgrade", "--reset-values")
     release.shell(command.replace("2m", "1s --timeout 2m"))
-    release.helm("upgrade", "--reset-values", "--wait")
     release.wait_until_healthy()
     command = advice(refused(release.try_helm("upgrade", "--set=store.volume.size=20Gi"), "Use the earlier value"), "orphan")
     release.shell(command)
@@ -80,9 +80,9 @@ def scaling_without_reading_loses_at_most_the_quorum_and_can_be_undone(release):
     release.install()
     with Contest(release, "1h") as contest:
         scale("leasehold", 2)
-        release.wait_for_status("the cluster still serves, but not if another node fails")
+        release.wait_for_status("degraded: 1 of 3 nodes does not answer")
         scale("leasehold", 1)
-        release.wait_for_status("one more is needed for a majority")
+        release.wait_for_status("down: 2 of 3 nodes do not answer")
         contest.wait_for_rival(UNAVAILABLE)
         scale("leasehold", 4)
         release.wait_until_healthy()
@@ -156,7 +156,7 @@ def after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two
     with noticed("two holders"), Contest(release, "1h") as contest:
         run("helm", "uninstall", release.name, "--wait")
         kubectl("delete", "pvc", "--all")
-        expect("WARNING" in release.helm("install", "--set=init=true"), "the chart does not warn")
+        expect("WARNING: init=true" in release.helm("install", "--set=init=true"), "the chart does not warn")
         contest.wait_for_rival(0)
 
 

@@ -25,7 +25,7 @@ SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
 # The kubelet would change these for the whole machine.
 SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys",
            "kernel/keys/root_maxbytes"]
-CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "endpoint", "endpointslice", "serviceaccount", "garbagecollector",
+CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "cronjob", "endpoint", "endpointslice", "serviceaccount", "garbagecollector",
                "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle", "root-ca-cert-publisher"]
 
 
@@ -131,6 +131,10 @@ class Kubernetes:
         self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
         self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
         self.start("coredns")
+        # As in most clouds, a claim is bound only when a pod uses it.
+        create({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "kubernetes.io/no-provisioner",
+                "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+                "volumeBindingMode": "WaitForFirstConsumer"})
         self.wait_for("kubectl", "wait", "--for=condition=Ready", "node/node")
         self.wait_for("getent", "hosts", "kubernetes.default.svc")
 
@@ -204,4 +208,4 @@ class Kubernetes:
         here = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
         create(*({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
             "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(self.folder / name)},
-            "nodeAffinity": {"required": here}}} for name in names))
+            "storageClassName": "local", "nodeAffinity": {"required": here}}} for name in names))

@@ -32,6 +32,8 @@ BAD_VALUES = {
     "store.replicas=2": "set store.postgres.urlSecret",
     "store.replicas=0": "set store.enabled=false",
     "store.postgres.caSecret=ca": "Set both",
+    "backup.keep=0": "at least 1",
+    "prune.prefixes={a/},store.enabled=false": "needs a store",
     "tls.serverSecret=server": "Set both",
     "nodes.settings.data_dir=/tmp": "Remove it",
     "nodes.settings.http.tls=true": "Remove it",
@@ -54,6 +56,22 @@ def a_bad_value_is_refused_with_its_remedy(release):
     expect("claims_max = 5000000" in config and '"b/"' in config, config)
 
 
+def the_notes_warn_of_missing_access_rules_and_backups(release):
+    tls, everybody = "tls.serverSecret=a,tls.clientSecret=b", "every pod that can connect is an admin"
+    notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
+    for values, words in {
+        "backup.keep=1": "No backup is configured",
+        "backup.existingClaim=typo,prune.prefixes={a/}": "create the PersistentVolumeClaim typo",
+        "page.enabled=false": everybody,
+        "accessSecret=c": everybody,
+        f"{tls},nodes.settings.tls.plain_text=true": everybody,
+        f"{tls},store.settings.tls.certificate_needed=false": everybody,
+        tls: "every pod with a client certificate is an admin",
+    }.items():
+        expect(words in notes(values), f"with {values}, the notes do not say {words!r}")
+    expect("WARNING" not in notes(f"{tls},accessSecret=c"), "the notes warn in spite of TLS and access rules")
+
+
 def fetch(url):
     with suppress(OSError):
         return urlopen(url, timeout=5).read().decode()
@@ -69,7 +87,7 @@ def the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease(releas
     started = time.monotonic()
     notes = release.follow("--set init=true --wait\nkubectl exec")
     print(f"the chart serves after {time.monotonic() - started:.0f} s", flush=True)
-    expect("WARNING" in notes and "gracePeriod" in notes, notes)
+    expect("WARNING: init=true" in notes and "gracePeriod" in notes, notes)
     expect("refused with 73" in release.follow("status late"), "the late write was accepted")
     expect(release.run("data", "get", "jobs/report", "status").strip() == "done", "the late write has changed the value")
     check_page(release)
@@ -129,7 +147,7 @@ def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_ol
     with Contest(release, "10s") as contest:
         check_disruption_budget(release)
         release.lose_volumes(1)
-        release.wait_for_status("run `leasehold cluster replace leasehold-1`")
+        release.remedy("cluster replace leasehold-1")
         release.follow("cluster replace")
         release.wait_until_healthy()
         contest.wait_for_rival()
@@ -148,6 +166,10 @@ def a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
         release.follow("nodes.replicas=5")
         release.wait_until_healthy(5)
         expect(len(release.nodes()) == 5, "the cluster has not five members")
+        # This node is not among the endpoints of the pods.
+        release.lose_volumes(4)
+        release.shell(release.remedy("cluster replace"))
+        release.wait_until_healthy(5)
         refused(release.try_helm("upgrade", "--set=nodes.replicas=3"), "leasehold-3 is still a member", "cluster remove leasehold-3")
         release.follow("nodes.replicas=3")
         release.wait_until_healthy()
@@ -205,6 +227,49 @@ def a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease(rele
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     refused(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
     release.wait(lambda: fetch(f"http://{release.address('leasehold-page', 7600)}"), "the page behind its Service")
+
+
+def with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release(release):
+    release.kubernetes.add_image("busybox:1", {f"bin/{name}": Path(shutil.which("busybox")).read_bytes() for name in ("sleep", "ls", "cat")})
+    release.follow("leasehold certs")
+    release.follow("tls.serverSecret")
+    release.run("cluster", "set", "claims_max", "54321")
+    release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
+    release.follow("backup.existingClaim")
+    kubectl("patch", "cronjob", "leasehold-prune", '--patch={"spec": {"schedule": "* * * * *"}}')
+    release.wait(lambda: release.get("cronjobs", "prune")["leasehold-prune"]["status"].get("lastSuccessfulTime"), "a scheduled pruning")
+    release.shell("helm get values leasehold --output=yaml > values.yaml; helm uninstall leasehold --wait")
+    kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
+    release.follow("image: busybox")
+    release.helm("install", "--values", release.folder / "values.yaml", "--set=init=false")
+    release.wait_for_status("belong to no cluster")
+    release.shell(release.block("cluster restore").replace("2m", "1s"))
+    check_restore(release)
+
+
+def check_restore(release):
+    """Restores the store. Then the setting and the value from before the backup must be back."""
+    release.lose_volumes("store-0")
+    release.follow("data restore")
+    release.wait_until_healthy()
+    expect("54321" in release.run("cluster", "set"), "the setting is lost")
+    expect(release.run("data", "get", "jobs/report", "status").strip() == "done", "the value is lost")
+
+
+def the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store(release):
+    release.install()
+    release.helm("upgrade", "--wait", "--set=nodes.settings.cluster.claims_max=54321")
+    release.shell(release.remedy("cluster set"))
+    release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
+    release.follow("data backup")
+    release.lose_volumes(0, 1)
+    backup, restore = release.remedy("cluster backup"), release.remedy("cluster restore")
+    release.shell(backup)
+    release.lose_volumes(2)
+    release.shell(restore.replace("DURATION", "1s"))
+    release.shell(release.remedy("data adopt"))
+    release.wait_until_healthy()
+    check_restore(release)
 
 
 def start_postgresql(folder):
@@ -288,13 +353,19 @@ def the_pods_of_the_recipe_lead_one_after_another(release):
     expect(names == sorted(names, key=leaders.index), f"two pods have led at the same time: {names}")
 
 
-QUICK = [a_bad_value_is_refused_with_its_remedy, the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease]
+QUICK = [
+    a_bad_value_is_refused_with_its_remedy,
+    the_notes_warn_of_missing_access_rules_and_backups,
+    the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease,
+]
 LONG = [
     a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods,
     a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens,
     a_lease_survives_scaling_to_five_and_back_without_a_restart,
     with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself,
     a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease,
+    with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release,
+    the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store,
     two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart,
     prometheus_finds_all_servers_with_the_labels_of_the_alerts,
     the_pods_of_the_recipe_lead_one_after_another,

@@ -1,6 +1,7 @@
 """A release of the chart in a namespace of its own, and the oracle: a holder that must keep its lease, and a rival that must not get it."""
 
 import json
+import re
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -92,6 +93,12 @@ class Release:
     def wait_for_status(self, words):
         self.wait(lambda: words in self.attempt("status", "--timeout=3s").stderr, f"`status` to say {words!r}")
 
+    def remedy(self, words):
+        """Waits until `status` prints a command with these words. Returns it as a line for the shell."""
+        output = lambda: (done := self.attempt("status")).stderr + done.stdout
+        found = self.wait(lambda: re.search(f"`(leasehold [^`]*{words}[^`]*)`", output()), f"`status` to advise {words!r}")
+        return f"kubectl exec -i {self.name}-0 -- {found[1]}"
+
     def wait_for_jobs(self):
         """Returns the logs of the Jobs that initialise, when all have ended."""
         has_ended = lambda job: job["status"].get("succeeded") or job["status"].get("failed")
@@ -104,8 +111,8 @@ class Release:
         claims = [f"data-{pod}" for pod in pods]
         volumes = lambda: set(kubectl("get", "pvc", *claims, "--ignore-not-found", "--output=jsonpath={..volumeName}").split())
         old = volumes()
-        kubectl("delete", "pvc", *claims, "--wait=false")
-        kubectl("delete", "pod", *pods)
+        self.shell(self.block("delete pvc data-leasehold-1").replace("pvc data-leasehold-1", f"pvc {' '.join(claims)}")
+                   .replace("pod leasehold-1", f"pod {' '.join(pods)}"))
         self.wait(lambda: len(volumes() - old) == len(pods), "new volumes")
         for pod in pods:
             self.wait(lambda: attempt("kubectl", "exec", pod, "--", "leasehold", "--version").returncode == 0, f"the start of {pod}")

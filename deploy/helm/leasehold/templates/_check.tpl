@@ -7,6 +7,8 @@ nodes: {replicas: number, volume: &volume {size: string, storageClass: string}, 
 store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret: string}, volume: *volume, settings: map, resources: map,
   podAnnotations: map, podSpec: map}
 page: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
+backup: {existingClaim: string, schedule: string, keep: number, resources: map}
+prune: {prefixes: list, schedule: string, resources: map}
 tls: {serverSecret: string, clientSecret: string, peerSecret: string}
 accessSecret: string
 grantKeysSecret: string
@@ -65,6 +67,10 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- include "leasehold.fail" (list "store.replicas is %v, but must be 1, because stores with their own volumes would accept each other's old tokens. For more stores, set store.postgres.urlSecret." $v.store.replicas) }}
 {{- else if and $v.store.postgres.caSecret (not $v.store.postgres.urlSecret) }}
   {{- include "leasehold.fail" (list "store.postgres.caSecret needs store.postgres.urlSecret. Set both, or neither.") }}
+{{- else if lt (int $v.backup.keep) 1 }}
+  {{- include "leasehold.fail" (list "backup.keep is %v, but must be at least 1. For no backups, leave backup.existingClaim empty." $v.backup.keep) }}
+{{- else if and $v.prune.prefixes (not $v.store.enabled) }}
+  {{- include "leasehold.fail" (list "prune.prefixes needs a store. Set store.enabled=true, or remove the prefixes.") }}
 {{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
   {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}
