@@ -20,9 +20,11 @@ scripts:
   postremove: deploy/packages/postremove
 contents:
   - { src: target/package-files/leasehold, dst: /usr/bin/leasehold }
+  - { src: target/package-files/leasehold-backup, dst: /usr/libexec/leasehold-backup }
   - { src: target/package-files/systemd/*, dst: /usr/lib/systemd/system/ }
   - { dst: /etc/leasehold, type: dir }
   - { src: target/package-files/etc/leasehold.toml, dst: /etc/leasehold/leasehold.toml, type: config|noreplace }
+  - { src: target/package-files/etc/backup.env, dst: /etc/leasehold/backup.env, type: config|noreplace }
   # This config can contain the password of a database.
   - src: target/package-files/etc/store.toml
     dst: /etc/leasehold/store.toml

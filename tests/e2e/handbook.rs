@@ -8,8 +8,10 @@
 //!
 //! Comments in the documents stand for what has no command. `lost: NAMES` kills what runs on these
 //! machines, and deletes their disks. `copied: FILES` copies files from the operator's machine to
-//! the machines of the next block. `installed: NAMES` repeats the first block of `lease-1` on these
-//! machines.
+//! the machines of the next block. `installed: NAMES` repeats the first block of `lease-1` or
+//! `store-9` on these machines. `retried: REASON` repeats the next command until it succeeds.
+//!
+//! In a block, the lines above `# on NAMES` run on the operator's machine, before each named one.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,10 +29,11 @@ const GRACE_PERIOD: &str = "11s";
 
 /// `systemctl COMMAND [--now] UNIT` for one machine. The groups of the unit must exist. The unit
 /// runs as a user of its own, so other users must be able to read its config and the files that the
-/// config names.
+/// config names. A timer never fires.
 const SYSTEMCTL: &str = r#"#!/bin/bash
 set -eu
 command=$1 unit=${!#}
+[[ $unit != *.timer ]] || exec test -f "$MACHINE/etc/systemd/system/$unit"
 pid=$MACHINE/$unit.pid log=$MACHINE/$unit.log file=$MACHINE/etc/systemd/system/$unit.service
 if [ "$command" != enable ] && [ "$command" != start ]; then
   kill -TERM "$(cat "$pid")"
@@ -41,8 +44,14 @@ for group in $(sed -En 's/^(User|Group|SupplementaryGroups)=//p' "$file"); do
   grep -qsx "$group" "$MACHINE/etc/group" || { echo "$unit: there is no group $group" >&2; exit 1; }
 done
 line=$(sed -n 's/^ExecStart=//p' "$file")
-line=${line//\/usr\/bin/$MACHINE/usr/bin}
-line=${line//\/etc/$MACHINE/etc}
+if grep -qx Type=oneshot "$file"; then
+  mkdir -p "$MACHINE/var/lib/$unit"
+  unset "${!LEASEHOLD_@}"
+  set -a
+  . "$(sed -n 's/^EnvironmentFile=//p' "$file")"
+  exec $line
+fi
+[ "$unit" != leasehold-server ] || export LEASEHOLD__NAME=${MACHINE##*/}
 config=${line##* }
 for needed in "$config" $(grep -o "$MACHINE/etc/[^\"]*" "$config"); do
   [ "$(find "$needed" -perm -o=r)" ] || { echo "$unit cannot read $needed" >&2; exit 1; }
@@ -76,15 +85,19 @@ const STATUS: &str = r#"leasehold() {
   return 1
 }"#;
 
-/// `apt install -y FILE` installs the command that these tests were built with, the units and the
-/// group.
+/// `apt install -y FILE` installs the command that these tests were built with, the units, the
+/// configs and the group.
 const APT: &str = r#"#!/bin/bash
 set -eu
 [ "$1 $2" = "install -y" ]
 [ -f "$3" ]
 ln -sf "$BUILT" "$MACHINE/usr/bin/leasehold"
-install -D -m 644 -t "$MACHINE/etc/systemd/system" "$SOURCES"/deploy/systemd/*
-mkdir -p "$MACHINE/etc/leasehold"
+[ ! -d "$MACHINE/etc/leasehold" ] || exit 0
+cd "$MACHINE"
+install -D -t usr/libexec "$SOURCES/deploy/packages/leasehold-backup"
+install -D -m 644 -t etc/systemd/system "$SOURCES"/deploy/systemd/*
+install -D -m 644 -t etc/leasehold "$SOURCES"/deploy/packages/*.{toml,env}
+sed -Ei "s,/(etc|usr|var/lib)/,$MACHINE&,g" etc/systemd/system/* etc/leasehold/*
 groupadd leasehold
 "#;
 
@@ -94,6 +107,8 @@ set -eu
 [ -f "$2" ]
 ln -s "$BUILT" "$4/leasehold"
 ln -s "$SOURCES/deploy/systemd" "$4/systemd"
+ln -s "$SOURCES/deploy/packages/leasehold-backup" "$4"
+install -D -t "$4/etc" "$SOURCES"/deploy/packages/*.{toml,env}
 "#;
 
 /// `deploy/release packages`.
@@ -162,19 +177,22 @@ impl Story {
                     before_loss(self);
                     machines.iter().for_each(|machine| self.lose(machine));
                 }
-                Step::Run { machines, copied, commands } => {
-                    for machine in &machines {
-                        if let Some(files) = &copied {
-                            let home = self.home(machine);
-                            self.run("here", &format!("cp --parents {files} {}", home.display()));
-                        }
-                        self.run(machine, &as_on(machine, &machines[0], &commands));
-                        blocks += 1;
-                    }
+                Step::Run(block) => {
+                    block.machines.iter().for_each(|machine| self.run_block(machine, &block));
+                    blocks += block.machines.len();
                 }
             }
         }
         blocks
+    }
+
+    fn run_block(&mut self, machine: &str, block: &Block) {
+        if let Some(files) = &block.copied {
+            let home = self.home(machine);
+            self.run("here", &format!("cp --parents {files} {}", home.display()));
+        }
+        self.run("here", &block.before);
+        self.run(machine, &as_on(machine, &block.machines[0], &block.commands));
     }
 
     /// Runs commands on a machine. Each one must succeed. Exported variables last until the next
@@ -183,10 +201,10 @@ impl Story {
         let (disk, home) = (self.disk(machine), self.home(machine));
         let mut commands = commands.replace("10.0.0.", &format!("{}.", self.network));
         commands = commands.replace("--grace-period 2m", &format!("--grace-period {GRACE_PERIOD}"));
-        for folder in ["/etc/", "/var/lib/", "/usr/bin/"] {
-            commands = commands.replace(folder, &format!("{}{folder}", disk.display()));
+        for folder in ["/etc/", "/var/lib/", "/usr/"] {
+            commands = commands.replace(&format!(" {folder}"), &format!(" $MACHINE{folder}"));
         }
-        commands = commands.replace("prod-7f3c9a12e04b55d1", &self.cluster);
+        commands = commands.replace("leasehold-7f3c9a12e04b55d1", &self.cluster);
         let variables = disk.join("variables");
         let variables = variables.display();
         let script = format!(
@@ -260,10 +278,28 @@ impl Drop for Story {
 }
 
 /// A part of the document that the story must act on.
-#[derive(Debug, PartialEq, Eq)]
 enum Step {
-    Run { machines: Vec<String>, copied: Option<String>, commands: String },
+    Run(Block),
     Lose(Vec<String>),
+}
+
+#[derive(Clone)]
+struct Block {
+    machines: Vec<String>,
+    copied: Option<String>,
+    /// The operator's commands before each machine.
+    before: String,
+    /// The commands of the first machine.
+    commands: String,
+}
+
+/// The first block that runs on this machine.
+fn installation<'a>(steps: &'a [Step], machine: &str) -> &'a Block {
+    let found = steps.iter().find_map(|step| match step {
+        Step::Run(block) if block.machines[0] == machine => Some(block),
+        _ => None,
+    });
+    found.unwrap()
 }
 
 /// The machines that a line names.
@@ -279,8 +315,7 @@ fn root() -> PathBuf {
 
 fn steps(document: &str) -> Vec<Step> {
     let document = fs::read_to_string(root().join("docs").join(document)).unwrap();
-    let (mut steps, mut copied) = (Vec::new(), None);
-    let mut installation: Option<String> = None;
+    let (mut steps, mut copied, mut retried) = (Vec::new(), None, false);
     let mut lines = document.lines().map(str::trim_start);
     while let Some(line) = lines.next() {
         if let Some(lost) = line.strip_prefix("<!-- lost: ") {
@@ -289,18 +324,23 @@ fn steps(document: &str) -> Vec<Step> {
             copied = Some(files.trim_end_matches("-->").to_owned());
         } else if let Some(named) = line.strip_prefix("<!-- installed: ") {
             let machines = machines_in(named);
-            let commands = as_on(&machines[0], "lease-1", installation.as_deref().unwrap());
-            steps.push(Step::Run { machines, copied: None, commands });
+            let first = if machines[0] == "store-9" { "store-9" } else { "lease-1" };
+            let block = installation(&steps, first).clone();
+            let commands = as_on(&machines[0], first, &block.commands);
+            steps.push(Step::Run(Block { machines, commands, ..block }));
+        } else if line.starts_with("<!-- retried: ") {
+            retried = true;
         } else if line == "```sh" {
             let block: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-            let machines = match block[0].strip_prefix("# on ") {
-                Some(named) => machines_in(named),
-                None => vec!["here".to_owned()],
+            let (start, machines) = match block.iter().position(|line| line.starts_with("# on ")) {
+                Some(start) => (start, machines_in(block[start])),
+                None => (0, vec!["here".to_owned()]),
             };
-            if machines[0] == "lease-1" {
-                installation.get_or_insert_with(|| block.join("\n"));
+            let (before, mut commands) = (block[..start].join("\n"), block[start..].join("\n"));
+            if std::mem::take(&mut retried) {
+                commands = format!("until {commands}; do [ $SECONDS -lt 60 ]; sleep 0.2; done");
             }
-            steps.push(Step::Run { machines, copied: copied.take(), commands: block.join("\n") });
+            steps.push(Step::Run(Block { machines, copied: copied.take(), before, commands }));
         }
     }
     steps
@@ -326,6 +366,15 @@ fn every_command_of_the_handbook_works_in_its_order() {
     let last = acquired(&mut story);
     tokens.push(last);
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+
+    assert!(story.follow("security.md", |_| ()) > 2);
+    // The application has no rule for this resource, and the store wants a proof with each token.
+    refused(&mut story, 77, "leasehold acquire a --cert certs/reports.pem --key certs/reports.key");
+    let complaint = refused(&mut story, 77, &format!("leasehold data put a b c --token {last}"));
+    assert!(complaint.contains("proof"), "{complaint}");
+
+    // Without proofs, only the store's floor refuses the old tokens.
+    edit_configs(&mut story, "s/^(access|grant_keys) /#&/");
     for old in &tokens[..tokens.len() - 1] {
         let write = format!(
             "code=0; leasehold data put jobs/report status late --token {old} || code=$?; \
@@ -336,23 +385,30 @@ fn every_command_of_the_handbook_works_in_its_order() {
     let status = format!("leasehold data put jobs/report status new --token {last}");
     story.run("here", &status);
 
-    assert!(story.follow("security.md", |_| ()) > 5);
-    // The access file has no rule for this client, and the store wants a proof with each token.
-    refused(&mut story, 77, "leasehold acquire a --cert certs/client.pem --key certs/client.key");
-    let complaint = refused(&mut story, 77, &format!("leasehold data put a b c --token {last}"));
-    assert!(complaint.contains("proof"), "{complaint}");
+    // A running cluster gets access rules and grant keys.
+    edit_configs(&mut story, "s/^#(access|grant_keys) /\\1 /");
+    refused(&mut story, 77, &status);
+    story.run("here", "leasehold lock a -- leasehold data put a b c");
 }
 
-/// Starts a cluster of one node as the document says, and takes it into use.
-fn start_one(story: &mut Story) {
-    let installs = steps("operating.md").into_iter().filter_map(|step| match step {
-        Step::Run { commands, .. } => Some(commands),
-        Step::Lose(_) => None,
-    });
-    for (machine, commands) in ["here", "lease-1"].iter().zip(installs) {
-        story.run(machine, &commands);
+/// Applies a `sed` script to the config of each server, and restarts one after another.
+fn edit_configs(story: &mut Story, script: &str) {
+    for machine in ["lease-1", "lease-2", "lease-3", "store-9"] {
+        let unit = if machine == "store-9" { "store" } else { "server" };
+        let edit = format!("sed -Ei '{script}' /etc/leasehold/*.toml");
+        story.run(machine, &format!("{edit}\nsystemctl restart leasehold-{unit}"));
     }
-    story.run("here", "export LEASEHOLD_ENDPOINTS=10.0.0.1:7100");
+}
+
+/// Installs one node as the document says, with the operator's steps before it.
+fn start_one(story: &mut Story) {
+    for step in steps("operating.md").iter().take(3) {
+        let Step::Run(block) = step else { panic!("the document begins with a loss") };
+        story.run_block(&block.machines[0], block);
+    }
+    let variables = "export LEASEHOLD_ENDPOINTS=10.0.0.1:7100 LEASEHOLD_CA=certs/ca.pem \
+                     LEASEHOLD_CERT=certs/operator.pem LEASEHOLD_KEY=certs/operator.key";
+    story.run("here", variables);
 }
 
 /// Runs a command that must fail with this status, and returns its complaint.
