@@ -55,7 +55,6 @@ async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_
         assert!(shown.contains(part), "{part}\n{shown}");
     }
     assert!(done(&cluster, "history job").await.contains("ended it: ticket-7"));
-    assert_eq!(all["gaps"], json("[]"), "a new cluster has missed nothing");
     let shown = done(&cluster, "history --prefix jo").await;
     assert!(shown.contains("\njob2 ") && shown.contains("a late write on job:"), "{shown}");
     let (code, shown) = run(&cluster, "history job --at 1h").await;
@@ -198,6 +197,12 @@ async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
     assert!(code == 1 && shown.contains("by (unknown)") && shown.contains("moved   ~"), "{shown}");
     let shown = done(&cluster, "history saved").await;
     assert!(shown.contains("The cluster was "), "the crash has not erased the leaders: {shown}");
+}
+
+#[tokio::test]
+async fn the_history_of_a_new_cluster_has_no_gap() {
+    let cluster = Cluster::start(1).await;
+    assert_eq!(history(&cluster, "job").await["gaps"], json("[]"));
 }
 
 #[tokio::test]

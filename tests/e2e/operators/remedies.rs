@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::doctor::sign;
 use super::{done, json};
-use crate::harness::patient::{eventually, until_rejoined};
+use crate::harness::patient::{eventually, until, until_rejoined};
 use crate::harness::{Cluster, Options, free_ports, text};
 use crate::security::Files;
 
@@ -103,6 +103,10 @@ async fn the_remedies_for_the_list_of_members_work() {
         cluster.configure(node, |config| config.replace("peer_listen", &moved));
     }
     cluster.start_daemons().unwrap();
+    // The remedy names only the nodes that answer.
+    for node in 0..4 {
+        until(&cluster, node, |status| status.members.len() == 4).await;
+    }
     repair(&cluster, 69, "MOVED").await;
 }
 
