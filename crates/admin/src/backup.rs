@@ -74,7 +74,7 @@ impl Admin {
         self.answer(node.backup(pb::BackupRequest { local: true })).await
     }
 
-    /// Tells the store, or else one node, that its backup is saved. That only sets a metric.
+    /// Sets the metric for the last backup on the store. Without a store, sets it on one node.
     pub async fn record_backup(&self, store: Option<&StoreClient>) -> Result<(), Error> {
         let attempt = |channel: Channel| async {
             let mut server = DiagnosticsServiceClient::new(channel);

@@ -113,10 +113,12 @@ impl Inspector {
         let mut servers = self.find_servers(self.admin.timeout()).await;
         self.test_members(&mut servers, false).await;
         let is_link = |it: &Finding| (it.severity, it.reason) == (Severity::Down, "BROKEN_LINK");
-        if self.sum_up(&servers).findings.iter().any(is_link) {
+        let mut health = self.sum_up(&servers);
+        if health.findings.iter().any(is_link) {
             self.test_members(&mut servers, true).await;
+            health = self.sum_up(&servers);
         }
-        let Health { leader_id, denial, findings, .. } = self.sum_up(&servers);
+        let Health { leader_id, denial, findings, .. } = health;
         let has_store = servers.iter().any(|it| it.is_store && it.error.is_none());
         // The client library reports another cluster itself, if that stops the request.
         let first = findings.into_iter().next().filter(|it| it.reason != "OTHER_CLUSTER");

@@ -1,8 +1,8 @@
 //! [`Inspector`]: asks every node and store what it has seen, and joins the answers.
 //!
 //! `survey` collects the facts, and `clocks` compares the clocks. `findings` has the one list of
-//! checks, which `health` sums up. `history` tells what has happened to leases. Nothing here needs
-//! a leader.
+//! checks, which `health` sums up. `history` joins the records of leases. The inspector also works
+//! without a leader.
 
 pub(crate) mod clocks;
 pub(crate) mod findings;
