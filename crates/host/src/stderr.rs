@@ -98,6 +98,9 @@ impl Queue {
             state.lost += count(lines);
         } else {
             state.lines.extend_from_slice(lines);
+            // Unlocks first, because `parking_lot` would otherwise hand the lock to the sleeping
+            // writer. On a busy machine, each line would then wait until the writer is scheduled.
+            drop(state);
             self.0.changed.notify_all();
         }
     }
