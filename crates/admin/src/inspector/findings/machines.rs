@@ -1,0 +1,235 @@
+//! Checks of certificates, clocks, limits, speed and configs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting};
+use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_BYTES_PER_CLIENT};
+
+use super::Severity::{Degraded, Down, Warning};
+use super::{Checks, HERE, Severity, grouped, list};
+use crate::handle::human;
+use crate::inspector::clocks::{ClockSamples, Estimate, outliers};
+use crate::inspector::history::{rounded, utc};
+use crate::inspector::survey::Server;
+use crate::unreachable::{RENEW, slow_lookup};
+
+const MIB: u64 = 1 << 20;
+
+impl Checks<'_> {
+    pub(super) fn certificates(
+        &mut self,
+        name: &str,
+        all: &[Certificate],
+        now_ms: u64,
+        if_invalid: Severity,
+    ) {
+        for certificate @ Certificate { file, missing_name, .. } in all {
+            let (severity, fault) = match certificate.left_ratio(now_ms) {
+                ..0.0 => (if_invalid.min(Degraded), end_of(certificate, now_ms)),
+                _ if !missing_name.is_empty() => {
+                    (if_invalid, format!("does not name {missing_name}"))
+                }
+                ..0.2 => (Warning, end_of(certificate, now_ms)),
+                _ => continue,
+            };
+            self.add(severity, "CERTIFICATE", [name, &format!("{file} of {name} {fault}"), RENEW]);
+        }
+    }
+
+    pub(super) fn clocks(&mut self) {
+        let servers = self.servers;
+        let clocks = |estimate: fn(&ClockSamples) -> Option<Estimate>| {
+            let all = servers.iter().filter_map(|it| Some((&*it.name, estimate(&it.clock)?)));
+            Vec::from_iter(all.chain([(HERE, Estimate::default())]))
+        };
+        for (name, other, Estimate { value, uncertainty }) in
+            outliers(clocks(ClockSamples::rate_ppm), 200.0)
+        {
+            let problem = format!(
+                "the clock of {name} runs {value:+.0} ± {uncertainty:.0} ppm against that of \
+                 {other}. Safety needs the clocks of nodes and holders within 1,000 ppm"
+            );
+            let remedy = "change the clock source of that machine, or replace the machine. NTP \
+                does not correct CLOCK_MONOTONIC_RAW";
+            let is_node = self.nodes().any(|node| node.name == name);
+            let severity = if is_node && value.abs() - uncertainty > 1e3 { Down } else { Warning };
+            self.add(severity, "CLOCK_RATE", [name, &problem, remedy]);
+        }
+        for (name, other, apart) in outliers(clocks(ClockSamples::offset_ms), 1_000.0) {
+            let seconds = apart.value / 1e3;
+            let problem =
+                format!("the time of day of {name} is {seconds:+.1} s from that of {other}");
+            let remedy = "run NTP there. Leases are safe, but certificates, the history and a \
+                restore need the time";
+            self.add(Warning, "TIME_OF_DAY", [name, &problem, remedy]);
+        }
+    }
+
+    /// Only nodes that commit count, because the others may have an old state.
+    pub(super) fn settings(&mut self) {
+        let current = || self.servers.iter().filter(|it| matches!(it.commit, Some(Ok(_))));
+        let grace_ms = current().filter_map(Server::member).map(|node| node.grace_period_ms).min();
+        let settings = current()
+            .flat_map(|it| it.answer.configured_settings.iter().zip(std::iter::repeat(&*it.name)));
+        let settings = Vec::from_iter(settings);
+        if let Some(seconds @ 1..) = grace_ms.map(|ms| ms.div_ceil(1_000)) {
+            let problem = format!("the new cluster grants nothing for another {seconds} s");
+            let remedy = "wait, because clients may still hold leases of the lost one";
+            self.add(Down, "GRACE_PERIOD", ["", &problem, remedy]);
+        }
+        for (ConfiguredSetting { name, configured, effective, refusal }, _) in &settings {
+            let values = settings.iter().filter(|(it, _)| it.name == *name);
+            let (count, each) = grouped(values.map(|(it, node)| (it.configured.clone(), *node)));
+            let remedy = match count {
+                _ if configured == effective => continue,
+                2.. => "give all nodes the same section [cluster]".to_owned(),
+                _ if !refusal.is_empty() => format!("correct the config: {refusal}"),
+                _ => format!(
+                    "run `leasehold cluster set {name} {configured}`, or correct the config"
+                ),
+            };
+            let problem =
+                format!("the cluster uses {name} = {effective}, but the config has {each}");
+            self.add(Warning, "SETTING_DIFFERS", ["", &problem, &remedy]);
+        }
+    }
+
+    pub(super) fn limits(&mut self) {
+        let (mut fullest, mut refusals) = (BTreeMap::new(), BTreeMap::new());
+        for Server { name, answer, is_store, .. } in self.answers() {
+            // One client gets only half of a limit.
+            for it in answer.limits.iter().filter(|it| it.used * 10 > it.max * 4) {
+                let most = fullest.entry((&*it.name, *is_store)).or_insert((0, 0, name));
+                *most = (it.used, it.max, name).max(*most);
+            }
+            for it in &answer.limit_refusals {
+                let key = (&*it.name, *is_store, &*it.client, &*it.limit);
+                let (count, last_ms) = refusals.entry(key).or_insert((0, 0));
+                (*count, *last_ms) = (*count + it.count, it.time_ms.max(*last_ms));
+            }
+        }
+        let remedy = |name: &str, is_store: bool| {
+            let value =
+                fullest.get(&(name, is_store)).map_or("N".into(), |it| (it.0 * 4).to_string());
+            let raise = if name.starts_with("resources_") {
+                "run `leasehold data prune PREFIX`, or raise the limit in the config, or ".into()
+            } else if REPLICATED.iter().any(|limit| limit.name == name) {
+                format!("run `leasehold cluster set {name} {value}`, or ")
+            } else if name == STORE_BYTES_PER_CLIENT.name
+                || !is_store && NODE_SETTINGS.iter().any(|limit| limit.name == name)
+            {
+                format!("raise {name} in the config, or ")
+            } else {
+                String::new()
+            };
+            raise + "make the clients use less"
+        };
+        for (&(limit, is_store), (used, max, name)) in &fullest {
+            let problem =
+                format!("{name} uses {used} of {max} ({limit}), and one client gets half");
+            self.add(Warning, "NEAR_LIMIT", [name, &problem, &remedy(limit, is_store)]);
+        }
+        for ((name, is_store, client, limit), (count, last_ms)) in refusals {
+            let client = if client.is_empty() { "another client" } else { client };
+            let time = utc(last_ms);
+            let problem =
+                format!("{count} request(s) of {client} were refused until {time}: {limit}");
+            self.add(Warning, "LIMIT_REACHED", ["", &problem, &remedy(name, is_store)]);
+        }
+    }
+
+    /// Slowness is only a warning, because nodes and clients adapt their timeouts.
+    pub(super) fn machine(&mut self, server: &Server) {
+        let Server { name, answer, .. } = server;
+        let limit_us = self.nodes().map(|it| it.answer.election_min_us / 3).min().unwrap_or(50_000);
+        let disk = "give it a faster disk, or one that no other program writes to";
+        let cpu = "give it more CPU time, without a quota, and keep it out of swap";
+        let network = "check the network. For distant nodes, raise the values in [timing]";
+        let mut times = vec![
+            ("SLOW_DISK", format!("fsync p99 of {name}"), server.sync_us(), disk),
+            ("PAUSES", format!("pause p99 of {name}"), answer.pause_p99_us, cpu),
+        ];
+        times.extend(self.members.iter().filter_map(|to| {
+            let us = *server.member()?.round_trips_us.get(&to.node_id)?;
+            Some(("SLOW_LINK", format!("the round trip from {name} to {}", to.name), us, network))
+        }));
+        for (reason, what, us, remedy) in times.into_iter().filter(|it| it.2 > limit_us) {
+            let [time, limit] = [us, limit_us].map(|us| rounded(us / 1_000));
+            let problem = format!("{what} is {time}. Above {limit}, requests take longer");
+            self.add(Warning, reason, [name, &problem, remedy]);
+        }
+        let took = format!("the answer of {name} took {}", human(server.answer_time));
+        let is_late = server.answer_time > Duration::from_micros(limit_us * 20);
+        if let Some(problem) = slow_lookup(&server.address).or(is_late.then_some(took)) {
+            let remedy = "check DNS and the network of this machine, or raise --timeout";
+            self.add(Warning, "SLOW_ANSWER", [name, &problem, remedy]);
+        }
+        if let Some(free @ ..1_024) = answer.disk_free_bytes.map(|bytes| bytes / MIB) {
+            // A log grows by 64 MiB between two snapshots.
+            let severity = if free < 64 { Degraded } else { Warning };
+            let remedy = "enlarge the disk, or delete files outside of the data directory";
+            let problem = format!("the disk of {name} has {free} MiB free");
+            self.add(severity, "DISK_LOW", [name, &problem, remedy]);
+        }
+        for (file, why) in BTreeMap::from_iter(&answer.invalid_files) {
+            let problem = format!("{name} still uses the old {file}: {why}");
+            self.add(Warning, "INVALID_FILE", [name, &problem, "correct it before the next start"]);
+        }
+        for it in &answer.client_certificates {
+            let problem =
+                format!("the certificate of the client {} {}", it.file, end_of(it, answer.time_ms));
+            self.add(Warning, "CERTIFICATE", ["", &problem, RENEW]);
+        }
+    }
+
+    pub(super) fn configs(&mut self) {
+        let or_none = |text: String| Some(if text.is_empty() { "none".to_owned() } else { text });
+        self.same("versions", "finish the upgrade", |it| Some(it.answer.version.clone()));
+        self.same(
+            "values of [timing]",
+            "give all nodes the same",
+            |Server { answer, node, .. }| {
+                let all = [answer.heartbeat_us, answer.election_min_us, answer.election_max_us];
+                node.as_ref().map(|_| all.map(|us| human(Duration::from_micros(us))).join("/"))
+            },
+        );
+        let copy = "copy one file to all servers";
+        self.same("access files", copy, |it| or_none(it.answer.access_digest.clone()));
+        self.same("grant keys", copy, |it| or_none(it.answer.grant_key_ids.join("+")));
+        for Server { name, answer, .. } in self.answers().filter(|it| it.is_store) {
+            let ids = &answer.grant_key_ids;
+            let is_refused =
+                |it: &&Server| it.answer.grant_key_ids.first().is_none_or(|id| !ids.contains(id));
+            let nodes = list(self.nodes().filter(is_refused).map(|node| &node.name));
+            if !ids.is_empty() && !nodes.is_empty() {
+                let problem = format!("the store {name} cannot verify the grants of {nodes}");
+                let remedy = "give all servers one file `grant_keys` that has all their keys";
+                self.add(Down, "GRANT_KEY", [name, &problem, remedy]);
+            }
+        }
+        let open =
+            list(self.answers().filter(|it| it.answer.accepts_plain_text).map(|it| &it.name));
+        if !open.is_empty() {
+            let remedy = "keep the network private, or configure [tls] and [peer_tls]";
+            self.add(Warning, "NO_TLS", ["", &format!("without TLS: {open}"), remedy]);
+        }
+    }
+
+    /// Warns if the servers differ in a value.
+    fn same(&mut self, what: &str, remedy: &str, value: impl Fn(&Server) -> Option<String>) {
+        if let (2.., each) = grouped(self.answers().filter_map(|it| Some((value(it)?, &*it.name))))
+        {
+            self.add(
+                Warning,
+                "SERVERS_DIFFER",
+                ["", &format!("the {what} differ: {each}"), remedy],
+            );
+        }
+    }
+}
+
+fn end_of(certificate: &Certificate, now_ms: u64) -> String {
+    let verb = if certificate.end_ms < now_ms { "expired" } else { "expires" };
+    format!("{verb} at {}", utc(certificate.end_ms))
+}

@@ -1,0 +1,186 @@
+//! Checks of the cluster: its members, their disks, and the links between them.
+
+use super::Severity::{Degraded, Down, Warning};
+use super::{Checks, EMPTY, GRACE, addresses, grouped, list};
+use crate::error::Error;
+use crate::inspector::survey::{Server, newest};
+use crate::node::Member;
+
+const MISTAKE: &str = "if a node was initialised by mistake, stop it";
+
+impl Checks<'_> {
+    pub(super) fn other_cluster(&mut self, pinned: &str) {
+        let ids =
+            self.nodes().filter_map(|it| Some((it.member()?.cluster_id.clone(), &*it.address)));
+        let (count, each) = grouped(ids);
+        let mut problem = format!("the endpoints belong to cluster {each}, not to {pinned}");
+        let mut remedy = "correct --endpoints or --cluster-id".to_owned();
+        if count > 1 {
+            problem = format!("the endpoints belong to {count} clusters that grant leases: {each}");
+            remedy = format!("{MISTAKE}, {EMPTY}. Otherwise name only one cluster in --endpoints");
+        }
+        self.add(Down, "OTHER_CLUSTER", ["", &problem, &remedy]);
+    }
+
+    pub(super) fn no_cluster(&mut self) {
+        let others = self.servers.iter().filter(|it| !it.is_store && it.error.is_some());
+        let (silent, empty) = (Vec::from_iter(others), list(self.nodes().map(|it| &it.name)));
+        if empty.is_empty() {
+            let all = Vec::from_iter(self.servers.iter().filter(|it| !it.is_store));
+            return self.no_answer(Down, "no lease node answers", &all);
+        } else if !silent.is_empty() {
+            // They may have the cluster, so `init` could make a second one.
+            let lead = format!("the nodes that answer ({empty}) belong to no cluster. Silent");
+            return self.no_answer(Down, &lead, &silent);
+        }
+        // Without --single, because one endpoint may be an emptied member of a living cluster.
+        let remedy = format!(
+            "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
+             them. Otherwise run `leasehold cluster init {} --grace-period DURATION`, or with a \
+             backup `restore FILE` in place of `init`. {GRACE}, or 0s for a first cluster",
+            addresses(self.nodes())
+        );
+        let problem = format!("the nodes belong to no cluster yet: {empty}");
+        self.add(Down, "NO_CLUSTER", ["", &problem, &remedy]);
+    }
+
+    pub(super) fn lost_disks(&mut self) {
+        // A replacement needs a quorum of the others.
+        let working = self.voters().filter(|it| self.works(it.node_id)).count();
+        let can_replace = self.serves && working >= self.quorum();
+        let old = list(self.voters().filter(|it| self.has_old_disk(it.node_id)).map(|it| &it.name));
+        // They must stop first, because two of them can form a quorum and grant leases twice.
+        if !old.is_empty() {
+            let problem =
+                format!("a member refuses these nodes, whose disks are old copies: {old}");
+            let remedy = format!(
+                "stop {old} now. For each, mount its present volume, or else {EMPTY}. Then run \
+                 `leasehold status`"
+            );
+            let severity = if can_replace { self.impact() } else { Down };
+            return self.add(severity, "OLD_DISK", ["", &problem, &remedy]);
+        }
+        let lost =
+            Vec::from_iter(self.voters().filter_map(|it| Some((&it.name, self.successor(it)?))));
+        if self.voters().count() - lost.len() < self.quorum() {
+            let names = list(lost.iter().map(|(name, _)| name));
+            let problem = format!("{names} have empty disks, so the majority is lost");
+            let remedy = format!("mount their volumes. If those are lost, {}", self.rebuild(""));
+            return self.add(Down, "MAJORITY_LOST", ["", &problem, &remedy]);
+        }
+        for (name, new) in lost {
+            if can_replace && self.broken_links().iter().all(|it| Some(it.1.node_id) != new.node_id)
+            {
+                let remedy = format!("run `leasehold cluster replace {name} {}`", new.address);
+                let problem = format!("{name} has lost its disk");
+                self.add(self.impact(), "DISK_LOST", [name, &problem, &remedy]);
+            }
+        }
+    }
+
+    pub(super) fn silent_members(&mut self) {
+        let reports = || self.servers.iter().filter_map(Server::member);
+        let mut own = reports().filter_map(|it| it.peer_addresses.get_key_value(&it.node_id));
+        if own.any(|(id, address)| reports().any(|other| other.misses(*id, address))) {
+            let present = addresses(self.nodes().filter(|it| it.member().is_some()));
+            let remedy = format!("run `leasehold cluster readdress {present}`");
+            let problem = "nodes have new addresses that the others do not know";
+            self.add(self.impact(), "MOVED", ["", problem, &remedy]);
+        }
+        let (mut missing, mut unknown) = (Vec::new(), Vec::new());
+        for server @ Server { name, address, .. } in self.servers.iter().filter(|it| !it.is_store) {
+            let member = self.members.iter().find(|it| server.node_id == Some(it.node_id));
+            match (member, &server.error) {
+                (Some(member), Some(error))
+                    if self.is_up(member.node_id) || matches!(error, Error::Tls { .. }) =>
+                {
+                    let severity = if self.works(member.node_id) { Warning } else { self.impact() };
+                    let lead = format!("{name} runs, but cannot be checked from here");
+                    self.no_answer(severity, &lead, &[server]);
+                }
+                (Some(_), Some(why)) if server.is_foreign => {
+                    let problem = format!("{name} has the address {address}, but {why}");
+                    self.add(
+                        Down,
+                        "OTHER_CLUSTER",
+                        [name, &problem, &format!("{MISTAKE}, {EMPTY}")],
+                    );
+                }
+                (Some(Member { is_voter: false, node_id, .. }), Some(_)) => {
+                    let remedy = format!("start it, or run `leasehold cluster remove {node_id}`");
+                    let problem = format!("the new member {name} does not answer");
+                    self.add(Warning, "NOT_VOTING", [name, &problem, &remedy]);
+                }
+                (Some(member), Some(_)) if self.successor(member).is_none() => missing.push(server),
+                (Some(Member { is_voter: true, .. }), _) => {}
+                _ if server.node.as_ref().is_none_or(|it| it.is_removed()) => unknown.push(server),
+                // A node that should replace a voter must not be added beside it.
+                _ if self.voters().all(|it| self.works(it.node_id) && it.name != *name) => {
+                    let remedy =
+                        format!("to make it a voter, run `leasehold cluster add {address}`");
+                    self.add(
+                        Warning,
+                        "NOT_VOTING",
+                        [name, &format!("{name} does not vote"), &remedy],
+                    );
+                }
+                _ => {}
+            }
+        }
+        if !missing.is_empty() {
+            let (count, size) = (missing.len(), self.voters().count());
+            let each = missing
+                .iter()
+                .map(|it| format!("{} at {} ({})", it.name, it.address, it.why_silent()));
+            let verb = if count == 1 { "does" } else { "do" };
+            let problem = format!("{count} of {size} nodes {verb} not answer: {}", list(each));
+            let remedy = format!(
+                "start or resume {}, or repair the network. A node's log says why it has stopped. \
+                 Only if its disk is lost for ever, start a node with its name on an empty disk, \
+                 and run `leasehold status` with that node in --endpoints",
+                list(missing.iter().map(|it| &it.name))
+            );
+            self.add(self.impact(), "MEMBER_MISSING", ["", &problem, &remedy]);
+        }
+        self.no_answer(Warning, "some endpoints lead to no member", &unknown);
+    }
+
+    pub(super) fn links_and_commits(&mut self) {
+        let impact = self.impact();
+        for Member { node_id, name, .. } in self.members {
+            if self.disk_hangs(*node_id) {
+                let problem = format!("an fsync of {name} takes 5 s or more");
+                self.add(impact, "DISK_HANGS", [name, &problem, "repair its disk"]);
+            }
+        }
+        if let [(from, to, why), others @ ..] = &self.broken_links()[..] {
+            let address = newest(self.servers).map_or("", |it| &it.peer_addresses[&to.node_id]);
+            let mut problem = format!("{} cannot call {} at {address} ({why})", from.name, to.name);
+            for (from, to, _) in others {
+                problem += &format!(", nor can {} call {}", from.name, to.name);
+            }
+            let advice = match self.server(from.node_id).is_some_and(|it| it.reaches(to.node_id)) {
+                true => "Only large messages or new connections fail, so check the MTU",
+                false => "Check the routes",
+            };
+            let remedy = format!(
+                "repair this link, and stop no node until then. {advice}, the firewall and \
+                 [peer_tls]"
+            );
+            self.add(impact, "BROKEN_LINK", [&from.name, &problem, &remedy]);
+        }
+        if self.found.iter().any(|finding| finding.severity <= impact.min(Degraded)) {
+            return;
+        }
+        let failed =
+            self.nodes().filter_map(|it| Some((it.commit.clone()?.err()?.to_string(), &*it.name)));
+        if let (1.., causes) = grouped(failed) {
+            let remedy = "wait, because a node may catch up or an election may run. If this lasts, \
+                read the logs of these nodes, and run `leasehold doctor --timeout 30s`";
+            self.add(impact, "NO_COMMIT", ["", &format!("a commit fails: {causes}"), remedy]);
+        } else if impact != Warning {
+            let remedy = "start one more node, and run `leasehold cluster add HOST:PORT`";
+            self.add(impact, "TOO_FEW_VOTERS", ["", "the quorum needs every voter", remedy]);
+        }
+    }
+}
