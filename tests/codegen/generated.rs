@@ -36,9 +36,9 @@ fn generate(root: &Path, out: &Path) {
     // The client library builds no servers.
     let public_code = public_code.server_mod_attribute(".", r#"#[cfg(feature = "server")]"#);
     // The command and the page show these messages as JSON.
-    let shown = ["Gap", "LeaderSpan", "ResourceSummary", "StaleRefusal"];
+    let shown = ["Gap", "LeaderSpan", "ResourceSummary", "SlotMap", "SlotHolder", "StaleRefusal"];
     let public_code = shown.iter().fold(public_code, |code, message| {
-        code.type_attribute(format!(".leasehold.admin.v1.{message}"), "#[derive(serde::Serialize)]")
+        code.type_attribute(message, r#"#[cfg_attr(feature = "admin", derive(serde::Serialize))]"#)
     });
     // A session moves each message a dozen times, and these parts have hundreds of bytes.
     let large = [

@@ -2,8 +2,8 @@
 
 use leasehold_types::{
     Acquire, BadField, Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LockDelay,
-    Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit,
-    resource_of_slot,
+    Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, SlotCount, SlotMap,
+    Terms, WaitLimit, resource_of_slot,
 };
 
 use crate::claim::{kind_from_wire, ttl_from_wire};
@@ -60,7 +60,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
 
 /// Checks the name of a resource that a client wants to acquire. The names of slots cannot be
 /// acquired themselves, because stores would take two holders for one.
-fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
+pub fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
     let resource = ResourceName::new(name)?;
     if let Some(whole) = resource_of_slot(name) {
         let allowed = format!(
@@ -73,6 +73,25 @@ fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
         return Err(BadField::new("resource", format!("{} bytes", name.len()), allowed));
     }
     Ok(resource)
+}
+
+impl From<SlotMap> for pb::SlotMap {
+    fn from(SlotMap { slots, holders, complete_below }: SlotMap) -> Self {
+        let holder =
+            |(name, slots): (Holder, _)| pb::SlotHolder { holder: name.to_string(), slots };
+        Self { slots, holders: holders.into_iter().map(holder).collect(), complete_below }
+    }
+}
+
+impl TryFrom<pb::SlotMap> for SlotMap {
+    type Error = BadField;
+
+    fn try_from(raw: pb::SlotMap) -> Result<Self, BadField> {
+        let slots = SlotCount::new(raw.slots.into())?.get();
+        let holders = raw.holders.into_iter().map(|it| Ok((Holder::new(&it.holder)?, it.slots)));
+        let holders = holders.collect::<Result<_, BadField>>()?;
+        Ok(Self { slots, holders, complete_below: raw.complete_below.min(slots) })
+    }
 }
 
 /// Checks a renewal. `caller` is the client that sent it.

@@ -29,7 +29,7 @@ pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
     CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch, PREFIX_BYTES_MAX,
-    RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, renew_from_wire,
+    RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable, renew_from_wire,
 };
 pub use problem::Problem;
 

@@ -135,7 +135,7 @@ impl Claims {
             && match (claim.kind(), claim.slot()) {
                 _ if is_waiting => true,
                 (LeaseKind::Slot { of }, Some(slot)) => {
-                    slot < of.get() && !resource.is_slot_taken(slot)
+                    slot < of.get() && resource.in_slot(slot).is_none()
                 }
                 (kind, _) => self.fits(resource, kind),
             }

@@ -128,7 +128,7 @@ impl LeaseState {
             && resource
                 .in_lock_delay()
                 .all(|handle| get(handle).is_in_lock_delay() && get(handle).resource == *name)
-            && resource.slots(slots.filter_map(|handle| get(handle).slot()))
+            && resource.slots(&slots.filter_map(|it| Some((get(it).slot()?, it))).collect())
             && resource.tallies(callers)
             && resource.waiters().all(|(age, handle)| {
                 let claim = get(handle);

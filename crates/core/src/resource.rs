@@ -38,6 +38,8 @@ struct Holders {
     in_lock_delay: BTreeMap<(LeaseTime, Revision), Handle>,
     /// The slots of the leases and of the claims in their lock-delay.
     slots: Slots,
+    /// The claim in each of these slots.
+    by_slot: BTreeMap<u32, Handle>,
 }
 
 impl Resource {
@@ -110,8 +112,14 @@ impl Resource {
         self.holders().map_or(0, |holders| holders.slots.lowest_free())
     }
 
-    pub(crate) fn is_slot_taken(&self, slot: u32) -> bool {
-        self.holders().is_some_and(|holders| holders.slots.is_taken(slot))
+    /// The lease or the lock-delay in a slot.
+    pub(crate) fn in_slot(&self, slot: u32) -> Option<Handle> {
+        self.holders()?.by_slot.get(&slot).copied()
+    }
+
+    /// The taken slots in ascending order, each with its claim.
+    pub(crate) fn by_slot(&self) -> impl Iterator<Item = (&u32, &Handle)> {
+        self.holders().into_iter().flat_map(|holders| &holders.by_slot)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -126,10 +134,11 @@ impl Resource {
     }
 
     /// Whether the stored slots are those of these claims.
-    pub(crate) fn slots(&self, taken: impl Iterator<Item = u32>) -> bool {
+    pub(crate) fn slots(&self, taken: &BTreeMap<u32, Handle>) -> bool {
         let mut slots = Slots::default();
-        taken.for_each(|slot| slots.take(slot));
+        taken.keys().for_each(|slot| slots.take(*slot));
         self.holders().map_or_else(Slots::default, |holders| holders.slots.clone()) == slots
+            && self.by_slot().eq(taken)
     }
 
     /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than
@@ -141,22 +150,23 @@ impl Resource {
             Phase::Waiting { .. } => self.join(age, handle, claim.caller),
             Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(handle),
             Phase::Held { .. } if self.lease.is_some() => {
-                self.holders_for(claim).leases.insert(age, handle);
+                self.holders_for(claim, handle).leases.insert(age, handle);
             }
             Phase::Held { .. } => {
-                self.holders_for(claim);
+                self.holders_for(claim, handle);
                 self.lease = Some(handle);
             }
             Phase::InLockDelay { .. } => {
-                self.holders_for(claim).in_lock_delay.insert((claim.due(), age), handle);
+                self.holders_for(claim, handle).in_lock_delay.insert((claim.due(), age), handle);
             }
         }
     }
 
-    fn holders_for(&mut self, claim: &Claim) -> &mut Holders {
+    fn holders_for(&mut self, claim: &Claim, handle: Handle) -> &mut Holders {
         let holders = self.more.get_or_insert_default().holders.get_or_insert_default();
         if let Some(slot) = claim.slot() {
             holders.slots.take(slot);
+            holders.by_slot.insert(slot, handle);
         }
         holders
     }
@@ -181,6 +191,7 @@ impl Resource {
         }
         if let Some(slot) = claim.slot() {
             holders.slots.free(slot);
+            holders.by_slot.remove(&slot);
         }
         if self.lease.is_none() && holders.in_lock_delay.is_empty() {
             self.shrink(|more| more.holders = None);

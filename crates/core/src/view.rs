@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use leasehold_types::{
-    Caller, ClaimAnswer, FencingToken, LeaseInLockDelay, LeaseTime, Note, PrincipalName,
-    ResourceName, Revision,
+    Caller, ClaimAnswer, FencingToken, LeaseInLockDelay, LeaseKind, LeaseTime, Note, PrincipalName,
+    ResourceName, Revision, SlotMap, split_slot,
 };
 
 use crate::claim::Phase;
@@ -137,15 +137,50 @@ impl LeaseState {
             || self.counters.now < self.counters.grace_period_end
     }
 
-    /// The current state of a resource; `None` if it is free.
-    pub fn get(&self, resource: &str) -> Option<ResourceView> {
-        let (name, resource) = self.claims.by_resource.get_key_value(resource)?;
-        Some(self.view(name, resource))
+    /// The current state of a resource, or of a slot such as `jobs/pool#3`; `None` if it is free.
+    pub fn get(&self, name: &str) -> Option<ResourceView> {
+        match self.claims.by_resource.get_key_value(name) {
+            Some((name, resource)) => Some(self.view(name, resource)),
+            None => self.slot_view(name),
+        }
+    }
+
+    fn in_slot(&self, name: &str) -> Option<Handle> {
+        let (resource, slot) = split_slot(name);
+        self.claims.resource(resource)?.in_slot(slot?)
+    }
+
+    fn slot_view(&self, name: &str) -> Option<ResourceView> {
+        let (handle, mut alone) = (self.in_slot(name)?, Resource::default());
+        alone.add(self.claims.get(handle), handle);
+        Some(self.view(&ResourceName::new(name).ok()?, &alone))
+    }
+
+    /// The slots of each holder; `None` if the resource has no slots. Each lease or lock-delay uses
+    /// one unit of `budget`, and the map ends with it.
+    pub fn slot_map(&self, resource: &str, budget: &mut usize) -> Option<SlotMap> {
+        let mut map = SlotMap::default();
+        for (&slot, &handle) in self.claims.resource(resource)?.by_slot() {
+            let claim = self.claims.get(handle);
+            let LeaseKind::Slot { of } = claim.kind() else { return None };
+            map.slots = map.slots.max(of.get());
+            if *budget == 0 {
+                return Some(SlotMap { complete_below: slot, ..map });
+            }
+            *budget -= 1;
+            if !claim.is_in_lock_delay() {
+                map.holders.entry(claim.holder.clone()).or_default().push(slot);
+            }
+        }
+        (map.slots > 0).then_some(SlotMap { complete_below: map.slots, ..map })
     }
 
     /// The other holders of a resource, its queue and its lock-delays: at most `limit` of each.
-    pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
-        let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
+    /// A slot has only its lock-delay.
+    pub fn crowd(&self, name: &str, limit: usize) -> Crowd {
+        let Some(resource) = self.claims.resource(name) else {
+            return Crowd { others: Vec::new(), ..self.crowd_of(self.in_slot(name)) };
+        };
         let others = resource.leases().skip(1).take(limit);
         let waiting = resource.waiters().take(limit).map(|(_, handle)| handle);
         self.crowd_of(others.chain(waiting).chain(resource.in_lock_delay().take(limit)))
@@ -211,15 +246,16 @@ impl LeaseState {
 
     /// Lists resources with live claims whose names start with `prefix`, in byte order. The list
     /// starts after the name `after` and has at most `limit` items. The cost depends only on the
-    /// number of items.
+    /// number of items. The name of a slot also finds that slot.
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ResourceView> {
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            _ => Bound::Included(prefix),
+        let (slot, start) = match after {
+            Some(after) if after >= prefix => (None, Bound::Excluded(after)),
+            _ => (self.slot_view(prefix), Bound::Included(prefix)),
         };
         let matching =
             self.claims.resources(start).take_while(|(name, _)| name.as_str().starts_with(prefix));
-        matching.map(|(name, resource)| self.view(name, resource)).take(limit).collect()
+        let views = matching.map(|(name, resource)| self.view(name, resource));
+        slot.into_iter().chain(views).take(limit).collect()
     }
 
     fn view(&self, name: &ResourceName, resource: &Resource) -> ResourceView {

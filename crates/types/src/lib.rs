@@ -24,6 +24,7 @@ mod names;
 mod numbers;
 mod other_refusals;
 mod refusal;
+mod slot_map;
 mod store_requests;
 mod table;
 mod terms;
@@ -39,13 +40,14 @@ pub use members::{Address, NodeId};
 pub use names::{
     CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HIDDEN_NAME, Holder, NOTE_BYTES_MAX, Name, Note,
     PrincipalName, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX,
-    resource_of_slot, rule_covers,
+    resource_of_slot, rule_covers, split_slot,
 };
 pub use numbers::{FencingToken, HoldTime, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{
     AccessRefusal, MembersRefusal, StoreRefusal, UNBOUND_REMEDY, WatchRefusal,
 };
 pub use refusal::{EndReason, HeldBy, Refusal};
+pub use slot_map::SlotMap;
 pub use store_requests::{
     CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, KEY_BYTES_MAX, MUTATIONS_MAX,
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX, check_prune_prefix,

@@ -118,6 +118,13 @@ pub fn resource_of_slot(name: &str) -> Option<&str> {
     name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
 }
 
+/// Splits `jobs/pool#3` into its resource and its slot. Any other name has no slot.
+pub fn split_slot(name: &str) -> (&str, Option<u32>) {
+    let Some(resource) = resource_of_slot(name) else { return (name, None) };
+    // A number that overflows names no slot, and neither does the largest one.
+    (resource, Some(name[resource.len() + 1..].parse().unwrap_or(u32::MAX)))
+}
+
 /// Whether an access rule for `resources` covers this name: "" stands for everything, "billing/"
 /// for all names that start with it, and "billing" for exactly this name and its slots.
 pub fn rule_covers(resources: &str, name: &str) -> bool {

@@ -1371,7 +1371,7 @@ pub struct HistoryResponse {
     pub slow: ::prost::alloc::vec::Vec<SlowSpan>,
 }
 /// A time that a node has not seen itself.
-#[derive(serde::Serialize)]
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gap {
     #[prost(uint64, tag = "1")]
@@ -1383,7 +1383,7 @@ pub struct Gap {
     #[prost(bool, tag = "3")]
     pub leases_missing: bool,
 }
-#[derive(serde::Serialize)]
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderSpan {
     /// The name of the leader. Empty if a crash has made the node forget the leaders of this time.
@@ -1447,8 +1447,8 @@ pub struct ClaimRecord {
     #[prost(uint64, tag = "14")]
     pub late_renewal_ms: u64,
 }
-#[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceSummary {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
@@ -1461,6 +1461,9 @@ pub struct ResourceSummary {
     /// Whether the caller has the right `force` for this resource.
     #[prost(bool, tag = "4")]
     pub may_force: bool,
+    /// The slots of each holder, if the resource has slots.
+    #[prost(message, optional, tag = "5")]
+    pub slot_map: ::core::option::Option<super::super::lease::v1::SlotMap>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForcedRelease {
@@ -1475,7 +1478,7 @@ pub struct ForcedRelease {
     pub reason: ::prost::alloc::string::String,
 }
 /// The requests with one stale token for one resource.
-#[derive(serde::Serialize)]
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StaleRefusal {
     /// The resource, or a slot such as "jobs/pool#3".

@@ -716,7 +716,8 @@ pub struct SetNoteResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
-    /// The name of the resource.
+    /// The name of the resource, or of one slot, such as "jobs/pool#3". The answer for a slot has only its lease or its
+    /// lock-delay, and no queue. The rights for a resource include its slots.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
 }
@@ -765,6 +766,35 @@ pub struct ResourceState {
     /// The owner of `lease`, or else of the lock-delay that ends first, as in Lease.
     #[prost(string, tag = "11")]
     pub principal: ::prost::alloc::string::String,
+    /// The slots of each holder, if the resource has slots. Only in answers to Get.
+    #[prost(message, optional, tag = "12")]
+    pub slot_map: ::core::option::Option<SlotMap>,
+}
+/// The slots of a resource by their holders, such as the shards of each worker.
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SlotMap {
+    /// The number of slots. If the leases disagree, the largest one.
+    #[prost(uint32, tag = "1")]
+    pub slots: u32,
+    /// In byte order of their names.
+    #[prost(message, repeated, tag = "2")]
+    pub holders: ::prost::alloc::vec::Vec<SlotHolder>,
+    /// A slot below this number is in `holders`, or else it has no owner. It is less than `slots` only if the map is cut: the
+    /// maps of one answer cover at most 4,096 leases and lock-delays.
+    #[prost(uint32, tag = "3")]
+    pub complete_below: u32,
+}
+/// The leases with one `holder`.
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlotHolder {
+    /// `holder` from the Acquire requests.
+    #[prost(string, tag = "1")]
+    pub holder: ::prost::alloc::string::String,
+    /// The numbers of the slots, in ascending order.
+    #[prost(uint32, repeated, tag = "2")]
+    pub slots: ::prost::alloc::vec::Vec<u32>,
 }
 /// A lease that has ended, and whose lock-delay still closes its resource or slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -788,6 +818,7 @@ pub struct LeaseInLockDelay {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {
     /// Returns only resources whose names start with this prefix. At most 256 bytes; empty for all resources.
+    /// Without `principal`, the name of a slot also finds that slot, as in Get.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// Most resources in one page: 1 to 1,000. 0 means 100.
@@ -821,6 +852,7 @@ pub struct ListResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     /// Watches only resources whose names start with this prefix. At most 256 bytes; empty for all resources.
+    /// The name of a slot, such as "jobs/pool#3", also finds the events of that slot.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the
@@ -828,7 +860,7 @@ pub struct WatchRequest {
     /// does for a revision from before a restore. Then call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
-    /// Watches only the resource whose name is `prefix`. That needs the right to inspect only this resource.
+    /// Watches only the resource or slot whose name is `prefix`. That needs the right to inspect only this resource.
     #[prost(bool, tag = "3")]
     pub exact: bool,
 }

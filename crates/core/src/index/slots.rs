@@ -12,10 +12,6 @@ impl Slots {
         self.0.get(&0).copied().unwrap_or(0)
     }
 
-    pub(crate) fn is_taken(&self, slot: u32) -> bool {
-        self.0.range(..=slot).next_back().is_some_and(|(_, end)| slot < *end)
-    }
-
     /// Takes a free slot.
     pub(crate) fn take(&mut self, slot: u32) {
         let end = self.0.remove(&(slot + 1)).unwrap_or(slot + 1);
@@ -66,7 +62,7 @@ mod tests {
                         taken.insert(lowest);
                     }
                 }
-                let found: Vec<u32> = (0..250).filter(|slot| slots.is_taken(*slot)).collect();
+                let found = Vec::from_iter(slots.0.iter().flat_map(|(start, end)| *start..*end));
                 prop_assert_eq!(found, taken.iter().copied().collect::<Vec<_>>());
                 // Two nodes with the same slots must have the same runs.
                 let mut same = Slots::default();

@@ -1,6 +1,6 @@
 //! Large numbers of claims: expiry has no rate limit, and a release wakes only one waiter.
 
-use crate::support::tell::{PULSE, acquire, release, settings, token, wait};
+use crate::support::tell::{PULSE, acquire, of, release, settings, slot_of, token, wait};
 use leasehold_core::{Command, EventKind, LeaseState, Settings};
 use leasehold_types::{EndReason, LeaseTime};
 
@@ -63,4 +63,16 @@ fn a_release_wakes_one_of_ten_thousand_waiters() {
         assert_eq!(told[1].holder.as_str(), format!("w{n}"), "first come, first served");
     }
     assert_eq!(state.claims_len(), 1);
+}
+
+#[test]
+fn a_slot_map_that_is_cut_calls_no_held_slot_unowned() {
+    let mut state = roomy();
+    apply_all(&mut state, 0, (0..5).map(|n| of(slot_of(7), acquire(&format!("w{n}")))));
+    state.apply(LeaseTime(0), &[release("lock", 2)]);
+    let mut budget = 6;
+    for expected in [(4, 7, vec![1, 5, 6]), (2, 3, vec![1]), (0, 0, vec![])] {
+        let map = state.slot_map("lock", &mut budget).expect("it has slots");
+        assert_eq!((map.holders.len(), map.complete_below, map.unowned().collect()), expected);
+    }
 }

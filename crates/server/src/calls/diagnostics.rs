@@ -9,7 +9,9 @@ use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::{Problem, kind_to_wire};
 use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
-use leasehold_types::{ClaimAnswer, Fault, LeaseTime, Standing};
+use leasehold_types::{
+    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, resource_of_slot,
+};
 
 use crate::admission::Policy;
 use crate::history::View;
@@ -78,6 +80,11 @@ impl Call for pb::HistoryRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let (request, history) = (self.checked()?, &pipeline.history);
+        if let Some(whole) = resource_of_slot(&request.prefix).filter(|_| request.exact) {
+            let (got, allowed) =
+                (format!("the slot {}", request.prefix), format!("its resource, {whole}"));
+            return Err(BadField::new("prefix", got, allowed).into());
+        }
         pipeline.admission.turn_for_large_answer(&context).await?;
         // The state comes first. A lease that ends meanwhile is then in both, and never in neither.
         let living = match request.limit {
@@ -93,8 +100,8 @@ impl Call for pb::HistoryRequest {
         answer.more_resources = living.len() > RESOURCES_MAX;
         living.truncate(RESOURCES_MAX);
         let (times, ended) = (history.view(), answer.claims.len());
-        for (view, crowd) in &living {
-            let mut claims = living_claims(view, crowd, now, &times);
+        for (view, crowd, slot_map) in living {
+            let mut claims = living_claims(&view, &crowd, now, &times);
             let has_ended = |held: &pb::ClaimRecord| {
                 let is_same = |it: &pb::ClaimRecord| {
                     (it.token, it.since_ms) == (held.token, held.since_ms)
@@ -109,6 +116,7 @@ impl Call for pb::HistoryRequest {
                 holders: view.holders,
                 queue_length: view.queue_length,
                 may_force: may_force(view.resource.as_str()),
+                slot_map: slot_map.map(Into::into),
             });
         }
         Ok(answer)
@@ -120,16 +128,20 @@ impl Call for pb::HistoryRequest {
 async fn read_living(
     pipeline: &Pipeline,
     request: &pb::HistoryRequest,
-) -> Result<(LeaseTime, Vec<(ResourceView, Crowd)>), Fault> {
+) -> Result<(LeaseTime, Vec<(ResourceView, Crowd, Option<SlotMap>)>), Fault> {
     let (prefix, exact) = (request.prefix.clone(), request.exact);
     let read = move |state: &LeaseState| {
         let (views, limit) = match exact {
             true => (Vec::from_iter(state.get(&prefix)), CROWD_MAX),
             false => (state.list(&prefix, None, RESOURCES_MAX + 1), CROWD_OF_MANY_MAX),
         };
-        let crowds: Vec<_> =
-            views.iter().map(|it| state.crowd(it.resource.as_str(), limit)).collect();
-        (state.revision(), state.now(), views.into_iter().zip(crowds).collect())
+        let mut budget = SlotMap::LEASES_MAX;
+        let living = views.into_iter().map(|view| {
+            let name = view.resource.as_str();
+            let (crowd, slot_map) = (state.crowd(name, limit), state.slot_map(name, &mut budget));
+            (view, crowd, slot_map)
+        });
+        (state.revision(), state.now(), living.collect())
     };
     let (revision, now, living) = pipeline.node.query(read).await?;
     // The first revision of a cluster has no batch, so the hub never reaches it.

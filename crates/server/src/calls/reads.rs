@@ -13,7 +13,7 @@ use leasehold_api::{
 use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, Standing,
+    BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, SlotMap, Standing,
 };
 
 use crate::admission::Policy;
@@ -125,11 +125,14 @@ async fn look_at(
     let name = resource.clone();
     let read = move |state: &LeaseState| {
         let name = name.as_str();
-        (state.get(name), state.crowd(name, limit), state.revision())
+        // A small answer has up to `limit` leases, and as many lock-delays.
+        let mut budget = if limit == CROWD_SMALL { 2 * limit } else { SlotMap::LEASES_MAX };
+        let slot_map = state.slot_map(name, &mut budget).map(Into::into);
+        (state.get(name), state.crowd(name, limit), slot_map, state.revision())
     };
-    let (view, crowd, revision) = pipeline.node.query(read).await?;
+    let (view, crowd, slot_map, revision) = pipeline.node.query(read).await?;
     let state = match &view {
-        Some(view) => taken(context, view, &crowd),
+        Some(view) => pb::ResourceState { slot_map, ..taken(context, view, &crowd) },
         None => pb::ResourceState { resource: resource.to_string(), ..Default::default() },
     };
     Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
@@ -166,6 +169,7 @@ fn taken(context: &Context, view: &ResourceView, crowd: &Crowd) -> pb::ResourceS
         other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
         queue: queue.collect(),
         lock_delays: lock_delays.collect(),
+        slot_map: None,
     }
 }
 

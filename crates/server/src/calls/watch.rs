@@ -19,7 +19,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire};
 use leasehold_host::{Context, HeldBytes};
 use leasehold_limits::QuotaPermit;
-use leasehold_types::{Event, Fault, Revision, WatchRefusal};
+use leasehold_types::{Event, Fault, Revision, WatchRefusal, split_slot};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -136,8 +136,12 @@ impl Cursor {
         let Pipeline { hub, history, admission, .. } = &*self.pipeline;
         let _turn = admission.watch_turns.acquire(self.context.source()).await?;
         let chunk = hub.read(self.read).await?;
-        let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
-        events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
+        let (resource, slot) = split_slot(&self.prefix);
+        let (mut events, reached) = chunk.matching(resource, EVENTS_PER_MESSAGE);
+        events.retain(|event| match event.resource.as_str() {
+            name if name == resource => slot.is_none() || event.slot == slot,
+            name => !self.exact && name.starts_with(&self.prefix),
+        });
         let times = history.view();
         let to_wire = |it: &Event| pb::Event { time_ms: times.time_of(it.at), ..event_to_wire(it) };
         Ok((events.into_iter().map(to_wire).collect(), reached))
@@ -161,7 +165,8 @@ impl Cursor {
                 None if self.exact => {}
                 None => return Ok(reached > self.read),
             }
-            self.next_event = Some(self.pipeline.hub.next_event(self.prefix.clone()).await?);
+            let (resource, _) = split_slot(&self.prefix);
+            self.next_event = Some(self.pipeline.hub.next_event(resource.to_owned()).await?);
         }
     }
 
