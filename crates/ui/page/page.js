@@ -9,6 +9,8 @@ const DEFAULT_RANGE = 2 * MINUTE;
 const REQUEST_TIMEOUT = 20 * SECOND;
 const ROWS_MAX = 100;
 const EVENTS_MAX = 100;
+const OWNERS_MAX = 24;
+const SLOT_LANES_MAX = 4;
 const REFUSALS = ['NO_KEY', 'NOT_AUTHENTICATED', 'NOT_ALLOWED', 'FORBIDDEN', 'BAD_FIELD'];
 const FILTERS = {
   all: { title: 'All', accepts: () => true },
@@ -103,6 +105,15 @@ const size = bytes => (bytes < 2 ** 30
 const shortToken = (token, digits = 3) =>
   (token.length > digits ? '…\u2060' : '') + token.slice(-digits);
 const colorOf = name => `color-${[...name].reduce((sum, c) => sum + c.codePointAt(0), 0) % 5}`;
+const slotRange = ({ first, last }) => `#${first}${last > first ? `–${last}` : ''}`;
+const slotRanges = (runs, limit) =>
+  runs.slice(0, limit).map(slotRange).join(', ') + (runs.length > limit ? ', …' : '');
+
+/** Splits a name such as `orders#200`. `slot` is null if this is not the name of a slot. */
+function splitName(name) {
+  const [, resource = name, digits] = /^(.+)#(\d+)$/.exec(name) ?? [];
+  return { resource, slot: digits ? Number(digits) : null };
+}
 
 /** A duration with at most two units, such as "1 min 8 s". */
 function span(ms) {
@@ -133,14 +144,18 @@ function parseTime(text) {
 // ---- The URL and the time window ----
 
 const now = () => answers.list?.now_ms ?? Date.now() + clockOffset;
+/** A search for the name of a slot finds its resource. */
+const matchesSearch = name =>
+  name.startsWith(view.prefix) || name === splitName(view.prefix).resource;
 
 function readUrl() {
   const fields = new URLSearchParams(location.hash.slice(1));
   if (/^\w+$/.test(fields.get('key') ?? '')) sessionStorage.setItem('key', fields.get('key'));
   const range = Number(fields.get('range')) * SECOND;
+  const { resource, slot } = splitName(fields.get('resource') ?? '');
   change({
-    prefix: fields.get('prefix') ?? '',
-    resource: fields.get('resource') ?? '',
+    prefix: fields.get(slot === null ? 'prefix' : 'resource') ?? '',
+    resource,
     filter: Object.hasOwn(FILTERS, fields.get('filter')) ? fields.get('filter') : 'all',
     at: parseTime(fields.get('time') ?? '') || null,
     range: range > 0 ? clamp(range, 5 * SECOND, 30 * DAY) : null,
@@ -237,8 +252,10 @@ const refreshHistory = poll(async () => {
   const { to } = timeWindow(Date.now() + clockOffset);
   const from = Math.max(0, Math.floor(to - (range ?? DEFAULT_RANGE) - SECOND));
   const times = clockOffset === null ? {} : { from, ...(at && { to: Math.ceil(to) }) };
-  const path = scope => `history?${new URLSearchParams({ ...scope, ...times })}`;
-  await load('list', path({ prefix }), () => prefix === view.prefix);
+  const path = names => `history?${new URLSearchParams({ ...names, ...times })}`;
+  const search = splitName(prefix);
+  const scope = search.slot === null ? { prefix } : { resource: search.resource };
+  await load('list', path(scope), () => prefix === view.prefix);
   if (resource) await load('detail', path({ resource }), () => resource === view.resource);
 });
 
@@ -259,16 +276,50 @@ const heldAt = (row, time) =>
 const urgency = row => 2 * Math.sign(row.refusals.length) + Math.sign(row.lost.length);
 const emptyRow = name => ({
   name, leases: [], held: [], lost: [], waiting: [], delays: [], refusals: [],
-  holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0,
+  holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0, slotMap: null, shares: [],
 });
+/** An answer has only the oldest leases of a resource with many holders. */
+const lacksLeases = row => row.holders > row.held.length;
+const shareOf = (row, slot) =>
+  row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
+const searchedSlot = row =>
+  (splitName(view.prefix).resource === row.name ? splitName(view.prefix).slot : null);
+
+/**
+ * Divides all slots into shares: one for each holder, one without an owner, and one that the answer
+ * leaves out. A share has runs of consecutive slots, because a resource can have a million slots.
+ */
+function sharesOf({ slots, holders, complete_below }) {
+  const share = (name, tone, flags) => ({ name, tone, ...flags, size: 0, runs: [] });
+  const add = (to, first, last) => {
+    if (last < first) return;
+    to.size += last - first + 1;
+    if (to.runs.at(-1)?.last === first - 1) to.runs.at(-1).last = last;
+    else to.runs.push({ first, last });
+  };
+  const held = holders.map(({ holder }) => holder || 'unnamed')
+    .map(name => share(name, colorOf(name), { isHeld: true }));
+  const unowned = share('no owner', 'warning', { isUnowned: true });
+  const unknown = share('not loaded', 'neutral');
+  const owned = holders.flatMap((holder, index) => holder.slots.map(slot => [slot, held[index]]));
+  let next = 0;
+  for (const [slot, owner] of [...owned.sort(([a], [b]) => a - b), [slots]]) {
+    add(unowned, next, Math.min(slot, complete_below) - 1);
+    add(unknown, Math.max(next, complete_below), slot - 1);
+    if (owner) add(owner, slot, slot);
+    next = slot + 1;
+  }
+  return [...held, unowned, unknown].filter(({ size }) => size);
+}
 
 /** Groups an answer by resource. `leases` has the leases in the time window, oldest first. */
 function rowsOf(answer) {
   const { from, to } = timeWindow();
   const rows = new Map();
   const rowOf = name => rows.get(name) ?? rows.set(name, emptyRow(name)).get(name);
-  for (const { resource, holders, queue_length, may_force } of answer?.resources ?? []) {
-    Object.assign(rowOf(resource), { holders, queueLength: queue_length, mayForce: may_force });
+  for (const { resource, holders, queue_length, may_force, slot_map } of answer?.resources ?? []) {
+    Object.assign(rowOf(resource), { holders, queueLength: queue_length, mayForce: may_force },
+      slot_map && { slotMap: slot_map, shares: sharesOf(slot_map) });
   }
   for (const claim of answer?.claims ?? []) {
     const living = { held: 'held', waiting: 'waiting', lock_delay: 'delays' }[claim.state];
@@ -284,7 +335,7 @@ function rowsOf(answer) {
   }
   for (const refusal of answer?.refusals ?? []) {
     if (refusal.time_ms < from || (view.at && refusal.time_ms > to)) continue;
-    const row = rowOf(refusal.resource.replace(/#\d+$/, ''));
+    const row = rowOf(splitName(refusal.resource).resource);
     const lease = row.leases.findLast(({ token }) => token === refusal.token);
     // The store has its own clock, but it cannot have seen the mark before that token was granted.
     const earliest = row.leases.find(({ token }) => token === refusal.mark)?.since_ms + 1 || 0;
@@ -304,6 +355,7 @@ function summaryOf(row) {
   if (row.lacksClaims) return 'select it to see its holder';
   if (view.at) {
     const then = heldAt(row, view.at);
+    if (lacksLeases(row)) return `${number(then.length)}+ holders at ${clock(view.at)}`;
     const isKnown = view.at >= (row.answer ?? answers.list).since_ms;
     const single = then[0]?.holder ?? (isKnown ? 'free' : 'unknown');
     return `${then.length > 1 ? count(then.length, 'holder') : single} at ${clock(view.at)}`;
@@ -314,8 +366,14 @@ function summaryOf(row) {
   else if (lease) state = lease.kind === 'shared' ? count(row.holders, 'reader') : lease.holder;
   else if (row.delays.length) state = `closed for another ${span(row.delays[0].end_ms - now())}`;
   else if (row.holders) state = count(row.holders, 'holder');
+  const slot = searchedSlot(row);
+  if (slot !== null && row.slotMap) {
+    const { name, isHeld } = shareOf(row, slot) ?? { name: 'no such slot' };
+    state = `#${slot}: ${isHeld ? 'held by ' : ''}${name}`;
+  }
   const detail = row.queueLength ? `${number(row.queueLength)} waiting`
-    : row.leases.length > row.held.length + 3 && count(row.leases.length, 'lease');
+    : !lacksLeases(row) && row.leases.length > row.held.length + 3
+      && count(row.leases.length, 'lease');
   return present([isOutdated() && 'outdated', state, detail]).join(' · ');
 }
 
@@ -335,7 +393,7 @@ function makeScale() {
   const { from, to, range } = timeWindow();
   const label = parseFloat(getComputedStyle($('#scroller')).getPropertyValue('--label'));
   const width = $('#scroller').clientWidth - label;
-  const [left, right] = [label ? 32 : 26, width - 24];
+  const [left, right] = [48, width - 24];
   const x = time => Math.round(left + (right - left) * clamp((time - from) / range, 0, 1));
   const step = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 10800, 21600, 43200]
     .map(seconds => seconds * SECOND).find(ms => (right - left) * ms / range >= 72)
@@ -417,14 +475,15 @@ function arrange(row, scale, isSelected) {
     lease, left: scale.x(lease.since_ms), right: scale.x(endOf(lease)),
     lane: 0, merged: 1, others: 0,
   }));
-  const areStairs = isSelected && bars.length <= 6
+  const areStairs = isSelected && !row.slotMap && bars.length <= 6
     && row.leases.every(lease => lease.kind === 'exclusive');
   if (areStairs) {
     return { bars: bars.map((bar, lane) => ({ ...bar, lane })), lanes: bars.length, areStairs };
   }
-  const allSlots = new Set([...row.lost, ...row.leases].map(lease => lease.slot));
+  const allSlots = new Set([row.slotMap && searchedSlot(row),
+    ...[...row.lost, ...row.leases].map(lease => lease.slot)]);
   allSlots.delete(null);
-  const slots = [...allSlots].slice(0, isSelected ? 16 : 4).sort((a, b) => a - b);
+  const slots = [...allSlots].slice(0, isSelected ? 16 : SLOT_LANES_MAX).sort((a, b) => a - b);
   const [shown, last] = [[], new Map()];
   for (const bar of bars) {
     const { kind, slot, state, since_ms } = bar.lease;
@@ -445,8 +504,9 @@ function arrange(row, scale, isSelected) {
       last.set(bar.lane, bar);
     }
   }
-  const lanes = Math.max(0, ...last.keys()) + 1;
-  return { bars: shown, lanes, slots, hiddenSlots: allSlots.size - slots.length };
+  const lanes = Math.max(0, slots.length - 1, ...last.keys()) + 1;
+  const hiddenSlots = Math.max(allSlots.size, row.slotMap?.slots ?? 0) - slots.length;
+  return { bars: shown, lanes, slots, hiddenSlots };
 }
 
 /** A lease with its labels, or several tiny leases that were merged. */
@@ -508,6 +568,12 @@ function shorten(content, room) {
   return length < 4 ? '' : `${content.slice(0, length)}…`;
 }
 
+/** Keeps the end of a name, because the names of workers often differ only there. */
+function shortenStart(name, room) {
+  const reverse = content => [...content].reverse().join('');
+  return widthOf(name) <= room ? name : reverse(shorten(reverse(name), room));
+}
+
 function drawDelay(from, to, { y, height }, scale) {
   const [left, right] = [scale.x(from), scale.x(to)];
   return [rect('delay', left, right, y, height, 4),
@@ -518,7 +584,8 @@ function drawDelay(from, to, { y, height }, scale) {
 function drawRefusal(refusal, bar, y, radius, scale) {
   const [x, width] = [scale.x(refusal.time_ms), 2 * radius];
   return svg('g.refusal',
-    svg('title', `${moment(refusal.time_ms)}: the store refused token ${refusal.token}`),
+    svg('title', `${moment(refusal.time_ms)}: the store refused token ${refusal.token}`,
+      ` for ${refusal.resource}`),
     bar && bar.right < x && line('late', bar.right, y, x, y),
     svg('circle.halo', { cx: x, cy: y, r: radius * 1.5 }),
     svg('use', { href: '#cross', x: x - radius, y: y - radius, width, height: width }));
@@ -547,6 +614,48 @@ function drawWaiter({ holder, since_ms }, y, scale) {
     fitsLeft ? text('end', x - 10, y, title) : text('', x + 10, y, title));
 }
 
+/** Fills the rest of a slot's lane if the answer lacks its lease, because it would look free. */
+function drawMissingLease(row, slot, y, height, scale) {
+  const share = shareOf(row, slot);
+  const isOwn = lease => lease.slot === slot;
+  if (!lacksLeases(row) || !share || share.isUnowned || row.held.some(isOwn)) return null;
+  const left = scale.x(row.leases.findLast(isOwn)?.end_ms ?? scale.from);
+  const title = share.isHeld ? `${share.name} holds it now; the start is not loaded` : share.name;
+  return svg(`g.${share.tone}`, svg('title', title),
+    rect('missing', left, scale.right, y, height, 4),
+    text('on-bar', left + 9, y + height / 2, shorten(title, scale.right - left - 13)));
+}
+
+/** A grid with a line for each share and a column for each slot. It has no time axis. */
+function drawShares(row, scale) {
+  const { shares, slotMap: { slots } } = row;
+  const shown = shares.filter((share, index) => index < OWNERS_MAX || !share.isHeld);
+  const hidden = shares.length - shown.length;
+  const names = clamp(Math.max(...shown.map(({ name }) => widthOf(name))), 60, scale.width / 4);
+  const [left, right] = [scale.left + names + widthOf(number(slots)) + 28, scale.right - 10];
+  const cell = (right - left) / slots;
+  const x = slot => Math.min(left + slot * cell, right - 1);
+  const yOf = index => 41 + 14 * index;
+  const unowned = shares.find(share => share.isUnowned);
+  const remarks = present([hidden && `and ${count(hidden, 'more holder')}`,
+    unowned && `No owner: ${slotRanges(unowned.runs, Math.floor(scale.width / 130))}`]);
+  const height = yOf(shown.length + remarks.length) + 2;
+  return svg(`svg.shares.${isOutdated() ? 'outdated' : ''}`, { width: scale.width, height },
+    rect('frame', scale.left, scale.right, 9, height - 10, 6),
+    text('bold', scale.left + 10, 23, 'Owners now'),
+    text('', left, 23, '#0'), text('end', right, 23, `#${slots - 1}`),
+    shown.map(({ name, tone, size, runs }, index) => svg(`g.${tone}`,
+      text('', scale.left + 10, yOf(index), shortenStart(name, names)),
+      text('end.bold.ink', left - 8, yOf(index), number(size)),
+      svg('title', `${name}: ${slotRanges(runs, 100)}`),
+      rect('grid', left, right, yOf(index) - 5, 10),
+      svg('path.edge', { d: runs.map(({ first, last }) => `M${x(first)} ${yOf(index) - 5}`
+        + `h${Math.max(1, (last - first + 1) * cell)}v10H${x(first)}z`).join('') }))),
+    cell >= 8 && Array.from({ length: slots - 1 }, (_, slot) =>
+      rect('gap', x(slot + 1) - 1, x(slot + 1) + 1, yOf(0) - 7, 14 * shown.length)),
+    remarks.map((remark, index) => text('', scale.left + 10, yOf(shown.length + index), remark)));
+}
+
 function drawResource(row, scale, isSelected) {
   const { bars, lanes, areStairs, slots = [], hiddenSlots } = arrange(row, scale, isSelected);
   const barOf = refusal => bars.find(bar => bar.lease === refusal.lease);
@@ -568,7 +677,8 @@ function drawResource(row, scale, isSelected) {
   const firstLane = { y: top, height };
 
   slots.forEach((slot, lane) => shapes.push(
-    text('end', scale.left - 6, top + lane * (height + 4) + height / 2, `#${slot}`)));
+    text('end', scale.left - 6, top + lane * (height + 4) + height / 2, `#${slot}`),
+    drawMissingLease(row, slot, top + lane * (height + 4), height, scale)));
   for (const [index, bar] of bars.entries()) {
     const { state, end_ms, lock_delay_ms } = bar.lease;
     const next = bars[index + 1];
@@ -816,7 +926,8 @@ function renderTimeline(rows) {
     'aria-selected': row.name === view.resource, 'aria-label': `${row.name}: ${summaryOf(row)}`,
     tabindex: (stop ? row.name === stop : index === 0) ? 0 : -1,
   }, html('div.label', nameOf(row), html('div.dim.clip', summaryOf(row))),
-  drawResource(row, scale, row.name === view.resource))));
+  html('div.drawings', !view.at && row.slotMap?.slots > SLOT_LANES_MAX && drawShares(row, scale),
+    drawResource(row, scale, row.name === view.resource)))));
   patch($('#state'), stateMessage(shown.length, found.length));
   patch($('#reach'), list && [
     `The history reaches back to ${moment(list.since_ms)} (from ${list.source})`,
@@ -850,6 +961,14 @@ function holderBlock(lease) {
         isLate(lease) && html('b.warning', ` · no renewal since ${moment(lease.renewed_ms)}`))],
     facts({ Token: fullToken(lease.token), Slot: slotOf(lease), Note: lease.note }));
 }
+
+/** The slots without an owner come first, because the list of holders can be long. */
+const sharesSection = ({ shares, slotMap: { holders } }) => section('Owners now',
+  shares.filter(share => !share.isHeld).map(({ name, tone, size, runs }) =>
+    html('p', html(`b.${tone}`, `${count(size, 'slot')}, ${name}: `), slotRanges(runs, 512))),
+  shares.filter(share => share.isHeld).slice(0, ROWS_MAX).map(({ name, size }) =>
+    claimLine({ holder: name }, 'span', count(size, 'slot'))),
+  holders.length > ROWS_MAX && html('p.dim', `and ${number(holders.length - ROWS_MAX)} more`));
 
 /** The events of a resource. `order` sorts the events of one instant: an end precedes a grant. */
 function eventsOf(row) {
@@ -924,7 +1043,9 @@ function resourcePanel(row) {
       view.at && section(`Held at ${moment(view.at)}`,
         then.map(lease =>
           claimLine(lease, 'b', `${slotOf(lease)} token ${shortToken(lease.token)}`)),
-        !then.length && html('p.dim', 'The history has no lease at this time.')),
+        lacksLeases(row) ? html('p.dim', 'Some leases that are still held are not loaded.')
+          : !then.length && html('p.dim', 'The history has no lease at this time.')),
+      row.slotMap?.slots > SLOT_LANES_MAX && sharesSection(row),
       section(`${row.holders > 1 ? 'Holders' : 'Holder'}${view.at ? ' now' : ''}`,
         row.held.map(holderBlock), more(row.holders, row.held),
         row.delays.map(claim => html('p', `The lock-delay of ${claim.holder} keeps `,
@@ -958,7 +1079,7 @@ const selectedRow = () => rowsOf(answers.detail ?? answers.list).get(view.resour
 function render() {
   const byName = rowsOf(answers.list);
   const selected = view.resource && selectedRow();
-  if (selected && answers.detail && selected.name.startsWith(view.prefix)) {
+  if (selected && answers.detail && matchesSearch(selected.name)) {
     byName.set(selected.name, selected);
   }
   const rows = [...byName.values()];
@@ -1099,7 +1220,7 @@ function onKey(event) {
     $('#prefix').focus();
     $('#prefix').select();
   } else if (key === 'Enter' && isSearch) {
-    const rows = [...$('#rows').children].filter(node => node.dataset.key.startsWith(view.prefix));
+    const rows = [...$('#rows').children].filter(node => matchesSearch(node.dataset.key));
     rows[0]?.focus();
     rows[0]?.click();
   } else if ((key === 'Enter' || key === ' ') && row) {

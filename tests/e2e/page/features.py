@@ -126,6 +126,31 @@ class Leases(ClusterTest):
             self.browser.wait_for_text("#rows", f"{name} waits")
         self.assertRegex(self.browser.text("#panel [data-key=Waiting]"), r"(?s)1\s+zeta.*2\s+alpha")
 
+    def test_of_1024_shards_each_shows_its_owner_or_that_it_has_none(self):
+        workers = ["<img src=x onerror=alert(1)>", "__proto__", *(f"worker-{number}" for number in range(10, 28))]
+        # An answer has the details of only 101 leases.
+        tokens = self.cluster.acquire_slots("orders", 1024, sorted(workers * 6))
+        for slot in (24, 25, 26, 84):
+            self.cluster.run("release", "orders", "--token", tokens[slot])
+        self.browser.open(f"{self.page.url}&prefix=orders")
+        self.browser.wait_for_text(".shares", "No owner: #24–26, #84, #120–1023")
+        self.cluster.acquire("orders", "worker-27", "--slots", 1024)
+        self.browser.wait_for_text(".shares", "worker-27: #24, #114–119")
+        sizes = dict.fromkeys(workers, "6") | {"worker-12": "3", "worker-22": "5", "worker-27": "7"}
+        self.assertEqual(self.browser.texts(".shares g .bold"), [*sizes.values(), "907"])
+
+        self.browser.press("/", "orders#110")
+        self.browser.wait_for_text("#rows .label", "#110: held by worker-26")
+        self.assertIn("worker-26 holds it now", self.browser.text("#rows"), "the lane of #110 must not look free")
+        self.browser.press(ENTER)
+        self.browser.wait_for_text("#panel", "907 slots, no owner: #25–26, #84, #120–1023")
+        self.assertEqual(self.browser.texts("#panel [data-key='Owners now'] .line"),
+                         [f"{name}\n{size} slots" for name, size in sizes.items()])
+        for slot, owner in {0: f"held by {workers[0]}", 84: "no owner"}.items():
+            self.browser.open(f"{self.page.url}&resource=orders%23{slot}")
+            self.browser.wait_for_text("#rows .label", f"#{slot}: {owner}")
+        self.assertIsNone(self.browser.run("return document.querySelector('img')"))
+
     def test_focus_and_selected_text_survive_a_refresh(self):
         token = self.cluster.acquire("steady/b", "worker", ttl="9m")
         self.browser.open(f"{self.page.url}&prefix=steady/")

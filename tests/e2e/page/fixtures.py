@@ -1,8 +1,14 @@
 """What the tests of the page share: a cluster with an access file, `leasehold ui`, and the base class of the tests."""
 
+import base64
 import hashlib
+import json
+import os
 import re
+import ssl
 import unittest
+from contextlib import closing
+from http.client import HTTPSConnection
 from urllib.parse import urlsplit
 
 from testkit import LEASEHOLD, TIMEOUT, Client, Cluster, Daemon, Process, run, temporary_folder, wait_for
@@ -60,6 +66,23 @@ class GuardedCluster(Cluster):
     def acquire(self, resource, holder, *options, ttl="10m"):
         """Returns the token."""
         return self.run("acquire", resource, "--holder", holder, "--ttl", ttl, *options).split()[0]
+
+    def acquire_slots(self, resource, slots, holders):
+        """Acquires one slot for each holder over one connection, which is cheaper than the CLI. Returns the tokens."""
+        context = ssl.create_default_context(cafile=self.folder / "ca.pem")
+        headers = {"Authorization": f"Bearer {OPERATOR}", "Content-Type": "application/json"}
+
+        def send(request):
+            connection.request("POST", "/leasehold.lease.v1.LeaseService/Acquire", json.dumps(request), headers)
+            return json.load(connection.getresponse()).get("lease")
+
+        def acquire(holder):
+            request = {"resource": resource, "holder": holder, "kind": "LEASE_KIND_SLOT", "slots": slots, "ttl": "600s",
+                       "requestId": base64.b64encode(os.urandom(16)).decode()}
+            return wait_for(lambda: send(request), "a slot")["token"]
+
+        with closing(HTTPSConnection(self.leader().address, context=context, timeout=TIMEOUT)) as connection:
+            return list(map(acquire, holders))
 
     def is_held(self, resource, token):
         return token in self.attempt("get", resource).stdout
