@@ -36,12 +36,14 @@
 //! expired. No client library can prevent that. So the storage must refuse late writes: each write
 //! carries the **fencing token** of its lease, and the storage refuses a token smaller than the
 //! largest one it has seen. [`StoreClient::fenced`] does this with the Leasehold store. For your
-//! own storage, send [`LeaseGuard::token`] with every write and compare it there.
+//! own storage, send [`LeaseGuard::token`] with every write and compare it there. Work that reads
+//! first must also send it before the read, as `docs/databases.md` shows.
 //!
 //! # Beyond one exclusive lease
 //!
 //! * Readers beside a writer: [`AcquireBuilder::shared`].
 //! * A semaphore: [`AcquireBuilder::slots`].
+//! * Many shards, spread over a few workers: [`Client::shards`].
 //! * An election: [`Client::campaign`] and [`Client::observe`].
 //! * Several resources: [`Client::acquire_all`].
 //! * A job that many hosts start and one completes: [`FencedStore::once`].
@@ -149,6 +151,7 @@ pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
 pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFiles};
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
+pub use recipes::shards::{Shard, Shards, ShardsBuilder};
 pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
 pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
@@ -159,7 +162,7 @@ pub mod types {
     pub use leasehold_types::{
         AccessRefusal, Address, BadField, ClaimAnswer, ClusterId, EndReason, Fault, FencingToken,
         GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl, LimitReached, Note,
-        PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount, Standing,
+        PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount, SlotMap, Standing,
         StoreRefusal, WatchRefusal, with_causes,
     };
 }
@@ -168,4 +171,5 @@ pub mod types {
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients.md")]
 #[doc = include_str!("../../../docs/security.md")]
+#[doc = include_str!("../../../docs/shards.md")]
 struct Documents;

@@ -70,7 +70,10 @@
 //!
 //! * Comparing for equality ("the token must be the current one"). Then the storage must learn of
 //!   every new holder before it can refuse the old one. Accept an equal token (the same holder
-//!   writes again) and a larger one (a newer holder).
+//!   writes again) and a larger one (a newer holder). Equality is enough only if each holder first
+//!   stamps its token, as in `docs/databases.md`.
+//! * Reading without raising the mark. The old holder can then write between the new holder's read
+//!   and its write, and that update is lost.
 //! * Keeping the mark in memory. After a restart, a late write of a paused holder is accepted.
 //! * Serving from empty storage. After the loss of a volume, every old token is accepted.
 //! * Taking another write with the same token and sequence for a repeat. Store a checksum of the

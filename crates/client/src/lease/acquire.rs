@@ -34,7 +34,7 @@ impl Client {
 /// `T` is the target: one resource, or the resources of [`Client::acquire_all`].
 ///
 /// Cancel safe: dropping the future, at any point, cancels the claim in the background.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "the builder sends no request until you `.await` it"]
 pub struct AcquireBuilder<T = String> {
     pub(crate) client: Client,
@@ -146,6 +146,10 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
+    pub(crate) fn ttl_or_default(&self) -> Duration {
+        self.ttl.unwrap_or(TTL_DEFAULT)
+    }
+
     /// Checks the options that the cluster does not see, or would accept.
     fn check(&self, ttl: Duration) -> Result<(), BadField> {
         let bad = |field, got, allowed: &str| {
@@ -208,7 +212,7 @@ impl<T> AcquireBuilder<T> {
 
     async fn claim_within(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
         let runtime = &self.client.config().runtime;
-        let (began, mut ttl, mut left) = (runtime.now(), self.ttl.unwrap_or(TTL_DEFAULT), wait);
+        let (began, mut ttl, mut left) = (runtime.now(), self.ttl_or_default(), wait);
         loop {
             match self.claim_with(resource, ttl, left).await {
                 Err(Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
@@ -224,12 +228,7 @@ impl<T> AcquireBuilder<T> {
         }
     }
 
-    async fn claim_with(
-        &self,
-        resource: &str,
-        ttl: Duration,
-        wait: Duration,
-    ) -> Result<LeaseGuard, Error> {
+    fn request(&self, resource: &str, ttl: Duration, wait: Duration) -> Result<Acquire, BadField> {
         let config = self.client.config();
         let acquire = Acquire {
             resource: ResourceName::new(resource)?,
@@ -251,6 +250,16 @@ impl<T> AcquireBuilder<T> {
             connection: Default::default(),
         };
         self.check(ttl)?;
+        Ok(acquire)
+    }
+
+    async fn claim_with(
+        &self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<LeaseGuard, Error> {
+        let acquire = self.request(resource, ttl, wait)?;
         let notice = self.notice.unwrap_or(ttl / 10);
         let (reply, answer) = oneshot::channel();
         let session = self.client.session();
@@ -272,6 +281,14 @@ impl<T> AcquireBuilder<T> {
             }
             Err(refusal) => Err(refusal),
         }
+    }
+}
+
+impl AcquireBuilder {
+    /// Checks the name and the options, apart from the wait. Sends no request.
+    pub(crate) fn validate(&self) -> Result<(), BadField> {
+        let request = self.request(&self.target, self.ttl_or_default(), Duration::ZERO)?;
+        leasehold_api::claimable(&self.target, request.terms.kind).map(drop)
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Client`], the handle of a lease cluster.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -34,6 +34,7 @@ struct Inner {
     identity: Arc<Identity>,
     session: OnceLock<SessionHandle>,
     next_key: AtomicU64,
+    is_closed: AtomicBool,
     retrier: Retrier,
 }
 
@@ -48,6 +49,7 @@ impl Client {
             identity: Arc::new(Identity::new(config.clone())),
             session: OnceLock::new(),
             next_key: AtomicU64::new(1),
+            is_closed: AtomicBool::new(false),
             retrier: Retrier::new(config),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -79,6 +81,7 @@ impl Client {
     /// A fault, if an answer is missing after the request timeout. That claim ends with its ttl at
     /// the latest.
     pub async fn close(&self) -> Result<(), Error> {
+        self.inner.is_closed.store(true, Ordering::Relaxed);
         self.session().end(EndRequest::Close);
         self.flush().await
     }
@@ -96,6 +99,10 @@ impl Client {
             Some(answer) => answer.map_err(|_| shut_down()),
             None => Err(outcome_unknown("the end of a claim was not answered in time").into()),
         }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.inner.is_closed.load(Ordering::Relaxed)
     }
 
     pub(crate) fn config(&self) -> &CheckedConfig {

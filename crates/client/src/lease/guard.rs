@@ -19,8 +19,8 @@ use crate::lease::validity::{LeaseState, Moment};
 /// A held lease. The client renews it in the background until the guard is dropped.
 ///
 /// Call [`check`](Self::check) before each step that needs the lease. The process can still be
-/// paused right after a check, so also send [`token`](Self::token) with each write, and let the
-/// storage refuse old tokens.
+/// paused right after a check, so also send [`token`](Self::token) before the first read and with
+/// each write, and let the storage refuse old tokens.
 ///
 /// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the
 /// lease then applies, because a guard is also dropped when the work panics or is cancelled.
@@ -53,6 +53,11 @@ impl LeaseGuard {
         let end = Moment::new(self.client.config().clock.read(), max_hold);
         self.lease.view.hold_until(end);
         self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
+    }
+
+    /// Gives notice now, and goes on renewing.
+    pub(crate) fn give_notice(&self) {
+        self.lease.view.give_notice();
     }
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {
@@ -145,7 +150,8 @@ impl LeaseGuard {
 
     /// Waits until the work should stop: the lease is
     /// [near its end](crate::AcquireBuilder::notice), has reached
-    /// [`max_hold`](crate::AcquireBuilder::max_hold), or is lost. Cancel safe.
+    /// [`max_hold`](crate::AcquireBuilder::max_hold), belongs to a [shard](crate::Shard) that
+    /// should move, or is lost. Cancel safe.
     ///
     /// [`check`](Self::check) and fenced writes work until the real end, so that the work can save
     /// its state. Notice is final, even if a renewal then succeeds.

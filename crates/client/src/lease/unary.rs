@@ -9,7 +9,7 @@ use leasehold_api::{
 };
 use leasehold_types::{
     BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, LeaseInLockDelay, Note,
-    PrincipalName, Refusal, RequestId, ResourceName, Revision,
+    PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotMap,
 };
 
 use crate::error::{Error, outcome_unknown, unreadable};
@@ -69,6 +69,8 @@ pub struct ResourceStatus {
     pub lock_delay_ends_in: Option<Duration>,
     /// The lock-delays that end first, at most 100. Empty in a list.
     pub lock_delays: Vec<LeaseInLockDelay>,
+    /// The slots of each holder, if the resource has slots. `None` in a list.
+    pub slot_map: Option<SlotMap>,
 }
 
 /// A lease when it was read.
@@ -211,7 +213,8 @@ impl Client {
         Ok(())
     }
 
-    /// Reads one resource, linearizably.
+    /// Reads one resource, linearizably. With the name of a slot, such as `orders#3`, it reads
+    /// only that slot.
     pub async fn get(&self, resource: &str) -> Result<ResourceStatus, Error> {
         Ok(self.get_with_revision(resource).await?.0)
     }
@@ -314,6 +317,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         held_for: duration("held_for", state.held_for)?,
         queue_length: state.queue_length,
         holders: state.holders,
+        slot_map: state.slot_map.map(SlotMap::try_from).transpose()?,
         other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
         queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
         in_lock_delay: state.in_lock_delay,

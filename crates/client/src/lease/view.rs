@@ -87,6 +87,12 @@ impl SharedView {
         earlier
     }
 
+    pub(crate) fn give_notice(&self) {
+        let mut view = self.view.lock();
+        view.notice = Duration::MAX;
+        self.settle(&mut view);
+    }
+
     /// Gives notice at this moment at the latest.
     pub(crate) fn hold_until(&self, end: Moment) {
         self.view.lock().hold_ends = Some(end);

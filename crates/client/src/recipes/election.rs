@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Standing};
+use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Standing, resource_of_slot};
 
 use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
@@ -24,7 +24,7 @@ impl Client {
     }
 
     /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this
-    /// resource.
+    /// resource. With the name of a slot, such as `orders#3`, it follows the owners of that slot.
     pub fn observe(&self, name: &str) -> Observer {
         Observer { client: self.clone(), name: name.to_owned(), watch: None, reported: None }
     }
@@ -156,12 +156,14 @@ impl Observer {
     }
 
     async fn next_state(&mut self) -> Result<Option<Leader>, Error> {
+        let is_slot = resource_of_slot(&self.name).is_some();
+        let leads = |kind| is_slot || kind == LeaseKind::Exclusive;
         while let Some(watch) = &mut self.watch
             && let Some(event) = watch.next().await
         {
             let WatchEvent { kind, lease_kind, holder, note, .. } = event?;
             match kind {
-                _ if lease_kind != LeaseKind::Exclusive => {}
+                _ if !leads(lease_kind) => {}
                 WatchEventKind::Granted { token, .. }
                 | WatchEventKind::NoteSet { token: Some(token) } => {
                     return Ok(Some(Leader { token, holder, note }));
@@ -174,8 +176,8 @@ impl Observer {
         }
         let (status, revision) = self.client.get_with_revision(&self.name).await?;
         self.watch = Some(self.client.start_watch(&self.name, true, Some(revision)).await?);
-        Ok(status.lease.and_then(|lease| match (lease.kind, lease.standing) {
-            (LeaseKind::Exclusive, Standing::Held { token }) => {
+        Ok(status.lease.and_then(|lease| match lease.standing {
+            Standing::Held { token } if leads(lease.kind) => {
                 Some(Leader { token, holder: lease.holder, note: status.note })
             }
             _ => None,

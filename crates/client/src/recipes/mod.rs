@@ -2,3 +2,4 @@
 
 pub(crate) mod acquire_all;
 pub(crate) mod election;
+pub(crate) mod shards;

@@ -1,0 +1,178 @@
+//! Acquires and stops shards, so that the worker has its share.
+
+use std::collections::{BTreeMap, HashMap};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, select_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use leasehold_net::Runtime;
+use leasehold_types::FencingToken;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::{Shard, ShardsBuilder};
+use crate::error::Error;
+use crate::lease::guard::LeaseGuard;
+
+/// The most claims that a worker has in the queue. A hand-over takes a round for each such batch.
+const WAITING_MAX: usize = 64;
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// How long a failure counts after the end of its backoff.
+const FAILURE_MEMORY: Duration = Duration::from_secs(30);
+
+/// The last failure of a shard's work.
+struct Failure {
+    backoff: Duration,
+    counts_until: Instant,
+}
+
+pub(super) struct Balancer<'a> {
+    options: &'a ShardsBuilder,
+    granted: mpsc::UnboundedSender<Shard>,
+    /// Until when the other workers should queue for this worker's share.
+    failing_until: &'a watch::Sender<Instant>,
+    /// The shards without notice. Only they count towards the share.
+    active: BTreeMap<FencingToken, Arc<LeaseGuard>>,
+    /// Each yields the token of a shard that has got notice, or has ended.
+    notices: FuturesUnordered<BoxFuture<'static, FencingToken>>,
+    /// Each waits for work or for a backoff. It yields the lease if the shard needs a backoff.
+    supervisors: FuturesUnordered<BoxFuture<'a, Option<Arc<LeaseGuard>>>>,
+    /// By slot.
+    failures: HashMap<Option<u32>, Failure>,
+}
+
+impl<'a> Balancer<'a> {
+    pub(super) fn new(
+        options: &'a ShardsBuilder,
+        granted: mpsc::UnboundedSender<Shard>,
+        failing_until: &'a watch::Sender<Instant>,
+    ) -> Self {
+        let (active, notices, supervisors, failures) = Default::default();
+        Self { options, granted, failing_until, active, notices, supervisors, failures }
+    }
+
+    fn runtime(&self) -> &'a dyn Runtime {
+        &*self.options.client().config().runtime
+    }
+
+    /// Follows the share. Dropping the future cancels the waiting claims.
+    pub(super) async fn run(
+        &mut self,
+        mut shares: watch::Receiver<usize>,
+    ) -> Result<Infallible, Error> {
+        let (options, runtime, failing_until) = (self.options, self.runtime(), self.failing_until);
+        // A claim waits through outages, so it fails only for a cause such as a full quota.
+        let report = |_: &Error| _ = failing_until.send_replace(runtime.now() + FAILURE_MEMORY);
+        let attempt = || IntoFuture::into_future(options.slot.clone()).inspect_err(report);
+        let claim = || options.retry(attempt).boxed();
+        let mut waiting = Vec::new();
+        loop {
+            let share = *shares.borrow_and_update();
+            // Dropping a claim cancels it, or releases it if it has just been granted.
+            waiting.resize_with(share.saturating_sub(self.active.len()).min(WAITING_MAX), claim);
+            self.stop_above(share);
+            let is_waiting = !waiting.is_empty();
+            let grant = async {
+                let (lease, index, _) = select_all(&mut waiting).await;
+                drop(waiting.remove(index));
+                lease
+            };
+            tokio::select! {
+                biased;
+                Some(token) = self.notices.next() => drop(self.active.remove(&token)),
+                Ok(()) = shares.changed() => {}
+                Some(failed) = self.supervisors.next() => if let Some(lease) = failed {
+                    self.back_off(lease);
+                },
+                lease = grant, if is_waiting => self.start(Arc::new(lease?)),
+            }
+        }
+    }
+
+    /// Stops all shards, and waits for their work.
+    pub(super) async fn drain(mut self) {
+        self.stop_above(0);
+        while self.supervisors.next().await.is_some() {}
+    }
+
+    /// Gives notice to the newest shards.
+    fn stop_above(&mut self, share: usize) {
+        while self.active.len() > share
+            && let Some((_, lease)) = self.active.pop_last()
+        {
+            lease.give_notice();
+        }
+    }
+
+    fn start(&mut self, lease: Arc<LeaseGuard>) {
+        let (finished, work) = oneshot::channel();
+        let shard = Shard { lease: lease.clone(), finished };
+        let token = lease.token();
+        self.active.insert(token, lease.clone());
+        self.notices.push(notice(&lease).map(move |()| token).boxed());
+        self.supervisors.push(supervise(self.runtime(), lease, work).boxed());
+        if let Err(unused) = self.granted.send(shard) {
+            unused.0.discard();
+        }
+    }
+
+    /// Abandons a shard only after a backoff, because the next claim would get it again at once.
+    fn back_off(&mut self, lease: Arc<LeaseGuard>) {
+        let (runtime, now) = (self.runtime(), self.runtime().now());
+        self.failures.retain(|_, failure| failure.counts_until > now);
+        let last = self.failures.get(&lease.slot());
+        let backoff = last.map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
+        let counts_until = now + backoff + FAILURE_MEMORY;
+        self.failures.insert(lease.slot(), Failure { backoff, counts_until });
+        // One shard can fail because of its input. If all fail, the cause is probably this worker.
+        if self.active.values().all(|shard| self.failures.contains_key(&shard.slot())) {
+            self.failing_until.send_replace(counts_until);
+        }
+        tracing::warn!(
+            "the work on {} has failed, or returned without notice; it starts again in {backoff:?}",
+            lease.fenced_as()
+        );
+        self.supervisors.push(Box::pin(async move {
+            runtime.timeout(backoff, notice(&lease)).await;
+            drop(lease.end(false));
+            None
+        }));
+    }
+}
+
+/// Like [`LeaseGuard::notice`], but without a timer for each shard.
+fn notice(lease: &LeaseGuard) -> impl Future<Output = ()> + use<> {
+    let mut changes = lease.changes();
+    // The channel closes only after the end of the lease.
+    async move { _ = changes.wait_for(|state| state.should_stop()).await }
+}
+
+/// Waits for the work of a shard, and then ends its lease. Returns the lease if it has no notice.
+async fn supervise(
+    runtime: &dyn Runtime,
+    lease: Arc<LeaseGuard>,
+    mut work: oneshot::Receiver<()>,
+) -> Option<Arc<LeaseGuard>> {
+    let (name, ttl) = (lease.fenced_as(), lease.ttl());
+    let has_finished = tokio::select! {
+        biased;
+        result = &mut work => result.is_ok(),
+        () = notice(&lease).then(|()| runtime.sleep(ttl)) => {
+            tracing::warn!(
+                "the work on {name} still runs {ttl:?} after its notice; the shard is not released \
+                 until the work returns"
+            );
+            work.await.is_ok()
+        }
+    };
+    if !lease.should_stop() {
+        return Some(lease);
+    }
+    // The client completes a release in the background. The work has seen a loss by itself.
+    drop(lease.end(has_finished));
+    None
+}

@@ -1,0 +1,154 @@
+//! Holds the worker's own lease, follows the other workers, and computes this worker's share.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Standing};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::ShardsBuilder;
+use super::group::{Group, WorkerNote};
+use crate::error::Error;
+use crate::lease::guard::LeaseGuard;
+use crate::lease::unary::Listing;
+
+/// The lease of a dead worker ends within its ttl plus this time.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+
+pub(super) struct Membership<'a> {
+    pub(super) options: &'a ShardsBuilder,
+    pub(super) share: watch::Sender<usize>,
+    pub(super) failing_until: &'a watch::Sender<Instant>,
+}
+
+impl Membership<'_> {
+    /// Joins the group, and joins again after each loss.
+    pub(super) async fn run(&self) -> Result<Infallible, Error> {
+        let (options, name) = (self.options, &self.options.membership.target);
+        // The first check comes before the join, so that a wrong worker disturbs no other.
+        while let Err(error) = self.check_count(None).await {
+            if !error.is_outage() {
+                return Err(error);
+            }
+            options.pause_after(error).await?;
+        }
+        loop {
+            let lease = self.acquire().await?;
+            tokio::select! {
+                biased;
+                () = lease.notice() => self.share.send_replace(0),
+                failure = self.announce_failures(&lease) => return failure,
+                failure = self.take_part(&lease) => return failure,
+            };
+            if options.client().is_closed() {
+                return Err(Error::Closed);
+            }
+            tracing::warn!("{name} could not keep its lease; it stops its shards and joins again");
+        }
+    }
+
+    fn note(&self, is_failing: bool) -> String {
+        let ShardsBuilder { count, at_most, .. } = *self.options;
+        WorkerNote { count, at_most, is_failing }.to_string()
+    }
+
+    /// Keeps the word `failing` in the note as long as the balancer says so.
+    async fn announce_failures(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
+        let runtime = &self.options.client().config().runtime;
+        let (mut changes, mut until) = (self.failing_until.subscribe(), None);
+        loop {
+            let was_failing = until.is_some();
+            until = tokio::select! {
+                biased;
+                Ok(()) = changes.changed() => until.max(Some(*changes.borrow())),
+                () = runtime.sleep_until_some(until) => None,
+            };
+            if until.is_some() != was_failing {
+                let note = self.note(until.is_some());
+                self.options.retry(|| lease.set_note(&note)).await?;
+            }
+        }
+    }
+
+    async fn acquire(&self) -> Result<LeaseGuard, Error> {
+        let request = self.options.membership.clone().note(&self.note(false));
+        let mut lease = pin!(self.options.retry(|| request.clone().into_future()));
+        let (name, limit) = (&request.target, request.ttl_or_default() + EXPIRY_MARGIN);
+        if let Some(lease) = request.client.config().runtime.timeout(limit, &mut lease).await {
+            return lease;
+        }
+        tracing::warn!(
+            "{name} was not acquired within {limit:?}; unless the cluster is unavailable or full, \
+             two live workers have one name, so rename one of them"
+        );
+        lease.await
+    }
+
+    /// Lists the workers. Fails if an older worker or the holder of a shard has another count.
+    async fn check_count(&self, own: Option<FencingToken>) -> Result<Listing, Error> {
+        let ShardsBuilder { slot, prefix, count, .. } = self.options;
+        let listing = slot.client.list(prefix).await?;
+        let shards = slot.client.get(&slot.target).await?;
+        let older = workers(&listing).filter(|(token, ..)| own.is_none_or(|own| *token < own));
+        let leases = shards.lease.iter().chain(shards.other_leases.iter().map(|it| &it.lease));
+        let holders = leases.filter_map(|lease| match lease.kind {
+            LeaseKind::Slot { of } => Some((&lease.holder, of.get())),
+            LeaseKind::Exclusive | LeaseKind::Shared => None,
+        });
+        let counts = older.map(|(_, worker, note)| (worker, note.count));
+        if let Some((worker, other)) = counts.chain(holders).find(|(_, other)| other != count) {
+            let allowed = format!(
+                "{other}, because the worker {worker} of {} has that number of shards; use the \
+                 same count, or a group with a new name",
+                slot.target
+            );
+            return Err(BadField::new("count", count.to_string(), allowed).into());
+        }
+        Ok(listing)
+    }
+
+    /// Keeps the last share during an outage, because the shards have leases of their own.
+    async fn take_part(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
+        let (options, mut group) = (self.options, Group::new(lease.token(), lease.ttl()));
+        let mut listing = options.retry(|| self.check_count(Some(lease.token()))).await?;
+        loop {
+            if let Err(error) = self.follow(&mut group, &listing).await {
+                options.pause_after(error).await?;
+            }
+            listing = options.retry(|| options.client().list(&options.prefix)).await?;
+        }
+    }
+
+    /// Updates the share after each event, until the watch ends.
+    async fn follow(&self, group: &mut Group, listing: &Listing) -> Result<(), Error> {
+        let (client, runtime) = (self.options.client(), &self.options.client().config().runtime);
+        group.workers = workers(listing).map(|(token, _, note)| (token, note)).collect();
+        // The other workers have begun to release this share, so it must not wait for the watch.
+        self.share.send_replace(group.share(runtime.now()));
+        let mut events = client.watch(&self.options.prefix, Some(listing.revision)).await?;
+        loop {
+            let now = runtime.now();
+            self.share.send_replace(group.share(now));
+            let event = tokio::select! {
+                biased;
+                event = events.next() => event,
+                () = runtime.sleep_until_some(group.next_change(now)) => continue,
+            };
+            match event {
+                // A new request decides, because the client may have a newer bearer token by now.
+                None | Some(Err(Error::Denied(_))) => return Ok(()),
+                Some(event) => group.apply(event?, runtime.now()),
+            }
+        }
+    }
+}
+
+fn workers(listing: &Listing) -> impl Iterator<Item = (FencingToken, &Holder, WorkerNote)> {
+    listing.resources.iter().filter_map(|status| {
+        let lease = status.lease.as_ref()?;
+        let Standing::Held { token } = lease.standing else { return None };
+        Some((token, &lease.holder, WorkerNote::parse(status.note.as_str())?))
+    })
+}
