@@ -127,6 +127,61 @@ async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_l
 }
 
 #[tokio::test]
+async fn every_read_finds_a_slot_by_its_name() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let mut watch = client.watch("pool#1", None).await.unwrap();
+    let mut observer = client.observe("pool#1");
+    assert_eq!(observer.next().await, Ok(None));
+    let slot = |name| client.acquire("pool").slots(3).note(name).lock_delay(HOUR);
+    let _others = (slot("a").await.unwrap(), client.acquire("pools").await.unwrap());
+    let lease = slot("b").await.unwrap();
+
+    let status = client.get("pool#1").await.unwrap();
+    assert_eq!((status.note.as_str(), status.holders, status.other_leases.len()), ("b", 1, 0));
+    assert_eq!(client.list("pool#1").await.unwrap().resources[0].note.as_str(), "b");
+    assert_eq!(within(watch.next()).await.unwrap().unwrap().note.as_str(), "b");
+    assert_eq!(within(observer.next()).await.unwrap().unwrap().token, lease.token());
+
+    lease.abandon().await.unwrap();
+    assert_eq!(within(observer.next()).await, Ok(None));
+    for (name, lock_delays) in [("pool#1", 1), ("pool#2", 0), ("pool#4294967296", 0)] {
+        let status = client.get(name).await.unwrap();
+        assert_eq!((status.lease, status.lock_delays.len()), (None, lock_delays), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn get_counts_the_shards_of_each_worker_and_names_those_without_an_owner() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let (mut workers, mut shards) = (Vec::new(), Vec::new());
+    for (name, limit) in [("a", 1_000), ("b", 20)] {
+        let worker = client.shards("orders", 1_024, name).ttl(HOUR).lock_delay(HOUR);
+        let worker = worker.at_most(limit).start().unwrap();
+        for _ in 0..limit {
+            shards.push(within(worker.next()).await.unwrap().unwrap());
+        }
+        workers.push(worker);
+    }
+    let get = || shell(&cluster, "leasehold get orders 2>&1 | cut -f3,6,7");
+    let first = "a\t1000 of 1024 slots\t-\n";
+    let rest = "b\t20 of 1024 slots\t-\n-\t4 of 1024 slots\tno owner: 1020-1023";
+    assert_eq!(get().await, format!("{first}{rest}"));
+
+    let left = workers[1].leave();
+    for shard in shards.split_off(1_000) {
+        within(shard.notice()).await;
+        if shard.number() != 1_007 {
+            shard.finish();
+        }
+    }
+    within(left).await.unwrap();
+    let rest = "-\t24 of 1024 slots\tno owner: 1000-1023\nb\tin lock-delay: slot 1007\t-";
+    assert_eq!(get().await, format!("{first}{rest}"));
+}
+
+#[tokio::test]
 async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_releases() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);

@@ -1,11 +1,11 @@
 //! `leasehold get`: shows one resource.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_admin::Error;
-use leasehold_client::{Client, ResourceStatus, WaitingStatus};
+use leasehold_client::{ResourceStatus, WaitingStatus};
 use leasehold_types::{
-    ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, PrincipalName, Standing, resource_of_slot,
+    ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, PrincipalName, SlotMap, Standing,
 };
 use serde::Serialize;
 
@@ -21,17 +21,22 @@ use crate::output::{Format, Show, human, ms, say};
 /// column has the owner's principal, unless the owner is anonymous. A terminal gets a table with a
 /// header instead.
 ///
+/// A holder of several slots, such as a worker with its shards, gets one line with their number.
+/// Another line names the slots without an owner. NAME#3 shows slot 3 alone.
+///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
 /// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
 /// note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims each.
-/// Those in the queue also have waited_for_ms.
+/// Those in the queue also have waited_for_ms. slot_map has slots, holders (the slots of each),
+/// unowned, and complete_below, because it ends after 4,096 leases.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   leasehold get jobs/nightly
+  leasehold get 'orders#200'        # the owner of one shard
   leasehold --output json get jobs/nightly | jq .token")]
 pub(crate) struct GetArgs {
-    /// Name of the resource
+    /// Name of the resource, or of one slot
     name: String,
 }
 
@@ -241,33 +246,79 @@ struct Details {
     other_leases: Vec<ClaimColumns>,
     lock_delays: Vec<ClaimColumns>,
     queue: Vec<ClaimColumns>,
+    slot_map: Option<SlotColumns>,
+}
+
+#[derive(Debug, Serialize)]
+struct SlotColumns {
+    slots: u32,
+    complete_below: u32,
+    holders: BTreeMap<String, Vec<u32>>,
+    unowned: Vec<u32>,
+}
+
+impl From<&SlotMap> for SlotColumns {
+    fn from(map @ &SlotMap { slots, complete_below, .. }: &SlotMap) -> Self {
+        let holders = map.holders.iter().map(|(name, slots)| (name.to_string(), slots.clone()));
+        Self { slots, complete_below, holders: holders.collect(), unowned: map.unowned().collect() }
+    }
+}
+
+impl Details {
+    /// One line for each holder, and one for the slots without an owner.
+    fn slot_lines(&self, map: &SlotColumns) -> Vec<String> {
+        let Self { resource, other_leases, .. } = self;
+        let summary = |holder: Option<&String>, slots: &[u32], note| {
+            let terms = TermColumns { note, ..Default::default() };
+            let claim = ClaimColumns { holder: holder.cloned(), terms, ..Default::default() };
+            resource.line(&claim, &format!("{} of {} slots", slots.len(), map.slots))
+        };
+        let mut lines = Vec::new();
+        for (holder, slots) in &map.holders {
+            let leases = [&resource.lease].into_iter().chain(other_leases);
+            let leases = Vec::from_iter(leases.filter(|it| it.holder.as_ref() == Some(holder)));
+            // A summary alone would hide a client that has copied the name of another.
+            let is_mixed = leases.windows(2).any(|pair| pair[0].principal != pair[1].principal);
+            let shown = if is_mixed || slots.len() == 1 { &leases[..] } else { &[] };
+            lines.extend(shown.iter().map(|lease| resource.lease_line(lease)));
+            lines.extend((shown.len() < slots.len()).then(|| summary(Some(holder), slots, None)));
+        }
+        // Lock-delays have lines of their own.
+        let is_closed = |slot: &u32| self.lock_delays.iter().any(|it| it.terms.slot == Some(*slot));
+        if !map.unowned.iter().all(is_closed) {
+            let note = format!("no owner: {}", ranges(&map.unowned));
+            lines.push(summary(None, &map.unowned, Some(note)));
+        }
+        lines
+    }
+}
+
+/// Ascending numbers as `0-3, 7`.
+fn ranges(numbers: &[u32]) -> String {
+    let runs = numbers.chunk_by(|number, next| number + 1 == *next).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    });
+    Vec::from_iter(runs).join(", ")
 }
 
 impl Show for Details {
     fn text(&self) -> String {
-        let Self { resource, other_leases, lock_delays, queue } = self;
-        let mut lines =
-            Vec::from_iter((resource.held || lock_delays.is_empty()).then(|| resource.text()));
-        lines.extend(other_leases.iter().map(|lease| resource.lease_line(lease)));
+        let Self { resource, other_leases, lock_delays, queue, slot_map } = self;
+        let first = (resource.held || lock_delays.is_empty()).then(|| resource.text());
+        let others = other_leases.iter().map(|lease| resource.lease_line(lease));
+        let mut lines = match slot_map {
+            Some(map) => self.slot_lines(map),
+            None => first.into_iter().chain(others).collect(),
+        };
         lines.extend(lock_delays.iter().map(|lease| resource.lock_delay_line(lease)));
         lines.extend(queue.iter().map(|claim| resource.waiting_line(claim)));
         lines.join("\n")
     }
 }
 
-/// Reads a resource. The name of a slot is an error, because the slot would always seem free.
-pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceStatus, Error> {
-    let status = client.get(name).await?;
-    match (resource_of_slot(name), &status.lease) {
-        (Some(whole), None) => {
-            Err(Error::Usage(format!("{name} is a slot; name its resource, {whole}")))
-        }
-        _ => Ok(status),
-    }
-}
-
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
-    let status = status_of(&common.client()?, &args.name).await?;
+    let status = common.client()?.get(&args.name).await?;
     let ResourceStatus { other_leases, queue, holders, queue_length, in_lock_delay, .. } = &status;
     let details = Details {
         resource: Resource::from(&status),
@@ -277,9 +328,14 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
             .map(|other| ClaimColumns::new(&other.lease, &other.note, &other.principal))
             .collect(),
         queue: queue.iter().map(ClaimColumns::of_waiting).collect(),
+        slot_map: status.slot_map.as_ref().map(SlotColumns::from),
     };
     common.output.show_table(HEADER, &[details])?;
-    let is_cut = *holders > other_leases.len() as u64 + 1
+    let shown = match &status.slot_map {
+        Some(map) => map.holders.values().map(Vec::len).sum(),
+        None => other_leases.len() + 1,
+    };
+    let is_cut = *holders > shown as u64
         || *queue_length > queue.len() as u64
         || *in_lock_delay > status.lock_delays.len() as u64;
     if is_cut && common.output == Format::Text {

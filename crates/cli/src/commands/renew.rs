@@ -1,11 +1,9 @@
 //! `leasehold renew`: extends a lease.
 
-use leasehold_admin::Error;
-use leasehold_client::Error as RequestError;
-use leasehold_types::{Fault, Standing};
+use leasehold_client::Error;
+use leasehold_types::{Fault, Standing, resource_of_slot};
 use serde::Serialize;
 
-use super::get::status_of;
 use super::lease_key::{LeaseArgs, LeaseKey};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
@@ -43,11 +41,14 @@ impl Show for Renewal {
 
 pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failure> {
     let (name, key) = (&args.lease.name, args.lease.key()?);
+    if let Some(whole) = resource_of_slot(name) {
+        return Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")));
+    }
     let client = common.client()?;
     // A renewal request has no field for the resource, so check here that the token belongs to it.
     // The check stays valid, because a token never moves to another resource.
     if let LeaseKey::Token(token) = key
-        && let Some(status) = unless_two_clusters(status_of(&client, name).await)?
+        && let Some(status) = unless_two_clusters(client.get(name).await)?
     {
         let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
         let mut leases =
@@ -79,7 +80,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
 /// resource, too.
 fn unless_two_clusters<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Request(RequestError::Fault(Fault::OtherCluster { .. }))) => Ok(None),
+        Err(Error::Fault(Fault::OtherCluster { .. })) => Ok(None),
         read => read.map(Some),
     }
 }
