@@ -66,6 +66,8 @@ type Options struct {
 
 	// Note is a text for other clients, such as the holder's address: one line of at most 1,024 bytes.
 	Note string
+
+	worker string // replaces Config.Holder in the claims of RunShards
 }
 
 // check finds the errors that the cluster cannot see. The cluster checks the other limits.
@@ -138,7 +140,7 @@ func (c *Client) Do(
 	return err
 }
 
-// endWork ends the lease of Do. It returns an error only if the lease had notice or was lost.
+// endWork ends the lease of Do or RunShards. It returns an error only if the lease had notice or was lost.
 func (l *Lease) endWork(hasSucceeded bool) error {
 	notice, ctx := l.readClock(), context.Background()
 	if left := l.Remaining(); left > 0 {
@@ -180,8 +182,8 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 // acquire makes claims on one resource, until one is granted or refused. wait is the rest of options.Wait.
 func (c *Client) acquire(ctx context.Context, resource string, options Options, wait time.Duration) (*Lease, error) {
 	request := acquireRequest{
-		Resource: resource, Holder: c.config.Holder, TTL: duration(cmp.Or(options.TTL, ttlDefault)),
-		Slots: options.Slots, LockDelay: duration(options.LockDelay), Note: options.Note,
+		Resource: resource, Holder: cmp.Or(options.worker, c.config.Holder), Slots: options.Slots, Note: options.Note,
+		TTL: duration(cmp.Or(options.TTL, ttlDefault)), LockDelay: duration(options.LockDelay),
 		HoldAtLeast: duration(options.HoldAtLeast),
 	}
 	if options.Shared {
@@ -279,7 +281,13 @@ func (c *Client) claim(
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
 		// The application never got the lease, so no work runs under it.
 		cancellation := c.cancel(request.RequestID, ttl, true)
-		if failure.Reason != "" && !failure.isFault() {
+		if options.worker != "" {
+			// A worker waits even after the end of ctx, because its process may exit as soon as it has left.
+			if err := cancellation.wait(context.Background()); err != nil {
+				c.config.Logger.Warn("leasehold: the end of a claim is not confirmed",
+					"resource", request.Resource, "error", err)
+			}
+		} else if failure.Reason != "" && !failure.isFault() {
 			// After a refusal no attempt may be granted. If the Cancel fails, it goes on in the background.
 			_ = cancellation.wait(ctx)
 		}

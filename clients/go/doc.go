@@ -20,12 +20,14 @@
 // the cluster can grant the resource to another client.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. An election is
-// a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows.
+// a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows. [Client.RunShards] spreads
+// shards over workers, with a lease for each shard.
 //
 // # Contexts after a pause
 //
-// A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context] and
-// [Client.Do] read the clock in Err, Done and Value. If notice is due, they end at once, with all derived contexts.
+// A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context],
+// [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If notice is due, they end at once, with
+// all derived contexts.
 //
 // Go gives this package no way to act in two cases: a select that is already waiting, and Err or Done of a context that
 // was derived before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to
@@ -37,6 +39,9 @@
 // A process can pause right after a check, and write when its lease has ended. No lock can prevent that. So send
 // [Lease.Token] with every write, and let the storage refuse a token that is smaller than the largest it has seen. A
 // [Store] does so. For storage that cannot check tokens, set [Options.LockDelay].
+//
+// Work that reads first must also send the token before its read, as [FencedStore.Get] does. Otherwise the old holder
+// can write between that read and the write. docs/databases.md shows this for your own database.
 //
 // # Failures
 //

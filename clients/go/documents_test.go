@@ -2,12 +2,15 @@ package leasehold_test
 
 import (
 	"bufio"
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+
+	leasehold "example.com/leasehold/clients/go"
 )
 
 // blocks returns the code blocks of a document that are in this language.
@@ -77,6 +80,32 @@ func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
 	}
 	if loops != 1 {
 		t.Errorf("the documents have %d leader loops", loops)
+	}
+}
+
+func TestTheWorkerOfTheShardsGuideSavesItsPositionAndLeavesAfterSIGTERM(t *testing.T) {
+	client, _ := begin(t)
+	install, _, _ := strings.Cut(blocks(t, "README.md", "sh")[0], "leasehold dev")
+	folder, _ := inFreshModule(t, mainFile(blocks(t, "../../docs/shards.md", "go")[0]), install+"go build -o worker")
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	worker := exec.CommandContext(ctx, filepath.Join(folder, "worker"), "a")
+	output := &syncBuffer{}
+	worker.Stderr = output
+	must(t, worker.Start())
+	waitFor(t, "a record", func() bool { return output.contains("shard 0: record 0") })
+	must(t, worker.Process.Signal(syscall.SIGTERM))
+	must(t, worker.Wait())
+
+	store, err := leasehold.NewStore(leasehold.Config{Timeout: patience})
+	must(t, err)
+	defer store.Close()
+	saved, err := store.Get(ctx, "orders#0", "position")
+	if must(t, err); saved.Version == 0 || output.contains("shard 0: record "+string(saved.Value)) {
+		t.Errorf("the position %q is not after the last record", saved.Value)
+	}
+	if left, err := client.List(ctx, "orders"); err != nil || len(left) > 0 {
+		t.Errorf("the worker has left %v behind (%v)", left, err)
 	}
 }
 

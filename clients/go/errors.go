@@ -12,8 +12,8 @@ var (
 	// ErrHeld means that the resource was not free within [Options.Wait]. The reason is HELD, WAIT_OVER or
 	// IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
-	// ErrNotice is the cause of a lease's context that has ended while the lease was still valid: see [Options.Notice]
-	// and [Options.MaxHold]. The reason is NOTICE.
+	// ErrNotice is the cause of a lease's context that has ended while the lease was still valid: see [Options.Notice],
+	// [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
 	// ErrLost means that a lease is over: it has expired, the cluster has ended it, or this process has. The reason is
 	// LEASE_LOST, or one of [ErrStaleToken].

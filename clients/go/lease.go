@@ -245,6 +245,13 @@ func (l *Lease) lose(why string) {
 	}
 }
 
+// askToStop gives notice. The renewals go on.
+func (l *Lease) askToStop(why string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.giveNotice(l.noticeBecause(why))
+}
+
 // readClock gives notice or ends the lease, if that is due. It returns the notice, or nil.
 func (l *Lease) readClock() *Error {
 	l.mu.Lock()
@@ -262,7 +269,7 @@ func (l *Lease) remaining(now clock.Reading) time.Duration {
 	if left == 0 {
 		l.finish(l.whyNotRenewed(now), false)
 	} else if l.notice == nil && (left <= l.noticePeriod || l.renewUntil.Remaining(now) == 0) {
-		l.giveNotice(newError("NOTICE", "the work on %s must stop: %s", l, l.whyNotRenewed(now)))
+		l.giveNotice(l.noticeBecause(l.whyNotRenewed(now)))
 	}
 	return left
 }
@@ -272,6 +279,10 @@ func (l *Lease) whyNotRenewed(now clock.Reading) string {
 		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", l.options.MaxHold)
 	}
 	return "no renewal was answered in time" + l.schedule.explanation()
+}
+
+func (l *Lease) noticeBecause(why string) *Error {
+	return newError("NOTICE", "the work on %s must stop: %s", l, why)
 }
 
 func (l *Lease) lostBecause(why string) *Error {

@@ -11,7 +11,8 @@ import (
 const backlogMax = 1_000
 
 // Observe follows the exclusive holder of a resource, such as the leader of an election. It yields the current holder,
-// and then each change: another holder, another note, or nil for no holder. It needs the right "inspect".
+// and then each change: another holder, another note, or nil for no holder. It needs the right "inspect". With the
+// name of a slot, such as "orders#200", it follows the holder of that slot.
 //
 // Holders come in the order of their tokens, and nil can come between two of them. A holder may have been replaced by
 // the time that it is yielded. After an outage, the sequence skips to the current holder. All observers of a resource

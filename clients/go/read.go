@@ -7,7 +7,7 @@ import (
 
 // A Holder describes a lease of any client. The lease may have ended since it was read.
 type Holder struct {
-	Name  string // the [Config.Holder] of its client
+	Name  string // the [Config.Holder] of its client, or the worker of [Client.RunShards]
 	Token uint64 // the fencing token
 	Note  string // from [Options.Note] or [Lease.SetNote]
 	Slot  int    // the number of the slot; 0 if the resource has no slots
@@ -16,19 +16,27 @@ type Holder struct {
 func (l wireLease) holder() *Holder { return &Holder{l.Holder, l.Token, l.Note, l.Slot} }
 
 // Get returns the holders of a resource, oldest first, and at most 101. A free resource has none. The read is
-// linearizable, and needs the right "inspect".
+// linearizable, and needs the right "inspect". With the name of a slot, such as "orders#200", Get returns only the
+// holder of that slot.
 func (c *Client) Get(ctx context.Context, resource string) ([]Holder, error) {
 	ctx, unbind := bind(ctx, c.open)
 	defer unbind()
 	read, err := c.get(ctx, resource, c.config.Timeout, nil)
-	if err != nil || read.response.State.Lease == nil {
+	if err != nil {
 		return nil, err
 	}
-	holders := []Holder{*read.response.State.Lease.holder()}
-	for _, other := range read.response.State.OtherLeases {
-		holders = append(holders, *other.holder())
+	var holders []Holder
+	for _, lease := range read.response.State.leases() {
+		holders = append(holders, *lease.holder())
 	}
 	return holders, nil
+}
+
+func (s resourceState) leases() []wireLease {
+	if s.Lease == nil {
+		return nil
+	}
+	return append([]wireLease{*s.Lease}, s.OtherLeases...)
 }
 
 func (c *Client) get(
@@ -59,24 +67,39 @@ func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
 	}
 	ctx, unbind := bind(ctx, c.open)
 	defer unbind()
+	listing, err := c.list(ctx, prefix, nil)
+	if err != nil {
+		return nil, err
+	}
 	var resources []Resource
+	for _, state := range listing.response.Resources {
+		resource := Resource{Name: state.Resource, Holders: state.Holders, QueueLength: state.QueueLength}
+		if state.Lease != nil {
+			resource.Holder = state.Lease.holder()
+		}
+		resources = append(resources, resource)
+	}
+	return resources, nil
+}
+
+// list returns the first page with the resources of all pages. So a watch from its revision misses no change.
+func (c *Client) list(ctx context.Context, prefix string, after *node) (first *attempt[listResponse], err error) {
 	request := listRequest{Prefix: prefix, PageSize: pageSize}
 	for {
 		page, err := runWhenReady[listResponse](ctx, c.cluster, &call{
-			method: "List", deadline: time.Now().Add(c.config.Timeout), request: func() any { return request },
+			method: "List", deadline: time.Now().Add(c.config.Timeout), after: after,
+			request: func() any { return request },
 		})
 		if err != nil {
 			return nil, err
 		}
-		for _, state := range page.response.Resources {
-			resource := Resource{Name: state.Resource, Holders: state.Holders, QueueLength: state.QueueLength}
-			if state.Lease != nil {
-				resource.Holder = state.Lease.holder()
-			}
-			resources = append(resources, resource)
+		if first == nil {
+			first = page
+		} else {
+			first.response.Resources = append(first.response.Resources, page.response.Resources...)
 		}
 		if request.PageToken = page.response.NextPageToken; request.PageToken == "" {
-			return resources, nil
+			return first, nil
 		}
 	}
 }

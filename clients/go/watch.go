@@ -74,7 +74,7 @@ func (w *watcher) follow(ctx context.Context) error {
 	}
 	w.node = read.link.node
 	var current observation
-	if lease := read.response.State.Lease; lease != nil && isExclusive(lease.Kind) {
+	if lease := read.response.State.Lease; lease != nil && w.follows(lease.Kind) {
 		current.holder = *lease.holder()
 	}
 	// After an error, a holder announces the recovery. So it must wait for the first message of the watch.
@@ -99,18 +99,28 @@ func (w *watcher) follow(ctx context.Context) error {
 	return newError("UNREACHABLE", "%s has refused the watch: %s", w.node, fault.Message)
 }
 
+// follows reports whether a lease of this kind is the only holder of the watched name.
+func (w *watcher) follows(kind string) bool {
+	return isExclusive(kind) || slotSuffix.MatchString(w.resource)
+}
+
 func (w *watcher) reportEvents(message watchResponse) {
 	for _, event := range message.Events {
-		if event.Token == 0 || !isExclusive(event.LeaseKind) {
-			continue
-		}
-		switch event.Kind {
-		case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
-			w.report(observation{holder: Holder{Name: event.Holder, Token: event.Token, Note: event.Note}})
-		case "EVENT_KIND_RELEASED", "EVENT_KIND_EXPIRED":
-			w.report(observation{})
+		if holder, isChange := event.holder(); isChange && w.follows(event.LeaseKind) {
+			w.report(observation{holder: holder})
 		}
 	}
+}
+
+// holder returns the lease after the event, or the zero Holder if it has ended. An event of a waiter is no change.
+func (e wireEvent) holder() (holder Holder, isChange bool) {
+	switch e.Kind {
+	case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
+		return Holder{e.Holder, e.Token, e.Note, e.Slot}, e.Token != 0
+	case "EVENT_KIND_RELEASED", "EVENT_KIND_EXPIRED":
+		return Holder{}, e.Token != 0
+	}
+	return Holder{}, false
 }
 
 // watch passes the messages of a watch to receive, and returns why the watch has ended. The timeout is for the first

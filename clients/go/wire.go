@@ -75,6 +75,7 @@ type wireLease struct {
 	Proof    []byte   `json:"proof"`
 	Kind     string   `json:"kind"`
 	Slot     int      `json:"slot"`
+	Slots    int      `json:"slots"`
 	FencedAs string   `json:"fencedAs"`
 	Note     string   `json:"note"`
 }
@@ -132,6 +133,7 @@ type listRequest struct {
 
 type listResponse struct {
 	Resources     []resourceState
+	Revision      uint64 `json:",string"`
 	NextPageToken string
 }
 
@@ -143,10 +145,13 @@ type watchRequest struct {
 
 type watchResponse struct {
 	Error  *wireError // only in the envelope that ends the stream
-	Events []struct {
-		Kind, LeaseKind, Holder, Note string
-		Token                         uint64 `json:",string"`
-	}
+	Events []wireEvent
+}
+
+type wireEvent struct {
+	Kind, LeaseKind, Resource, Holder, Note string
+	Token                                   uint64 `json:",string"`
+	Slot                                    int
 }
 
 type statusResponse struct {

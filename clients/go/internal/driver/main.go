@@ -19,6 +19,8 @@ import (
 type request struct {
 	ID, Of, Slots               int
 	Op, Resource, Note, Prefix  string
+	Worker, Work                string
+	AtMost                      int `json:"at_most"`
 	Resources                   []string
 	Shared                      bool
 	TTL, Wait, Notice, Duration time.Duration // in milliseconds
@@ -51,6 +53,10 @@ func main() {
 			var ctx context.Context
 			ctx, cancels[r.ID] = context.WithCancel(context.Background())
 			go acquire(ctx, r)
+		case "shards":
+			var ctx context.Context
+			ctx, cancels[r.ID] = context.WithCancel(context.Background())
+			go runShards(ctx, r)
 		case "acquire_all":
 			go acquireAll(r)
 		case "list":

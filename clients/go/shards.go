@@ -1,0 +1,328 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// The most claims that one worker has in the queue of its group. A hand-over takes a round for each of these batches.
+	shardClaimsMax = 64
+	// The bounds of the backoff after work that has ended without notice.
+	workBackoffMin = time.Second
+	workBackoffMax = 30 * time.Second
+	// How long a failure counts after the end of its backoff.
+	failureMemory = 30 * time.Second
+)
+
+// ShardOptions are the terms of a worker of [Client.RunShards]. The zero value is valid.
+type ShardOptions struct {
+	// TTL is the [Options.TTL] of the worker and its shards. The shards of a dead worker are idle for this long.
+	TTL time.Duration
+	// Notice is the [Options.Notice] of the worker and its shards. It limits the time to stop only if renewals fail.
+	Notice time.Duration
+	// LockDelay is the [Options.LockDelay] of each shard. It applies after a loss, and after failed work.
+	LockDelay time.Duration
+	// Note is the [Options.Note] of each shard, such as the worker's address.
+	Note string
+	// AtMost limits the worker's share. If all workers are at their limits, the other shards stay idle. Default: no
+	// limit, so the first worker gets all shards.
+	AtMost int
+}
+
+// A Shard is one shard of [Client.RunShards] with its lease. Pass Lease to [Store.Fenced]. Do not release it, because
+// RunShards does so when the work has returned.
+type Shard struct {
+	*Lease
+	Number int // from 0
+}
+
+// RunShards makes this process a worker of a group, until ctx ends. The workers spread count shards evenly among
+// themselves, and each calls work in one goroutine for each of its shards. All workers must name the same count.
+//
+// The name of the worker must be unique in the group, and should stay the same after a restart, as a host name does.
+// Shard 7 of "orders" is the slot "orders#7", so [Client.Get] and [Client.Observe] find its worker. A worker needs the
+// rights "hold" and "inspect" on "orders" and under "orders/workers/".
+//
+// The context of work has the values of ctx. It ends with notice: the shard must move, the worker leaves, or renewals
+// fail. The lease stays valid until [Lease.Lost] is closed, so work can save its state with [context.WithoutCancel].
+// The worker never releases a shard whose work still runs. But a lost shard can start again at once, even in this
+// process.
+//
+//   - If work returns nil after notice, the worker releases the shard without a lock-delay. After an error it abandons
+//     the shard, because a request may still be under way. It logs each error except that of the context.
+//   - If work returns without notice, the worker logs that, and abandons the shard after a backoff of 1 to 30 s.
+//     If all its work fails, healthy workers take over.
+//   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic ends the process.
+//
+// When ctx ends, the worker leaves: RunShards gives notice to all shards, waits for their work, and waits up to
+// [Config.Timeout] for the releases. Then it returns nil. It logs outages and reached limits, and retries for ever.
+// After any other error, it leaves and returns the error. If the group has another count, the reason is BAD_FIELD.
+func (c *Client) RunShards(
+	ctx context.Context, group string, count int, worker string, options ShardOptions,
+	work func(ctx context.Context, shard *Shard) error,
+) error {
+	w := &shardWorker{
+		client: c, group: group, prefix: group + "/workers/", name: worker, count: count, options: options, work: work,
+		logger: c.config.Logger.With("group", group, "worker", worker), failures: map[int]workFailure{},
+	}
+	if err := w.checkArguments(); err != nil {
+		return err
+	}
+	ctx, w.leave = bind(ctx, c.open)
+	defer w.leave()
+	for ctx.Err() == nil {
+		if lease, err := w.join(ctx); err != nil {
+			w.pauseOrLeave(ctx, err)
+		} else {
+			w.serve(withLeases(ctx, lease), lease)
+		}
+	}
+	w.tasks.Wait()
+	if w.err == nil && context.Cause(ctx) == ErrClosed {
+		return closed()
+	}
+	return w.err
+}
+
+// A shardWorker is the state of RunShards. The methods in membership.go find its share, and those in this file hold
+// that many slots.
+type shardWorker struct {
+	client              *Client
+	group, prefix, name string
+	count               int
+	options             ShardOptions
+	work                func(context.Context, *Shard) error
+	logger              *slog.Logger
+
+	leave      context.CancelFunc
+	tasks      sync.WaitGroup // the goroutines that RunShards waits for
+	hasChecked atomic.Bool    // whether the first check of the count has passed
+	hasWarned  atomic.Bool    // whether a pausing request has logged its error; many claims fail together
+
+	mu           sync.Mutex      // is never locked while a Lease's mutex is held
+	membership   context.Context // ends when the worker leaves, or its own lease gets notice
+	workers      *roster
+	share        int
+	claims       []*shardClaim       // oldest first
+	shards       []*Lease            // without notice, oldest first
+	failures     map[int]workFailure // by shard
+	failingUntil time.Time           // until when the other workers should queue for this worker's share
+	failed       chan<- struct{}     // signals a change of failingUntil
+	err          error               // why the worker leaves
+}
+
+// A workFailure is the last failure of a shard's work.
+type workFailure struct {
+	backoff     time.Duration
+	countsUntil time.Time
+}
+
+// A shardClaim is a running Acquire of a slot.
+type shardClaim struct{ cancel context.CancelFunc }
+
+func (w *shardWorker) slotOptions() Options {
+	o := w.options
+	return Options{
+		TTL: o.TTL, Notice: o.Notice, LockDelay: o.LockDelay, Note: o.Note, Wait: Forever, Slots: w.count, worker: w.name,
+	}
+}
+
+func (w *shardWorker) checkArguments() error {
+	switch {
+	case w.count < 1 || w.count > 1_000_000:
+		return badField("the number of shards", w.count, "1 to 1,000,000")
+	case w.options.AtMost < 0:
+		return badField("ShardOptions.AtMost", w.options.AtMost, "1 or more, or 0 for no limit")
+	case len(w.options.Note) > 1_024:
+		return badField("the length of ShardOptions.Note", len(w.options.Note), "at most 1,024 bytes")
+	}
+	return cmp.Or(
+		checkName("the group", w.group, 200), checkName("the worker", w.name, 256-len(w.prefix)), w.slotOptions().check(),
+	)
+}
+
+func checkName(field, name string, bytesMax int) error {
+	if name == "" || len(name) > bytesMax || slotSuffix.MatchString(name) {
+		return badField(field, strconv.Quote(name),
+			fmt.Sprintf(`a name of 1 to %d bytes that does not end in "#" and digits`, bytesMax))
+	}
+	return checkText(field, name)
+}
+
+func (w *shardWorker) spawn(task func()) {
+	w.tasks.Add(1)
+	go func() {
+		defer w.tasks.Done()
+		task()
+	}()
+}
+
+// pauseOrLeave handles the error of a request. It pauses if a retry may succeed. Otherwise the worker leaves, which
+// ends ctx.
+func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
+	switch failure := detailsOf(err); {
+	case ctx.Err() != nil:
+	case failure.Is(ErrUnavailable), strings.HasPrefix(failure.Reason, "TOO_MANY_"), failure.Reason == "ENDED",
+		failure.isFault() && w.hasChecked.Load(): // At the start, another cluster or CA is a configuration error.
+		if !w.hasWarned.Swap(true) {
+			defer w.hasWarned.Store(false)
+			w.logger.Warn("leasehold: a request of the worker has failed, and is retried in 1s", "error", err)
+		}
+		sleep(ctx, time.Second)
+	default:
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.err = cmp.Or(w.err, err)
+		w.leave()
+	}
+}
+
+// update makes a change under w.mu, and follows the new share.
+func (w *shardWorker) update(change func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	change()
+	w.share = w.workers.share()
+	w.rebalance()
+}
+
+// rebalance moves the number of claims and shards towards the share. The caller holds w.mu.
+func (w *shardWorker) rebalance() {
+	share, why := w.share, "the shard moves to another worker"
+	if w.membership.Err() != nil {
+		share, why = 0, "its worker leaves the group: "+context.Cause(w.membership).Error()
+	}
+	for len(w.claims)+len(w.shards) > share {
+		if len(w.claims) > 0 {
+			pop(&w.claims).cancel()
+		} else {
+			pop(&w.shards).askToStop(why)
+		}
+	}
+	for len(w.claims) < min(share-len(w.shards), shardClaimsMax) {
+		ctx, cancel := context.WithCancel(w.membership)
+		claim := &shardClaim{cancel}
+		w.claims = append(w.claims, claim)
+		w.spawn(func() { w.claimShard(ctx, claim) })
+	}
+}
+
+// claimShard acquires a slot, and runs its work.
+func (w *shardWorker) claimShard(ctx context.Context, claim *shardClaim) {
+	defer claim.cancel()
+	for ctx.Err() == nil {
+		lease, err := w.client.Acquire(ctx, w.group, w.slotOptions())
+		if err != nil {
+			// A claim waits through outages, so it fails only for a cause such as a full quota.
+			if ctx.Err() == nil {
+				w.update(func() { w.markFailing(time.Now().Add(failureMemory)) })
+			}
+			w.pauseOrLeave(ctx, err)
+			continue
+		}
+		if w.accept(ctx, claim, lease) {
+			w.runShard(withLeases(context.WithoutCancel(ctx), lease), lease)
+		} else {
+			_ = lease.endWork(true) // No work has run, so a loss does not matter.
+		}
+		return
+	}
+}
+
+// accept replaces a claim with its lease. It returns false if the claim was cancelled in the meantime.
+func (w *shardWorker) accept(ctx context.Context, claim *shardClaim, lease *Lease) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if readClocks(ctx); ctx.Err() != nil {
+		return false
+	}
+	w.claims, w.shards = remove(w.claims, claim), append(w.shards, lease)
+	w.rebalance()
+	return true
+}
+
+// runShard runs the work, and ends the lease.
+func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
+	running, markReturned := context.WithCancel(context.Background())
+	defer markReturned()
+	context.AfterFunc(ctx, func() { w.onNotice(running, lease) })
+	hasSucceeded := false
+	defer func() { _ = lease.endWork(hasSucceeded) }() // Its error only repeats the notice or the loss.
+
+	err := w.work(ctx, &Shard{lease, lease.slot})
+	markReturned()
+	switch {
+	case ctx.Err() == nil:
+		// The worker keeps the lease, because its next claim would get the same slot at once.
+		pause := w.recordFailure(lease.slot)
+		w.logger.Warn("leasehold: the work on a shard has ended without notice, and starts again after a backoff",
+			"shard", lease.slot, "backoff", pause, "error", err)
+		sleep(ctx, pause)
+	case err == nil:
+		hasSucceeded = true
+	case !errors.Is(err, ctx.Err()) && !errors.Is(err, context.Cause(ctx)):
+		w.logger.Warn("leasehold: the work on a shard has failed after notice", "shard", lease.slot, "error", err)
+	}
+}
+
+// onNotice stops counting a shard towards the share, and warns if its work hangs.
+func (w *shardWorker) onNotice(running context.Context, lease *Lease) {
+	w.mu.Lock()
+	w.shards = remove(w.shards, lease)
+	w.rebalance()
+	w.mu.Unlock()
+	if sleep(running, lease.ttl) {
+		w.logger.Warn("leasehold: the work on a shard still runs a ttl after notice; it must return when its context ends",
+			"shard", lease.slot)
+	}
+}
+
+// recordFailure returns the backoff of a shard.
+func (w *shardWorker) recordFailure(number int) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := time.Now()
+	hasFailed := func(number int) bool { return w.failures[number].countsUntil.After(now) }
+	backoff := workBackoffMin
+	if hasFailed(number) {
+		backoff = min(2*w.failures[number].backoff, workBackoffMax)
+	}
+	w.failures[number] = workFailure{backoff, now.Add(backoff + failureMemory)}
+	// One shard can fail because of its input. If all fail, the cause is probably this worker.
+	if !slices.ContainsFunc(w.shards, func(shard *Lease) bool { return !hasFailed(shard.slot) }) {
+		w.markFailing(w.failures[number].countsUntil)
+	}
+	return backoff
+}
+
+// markFailing wakes announceFailures. The caller holds w.mu.
+func (w *shardWorker) markFailing(until time.Time) {
+	if until.After(w.failingUntil) {
+		w.failingUntil = until
+	}
+	select {
+	case w.failed <- struct{}{}:
+	default:
+	}
+}
+
+func pop[T any](items *[]T) T {
+	at := len(*items) - 1
+	last := (*items)[at]
+	*items = slices.Delete(*items, at, at+1)
+	return last
+}
+
+func remove[T comparable](items []T, item T) []T {
+	return slices.DeleteFunc(items, func(other T) bool { return other == item })
+}

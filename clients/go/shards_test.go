@@ -1,0 +1,111 @@
+package leasehold_test
+
+// The conformance suite tests how shards move. These tests cover the parts that only Go has.
+
+import (
+	"context"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+// runFirstShard runs a worker until the work of its only shard has ended. The work can make it leave earlier.
+func runFirstShard(
+	t *testing.T, client *leasehold.Client, group string, work func(ctx context.Context, leave func()) error,
+) error {
+	ctx, leave := context.WithTimeout(t.Context(), patience)
+	defer leave()
+	options := leasehold.ShardOptions{TTL: time.Hour, LockDelay: time.Hour}
+	err := client.RunShards(ctx, group, 1, "a", options, func(ctx context.Context, _ *leasehold.Shard) error {
+		defer leave()
+		return work(ctx, leave)
+	})
+	if ctx.Err() != context.Canceled {
+		t.Fatalf("the work has not ended in time; RunShards has returned %v", err)
+	}
+	return err
+}
+
+func TestOnlyWorkThatReturnsNilSkipsTheLockDelayOfItsShard(t *testing.T) {
+	client, prefix := begin(t)
+	for name, c := range map[string]struct {
+		result func(context.Context) error
+		reason string // of the next Acquire
+	}{
+		"nil":     {func(context.Context) error { return nil }, ""},
+		"Cause":   {context.Cause, "IN_LOCK_DELAY"},
+		"failure": {func(context.Context) error { return errOfWork }, "IN_LOCK_DELAY"},
+		// Goexit unwinds the stack as a panic does, but the process goes on.
+		"panic": {func(context.Context) error { runtime.Goexit(); return nil }, "IN_LOCK_DELAY"},
+	} {
+		must(t, runFirstShard(t, client, prefix+name, func(ctx context.Context, leave func()) error {
+			leave()
+			<-ctx.Done()
+			return c.result(ctx)
+		}))
+		if _, err := client.Acquire(t.Context(), prefix+name, leasehold.Options{Slots: 1}); reasonOf(err) != c.reason {
+			t.Errorf("%s: got %v, want %q", name, err, c.reason)
+		}
+	}
+}
+
+func TestTheContextOfAShardReadsTheClock(t *testing.T) {
+	client := connect(t, leasehold.Config{})
+	must(t, runFirstShard(t, client, newResource(t), func(ctx context.Context, _ func()) error {
+		if clock.Suspend(intoNotice); ctx.Err() == nil {
+			t.Error("the context has missed the notice")
+		}
+		return nil
+	}))
+}
+
+func TestClosingTheClientEndsItsWorker(t *testing.T) {
+	client, group := begin(t)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	work := func(context.Context, *leasehold.Shard) error { return client.Close() }
+	matches(t, client.RunShards(ctx, group, 1, "a", leasehold.ShardOptions{}, work), leasehold.ErrClosed)
+}
+
+func TestBadArgumentsOfAWorkerFailBeforeAnyRequest(t *testing.T) {
+	client, _ := begin(t)
+	must(t, client.Close()) // Each request now fails with CLOSED.
+	type options = leasehold.ShardOptions
+	for field, err := range map[string]error{
+		"group":  client.RunShards(t.Context(), "orders#1", 1, "a", options{}, nil),
+		"shards": client.RunShards(t.Context(), "orders", 0, "a", options{}, nil),
+		"worker": client.RunShards(t.Context(), "orders", 1, "", options{}, nil),
+		"AtMost": client.RunShards(t.Context(), "orders", 1, "a", options{AtMost: -1}, nil),
+		"TTL":    client.RunShards(t.Context(), "orders", 1, "a", options{TTL: 30}, nil),
+		"Note":   client.RunShards(t.Context(), "orders", 1, "a", options{Note: strings.Repeat("x", 1_025)}, nil),
+	} {
+		fails(t, err, "BAD_FIELD", field)
+	}
+}
+
+func TestGetAndObserveFindTheHolderOfOneSlot(t *testing.T) {
+	client, group := begin(t)
+	options := leasehold.Options{Slots: 2}
+	other, lease := acquire(t, client, group, options), acquire(t, client, group, options)
+	holders, err := client.Get(t.Context(), group+"#1")
+	if must(t, err); len(holders) != 1 || holders[0].Token != lease.Token() || holders[0].Slot != 1 {
+		t.Fatalf("got %v, want %v", holders, lease)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	want := holders[0]
+	for holder, err := range client.Observe(ctx, group+"#1") {
+		if must(t, err); holder == nil || *holder != want {
+			t.Fatalf("got %v, want %v", holder, want)
+		} else if want.Note != "" {
+			return
+		}
+		want.Note = "another address"
+		must(t, other.Release(ctx))
+		must(t, lease.SetNote(ctx, want.Note))
+	}
+}
