@@ -9,14 +9,15 @@ A lease is a lock that ends if its holder stops renewing it. A background thread
 
 While `Lease.check` succeeds, the cluster has granted the resource to no conflicting holder. But a process can be
 paused right after a check, and then write too late. So send `Lease.token` with every write, and let the storage refuse
-old tokens. `Store` does that, and so does the fence for PostgreSQL.
+old tokens. `Store` does that, and so does the fence for PostgreSQL. Work that reads first must also send the token
+before its read. docs/databases.md shows this for your own database.
 
 `AsyncClient` and `AsyncStore` are the same for asyncio. `leasehold_client.testing` has a cluster for your tests.
 """
 
 from ._arguments import Options
-from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncStore
-from ._blocking import Client, FencedStore, Lease, LeaseSet, Store
+from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore
+from ._blocking import Client, FencedStore, Lease, LeaseSet, Shard, Store
 from ._errors import Error, Held, LeaseLost, Refused, StaleToken, Unavailable, VersionMismatch
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, grant_from_environment
 
@@ -26,6 +27,7 @@ __all__ = [
     "AsyncFencedStore",
     "AsyncLease",
     "AsyncLeaseSet",
+    "AsyncShard",
     "AsyncStore",
     "Client",
     "Entry",
@@ -41,6 +43,7 @@ __all__ = [
     "Options",
     "Refused",
     "ResourceStatus",
+    "Shard",
     "StaleToken",
     "Store",
     "Unavailable",

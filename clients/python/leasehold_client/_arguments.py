@@ -147,3 +147,14 @@ class Request:
         self.note = text("note", options.get("note", ""))
         if self.shared and self.slots:
             raise ValueError("got shared and slots, expected only one: a lease is shared, or it holds a slot")
+
+
+class ShardsRequest(Request):
+    """The checked arguments of `run_shards`."""
+
+    def __init__(self, group: str, count: int, worker: str, at_most: int | None, options: Options) -> None:
+        super().__init__(options)
+        self.group = text("group", group)
+        self.count = integer("count", count, 1, 1_000_000)
+        self.worker = text("worker", worker)
+        self.at_most = None if at_most is None else integer("at_most", at_most, 1, 1_000_000)

@@ -7,8 +7,8 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from . import _decorator, _native
-from ._arguments import Duration, Options, Request, text, time_limit
+from . import _decorator, _native, _shards
+from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
 from ._block import AsyncBlock
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
@@ -16,6 +16,8 @@ from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
 from ._waiting import complete
 
 if TYPE_CHECKING:
+    import asyncio
+
     from typing_extensions import Self, Unpack
 
 P = ParamSpec("P")
@@ -70,6 +72,34 @@ class AsyncClient(BaseClient):
         """Returns the lease of the innermost `locked` function in this task, or raises `LookupError`."""
         return _decorator.current(_current)
 
+    async def run_shards(
+        self,
+        group: str,
+        count: int,
+        work: Callable[[AsyncShard], Awaitable[object]],
+        *,
+        worker: str,
+        ttl: Duration | None = None,
+        notice: Duration | None = None,
+        lock_delay: Duration = 0,
+        note: str = "",
+        at_most: int | None = None,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """Runs the `async def` function `work` in a new task for each shard of this worker. See `Client.run_shards`.
+
+        A cancellation makes the worker leave, as `stop` does. The work gets notice and is not cancelled, so it can
+        still save its state. A second cancellation ends the wait, and releases no shard whose work still runs.
+
+        Await this call before the main task ends, because `asyncio.run` then cancels all tasks, also those of the
+        work. It also does so after SystemExit, a second Ctrl-C, or in Python 3.10 the first one. Cancelled work counts
+        as failed. So let a signal handler set `stop`.
+        """
+        _shards.check_arguments(work, stop, is_async=True)
+        options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
+        request = ShardsRequest(group, count, worker, at_most, options)
+        await _shards.run_tasks(self._native.shards(request), AsyncShard, work, stop)
+
     async def get(self, resource: str) -> list[Holder]:
         """Returns the holders of a resource. See `Client.get`."""
         return [Holder(*holder) for holder in await complete(self._native.get(text("resource", resource)))]
@@ -79,7 +109,7 @@ class AsyncClient(BaseClient):
         return statuses(await complete(self._native.list(text("prefix", prefix))))
 
     def observe(self, resource: str) -> AsyncIterator[Holder | None]:
-        """Follows the holder of an exclusive lease, with `async for`. See `Client.observe`."""
+        """Follows the holder of an exclusive lease or of one slot, with `async for`. See `Client.observe`."""
         return _Observer(self._native.observe(text("resource", resource)))
 
     async def close(self) -> None:
@@ -152,6 +182,16 @@ class AsyncLeaseSet(BaseLeaseSet[AsyncLease], _AsyncOwner):
     """`LeaseSet` for asyncio."""
 
     _lease_class = AsyncLease
+
+
+class AsyncShard(_shards.BaseShard[AsyncLease]):
+    """`Shard` for asyncio."""
+
+    _lease_class = AsyncLease
+
+    async def wait_notice(self, timeout: Duration | None = None) -> bool:
+        """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first."""
+        return await self.lease.wait_notice(timeout)
 
 
 class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyOwner]):

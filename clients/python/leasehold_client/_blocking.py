@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from . import _decorator, _native
-from ._arguments import Duration, Options, Request, text, time_limit
+from . import _decorator, _native, _shards
+from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
 from ._block import Block
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
@@ -111,8 +112,60 @@ class Client(BaseClient):
         """Returns the lease of the innermost `locked` function in this thread or greenlet, or raises `LookupError`."""
         return _decorator.current(_current)
 
+    def run_shards(
+        self,
+        group: str,
+        count: int,
+        work: Callable[[Shard], object],
+        *,
+        worker: str,
+        ttl: Duration | None = None,
+        notice: Duration | None = None,
+        lock_delay: Duration = 0,
+        note: str = "",
+        at_most: int | None = None,
+        stop: threading.Event | None = None,
+    ) -> None:
+        """Joins a group of workers, and calls `work` in a new thread for each shard that this worker gets.
+
+            def work(shard):
+                while not shard.should_stop():
+                    process(shard.number, token=shard.lease.token)
+
+            client.run_shards("orders", 64, work, worker=socket.gethostname())
+
+        The workers share the shards evenly. Before a shard moves, its work gets notice, and must return. If the work
+        raises, or returns without notice, that is logged to "leasehold_client". The shard then starts again after a
+        backoff of 1 to 30 s. Outages are logged there too, and do not end this call.
+
+        The worker leaves when `stop` is set, and before any exception passes on, such as KeyboardInterrupt or
+        SystemExit. It gives notice to all work, waits for it, and releases the shards. A second interrupt ends this
+        wait, and releases no shard whose work still runs. The threads are daemons, so the program can then exit.
+
+        Args:
+            group: The name of the group. Shard 3 of "orders" is the slot "orders#3".
+            count: The number of shards. All workers must name the same count.
+            work: A function that takes a `Shard`.
+            worker: This worker's name. It must be unique in the group, and should stay the same after a restart.
+            ttl, notice, lock_delay, note: As for `acquire`, for the lease of each shard.
+            at_most: The most shards that this worker takes. With too few workers, shards then stay idle.
+            stop: An event that makes the worker leave. A signal handler may set it.
+
+        Raises:
+            Refused: The cluster refused, for example because of a missing permission.
+            Error: The client was closed. That abandons the shards at once, so set `stop` and wait first.
+            RuntimeError: A thread could not start. Raise the system's limit, or pass `at_most`.
+            ValueError: An argument is not allowed, or the group runs with another `count`.
+        """
+        _shards.check_arguments(work, stop, is_async=False)
+        options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
+        request = ShardsRequest(group, count, worker, at_most, options)
+        _shards.run_threads(self._native.shards(request), Shard, work, stop)
+
     def get(self, resource: str) -> list[Holder]:
         """Returns the holders of a resource, oldest first and at most 101. The list is empty if there is none.
+
+        For the name of a slot or shard, such as "orders#3", the list has only the holder of that slot.
 
         Raises:
             Refused: This client may not inspect the resource.
@@ -125,7 +178,7 @@ class Client(BaseClient):
         return statuses(block_on(self._native.list(text("prefix", prefix))))
 
     def observe(self, resource: str) -> Iterator[Holder | None]:
-        """Follows the holder of an exclusive lease, such as the leader of an election.
+        """Follows the holder of an exclusive lease or of one slot: the leader of an election, or the owner of a shard.
 
         The endless iterator first yields the current holder, or None if there is none. Then it waits for each change:
         another holder, another note, or None. After a long outage it skips to the current holder.
@@ -234,6 +287,21 @@ class LeaseSet(BaseLeaseSet[Lease], _BlockingOwner):
     """
 
     _lease_class = Lease
+
+
+class Shard(_shards.BaseShard[Lease]):
+    """The argument of the work in `Client.run_shards`.
+
+    Attributes:
+        number: The number of the shard, from 0.
+        lease: Its `Lease`, for `Store.fenced` and for the token. The worker releases it after the work has returned.
+    """
+
+    _lease_class = Lease
+
+    def wait_notice(self, timeout: Duration | None = None) -> bool:
+        """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first."""
+        return self.lease.wait_notice(timeout)
 
 
 class Store(BaseStore):

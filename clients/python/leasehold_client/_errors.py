@@ -10,6 +10,10 @@ def warn(message: str, *values: object) -> None:
     logging.getLogger("leasehold_client").warning(message, *values)
 
 
+def log_exception(message: str, *values: object) -> None:
+    logging.getLogger("leasehold_client").exception(message, *values)
+
+
 def warn_unreachable(resource: str) -> None:
     warn(
         "the lease on %s was garbage collected without a release, so it is no longer renewed and expires after its "

@@ -27,12 +27,12 @@ _OTHER_THREAD_SLEEP = 3600
 
 
 def _poll(call: Call[T], inbox: Inbox | None) -> bool:
-    """Returns whether the call is over. Logs its warning, because Rust's threads must not call Python."""
-    if call.poll(inbox, id(call)):
-        return True
-    if warning := call.take_warning():
-        warn("%s; still trying", warning)
-    return False
+    """Returns whether the call is over. Logs its warnings, because Rust's threads must not call Python."""
+    try:
+        return call.poll(inbox, id(call))
+    finally:
+        for warning in call.take_warnings():
+            warn("%s", warning)
 
 
 class _Waiters:

@@ -14,13 +14,12 @@ use pyo3::prelude::*;
 use tokio::task::JoinSet;
 
 use crate::error::Failure;
+use crate::log::Warnings;
 use crate::process::{Local, Process, announce_exit};
 
 /// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
 type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 type Running = Pin<Box<dyn Future<Output = Conversion> + Send>>;
-/// A text that the future of a call leaves for Python's log. Only threads with the GIL lock it.
-pub(crate) type Warning = Arc<Mutex<Option<String>>>;
 
 /// A future that advances only while Python polls it. So no acquire completes after its
 /// cancellation.
@@ -28,7 +27,7 @@ pub(crate) type Warning = Arc<Mutex<Option<String>>>;
 pub(crate) struct Call {
     running: Local<Mutex<Option<Running>>>,
     result: OnceLock<Py<PyAny>>,
-    warning: Warning,
+    warnings: Warnings,
     thread: Arc<ThreadWaker>,
 }
 
@@ -39,11 +38,11 @@ impl Call {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        Self::with_warning(Warning::default(), future)
+        Self::with_warnings(Warnings::default(), future)
     }
 
-    pub(crate) fn with_warning<T, E: Into<PyErr> + Send + 'static>(
-        warning: Warning,
+    pub(crate) fn with_warnings<T, E: Into<PyErr> + Send + 'static>(
+        warnings: Warnings,
         future: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Self
     where
@@ -58,7 +57,7 @@ impl Call {
         Self {
             running: Local::new(Mutex::new(Some(future))),
             result: OnceLock::new(),
-            warning,
+            warnings,
             thread: Arc::default(),
         }
     }
@@ -143,9 +142,9 @@ impl Call {
         self.result.get()
     }
 
-    /// Why the call makes no progress, if the last poll has found that out.
-    fn take_warning(&self) -> Option<String> {
-        self.warning.lock().take()
+    /// The problems that the last poll has found.
+    fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock())
     }
 
     /// Drops the future, unless it is over or inherited.

@@ -20,6 +20,7 @@ use crate::error::{Failure, to_python};
 use crate::lease::{Lease, Shared};
 use crate::process::{Local, Process};
 use crate::servers::Servers;
+use crate::shards::{Shards, ShardsRequest};
 
 /// The attributes of `Settings` in Python.
 #[derive(FromPyObject)]
@@ -120,6 +121,10 @@ impl Client {
         self.claim(&request, async move { Ok(acquire.await?.into_iter().collect()) })
     }
 
+    fn shards(&self, request: ShardsRequest) -> PyResult<Shards> {
+        Shards::start(self.flush_at_exit()?, request)
+    }
+
     fn get(&self, resource: String) -> PyResult<Call> {
         let (client, servers) = (self.0.get()?.client.clone(), self.servers()?);
         Ok(Call::spawn(servers.explain(async move {
@@ -143,7 +148,8 @@ impl Client {
 
     fn observe(&self, resource: &str) -> PyResult<Observer> {
         let observer = Arc::new(Mutex::new(self.0.get()?.client.observe(resource)));
-        Ok(Observer(Local::new((observer, Arc::default(), self.servers()?))))
+        let slot = resource.rsplit_once('#').and_then(|(_, number)| number.parse().ok());
+        Ok(Observer { state: Local::new((observer, Arc::default(), self.servers()?)), slot })
     }
 
     fn close(&self) -> PyResult<Call> {
@@ -158,12 +164,7 @@ impl Client {
         request: &Request,
         guards: impl Future<Output = Result<Vec<LeaseGuard>, Error>> + Send + 'static,
     ) -> PyResult<Call> {
-        let (shared, process) = (Arc::clone(self.0.get()?), Process::current()?);
-        shared.flush.get_or_init(|| {
-            let client = shared.client.clone();
-            // After a failure, the claims end with their ttl.
-            process.defer(async move { _ = client.flush().await })
-        });
+        let shared = self.flush_at_exit()?;
         let leases = async move {
             let lease = |guard| Lease::new(guard, Arc::clone(&shared));
             match Arc::clone(&shared.servers).explain(guards).await {
@@ -172,6 +173,16 @@ impl Client {
             }
         };
         Ok(if request.wait == 0.0 { Call::new(leases) } else { self.servers()?.long_call(leases) })
+    }
+
+    fn flush_at_exit(&self) -> PyResult<Arc<Shared>> {
+        let (shared, process) = (Arc::clone(self.0.get()?), Process::current()?);
+        shared.flush.get_or_init(|| {
+            let client = shared.client.clone();
+            // After a failure, the claims end with their ttl.
+            process.defer(async move { _ = client.flush().await })
+        });
+        Ok(shared)
     }
 
     fn servers(&self) -> PyResult<Arc<Servers>> {
@@ -195,19 +206,22 @@ type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
 
 /// The task that waits for the next leader outlives a cancelled call, so that no change is lost.
 #[pyclass(frozen)]
-pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc<Servers>)>);
+pub(crate) struct Observer {
+    state: Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc<Servers>)>,
+    slot: Option<u32>,
+}
 
 #[pymethods]
 impl Observer {
     fn next(&self) -> PyResult<Call> {
-        let (observer, task, servers) = self.0.get()?.clone();
+        let ((observer, task, servers), slot) = (self.state.get()?.clone(), self.slot);
         Ok(Call::new(servers.explain(async move {
             let mut task = task.lock().await;
             if task.is_empty() {
                 task.spawn(async move { observer.lock().await.next().await });
             }
             Ok(join(&mut task).await?.map(|leader| -> Holder {
-                (leader.holder.to_string(), leader.token.get(), leader.note.to_string(), None)
+                (leader.holder.to_string(), leader.token.get(), leader.note.to_string(), slot)
             }))
         })))
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::{join_all, select_all};
 use leasehold_client::types::Fault;
-use leasehold_client::{Error, LeaseGuard, LeaseState, internal};
+use leasehold_client::{Error, LeaseGuard, LeaseState, Shard, internal};
 use pyo3::prelude::*;
 use tokio::time::timeout;
 
@@ -35,12 +35,14 @@ pub(crate) struct Lease {
     slot: Option<u32>,
     #[pyo3(get)]
     cluster_id: String,
+    /// The worker renews the lease of a shard, also without this object.
+    is_shard: bool,
     held: Local<Arc<Held>>,
 }
 
 /// A guard whose drop only stops the renewals, because the work may go on without the object.
 pub(crate) struct Held {
-    guard: Option<LeaseGuard>,
+    guard: Option<Arc<LeaseGuard>>,
     shared: Arc<Shared>,
 }
 
@@ -62,7 +64,9 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if let Some(guard) = self.guard.take_if(|guard| guard.check().is_ok()) {
+        if let Some(guard) = self.guard.take().and_then(Arc::into_inner)
+            && guard.check().is_ok()
+        {
             guard.leave();
         }
     }
@@ -70,12 +74,21 @@ impl Drop for Held {
 
 impl Lease {
     pub(crate) fn new(guard: LeaseGuard, shared: Arc<Shared>) -> Self {
+        Self::wrap(Arc::new(guard), shared, false)
+    }
+
+    pub(crate) fn of_shard(shard: &Shard, shared: Arc<Shared>) -> Self {
+        Self::wrap(Arc::clone(shard.lease()), shared, true)
+    }
+
+    fn wrap(guard: Arc<LeaseGuard>, shared: Arc<Shared>, is_shard: bool) -> Self {
         Self {
             resource: guard.resource().to_owned(),
             token: guard.token().get(),
             fenced_as: guard.fenced_as().to_owned(),
             slot: guard.slot(),
             cluster_id: guard.cluster_id().to_owned(),
+            is_shard,
             held: Local::new(Arc::new(Held { guard: Some(guard), shared })),
         }
     }
@@ -103,7 +116,7 @@ impl Lease {
 /// code for every lease, and Python ignores what a signal handler raises there.
 impl Drop for Lease {
     fn drop(&mut self) {
-        if self.valid().is_err() || is_exiting() {
+        if self.is_shard || self.valid().is_err() || is_exiting() {
             return;
         }
         Python::try_attach(|py| {

@@ -10,8 +10,10 @@ mod client;
 mod error;
 mod grant;
 mod lease;
+mod log;
 mod process;
 mod servers;
+mod shards;
 mod store;
 
 #[pyo3::pymodule]
@@ -29,5 +31,13 @@ mod _native {
     #[pymodule_export]
     use crate::process::{begin_exit, count_fork, this_process};
     #[pymodule_export]
+    use crate::shards::{Shard, Shards};
+    #[pymodule_export]
     use crate::store::{FencedStore, Store};
+
+    #[pymodule_init]
+    fn init(_module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        crate::log::subscribe();
+        Ok(())
+    }
 }

@@ -9,8 +9,9 @@ use leasehold_client::{ClientConfig, Error};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Warning, as_task};
+use crate::call::{Call, as_task};
 use crate::error::Failure;
+use crate::log::Warnings;
 
 /// The longest wait for a status. It is short, because it delays an error.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
@@ -72,23 +73,24 @@ impl Servers {
     where
         T: for<'py> pyo3::IntoPyObject<'py> + Send + 'static,
     {
-        let warning = Warning::default();
-        Call::with_warning(Arc::clone(&warning), async move {
+        let warnings = Warnings::default();
+        Call::with_warnings(Arc::clone(&warnings), async move {
             tokio::select! {
                 biased;
                 result = future => result,
-                never = self.check(warning) => match never {},
+                never = self.check(|warning| warnings.lock().push(warning)) => match never {},
             }
         })
     }
 
-    async fn check(self: Arc<Self>, warning: Warning) -> std::convert::Infallible {
+    /// Warns of each outage, from the timeout on.
+    pub(crate) async fn check(self: Arc<Self>, warn: impl Fn(String)) -> std::convert::Infallible {
         loop {
             sleep(self.timeout.max(REUSE)).await;
             if self.begin_check()
                 && let Some(problem) = self.diagnose().await
             {
-                *warning.lock() = Some(problem);
+                warn(format!("{problem}; still trying"));
             }
         }
     }

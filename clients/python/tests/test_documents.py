@@ -4,11 +4,14 @@ import os
 import sys
 import textwrap
 
+import pytest
+from leasehold_client import Mutation, Store
 from servers import start_primary
-from testkit import ROOT, attempt, run, wait_for
+from testkit import ROOT, Process, attempt, run, wait_for
 
 RECIPES = (ROOT / "docs/recipes.md").read_text()
 GUIDE = (ROOT / "clients/python/README.md").read_text()
+SHARDS = (ROOT / "docs/shards.md").read_text()
 
 
 def blocks(document):
@@ -16,7 +19,7 @@ def blocks(document):
 
 
 def copy_recipe(folder, file):
-    [recipe] = [block for block in blocks(RECIPES + GUIDE) if block.startswith(f"# {file}")]
+    [recipe] = [block for block in blocks(RECIPES + GUIDE + SHARDS) if block.startswith(f"# {file}")]
     (folder / file).write_text(recipe)
 
 
@@ -29,6 +32,8 @@ def test_the_examples_run_and_have_strict_types(folder):
     for number, example in enumerate(sorted(examples)):
         (folder / f"example_{number}.py").write_text(example)
         run(sys.executable, f"example_{number}.py", cwd=folder)
+    for file in ("consumer.py", "async_consumer.py", "owner.py"):
+        copy_recipe(folder, file)
     run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=folder)
 
 
@@ -62,6 +67,21 @@ def test_the_gevent_service_leads_again_after_a_loss(cluster, folder, client, st
     cluster.run("force-release", "api", "--token", client.get("api")[0].token, "--reason", "test")
     wait_for(lambda: service.output().count("leader: 10.0.0.7:8080") >= 2, "a second term", service)
     assert "no longer the leader" in service.output()
+
+
+@pytest.mark.parametrize("file", ["consumer.py", "async_consumer.py"])
+def test_a_consumer_of_shards_resumes_at_its_position_and_leaves_at_sigterm(client, folder, file):
+    copy_recipe(folder, file)
+    copy_recipe(folder, "owner.py")
+    store = Store(timeout=60)
+    with client.acquire("orders", slots=64) as lease:
+        store.fenced(lease).write(Mutation.put("position", "1"), Mutation.put("total", "1000"))
+    consumer = Process(folder, "consumer", [sys.executable, file, "host-1"], cwd=folder)
+    wait_for(lambda: store.get("orders#0", "position") == b"3" and client.get("orders#63"), "all shards", consumer)
+    assert run(sys.executable, "owner.py", cwd=folder).split() == ["host-1", "host-1:8080"]
+    consumer.terminate()
+    consumer.finish()
+    assert store.get("orders#0", "total") == b"1050" and not client.list("orders")
 
 
 def test_a_scheduled_job_runs_once_although_one_timer_fires_late(folder, client, start):

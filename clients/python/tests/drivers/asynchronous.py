@@ -3,9 +3,32 @@
 import asyncio
 import json
 import sys
+from functools import partial
 
-from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, Unavailable, _native
-from protocol import Message, answering, describe, options, send, send_leader, send_notice
+from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Unavailable, _native
+from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
+
+
+async def work(request: Message, store: AsyncStore | None, shard: AsyncShard) -> None:
+    with working(request, shard) as report:
+        match request["work"]:
+            case "hold":
+                await shard.wait_notice()
+            case "hang":
+                await shard.wait_notice()
+                report("stopping")
+                await shard.lease.wait_lost()
+            case "fail":
+                raise RuntimeError("the work fails on purpose")
+            case "count":
+                assert store
+                data, last = store.fenced(shard.lease), False
+                while not last:
+                    last = shard.should_stop()
+                    value = int(await data.get("counter") or 0) + 1
+                    await data.put("counter", str(value))
+                    report("counted", value=value, last=last)
+                    await shard.wait_notice(0.5)
 
 
 async def main() -> None:
@@ -13,6 +36,7 @@ async def main() -> None:
     leases: dict[int, AsyncLease] = {}
     sets: dict[int, AsyncLeaseSet] = {}
     tasks: dict[int, asyncio.Task[None]] = {}
+    stops: dict[int, asyncio.Event] = {}
     watchers: list[asyncio.Task[None]] = []
 
     async def watch(of: int) -> None:
@@ -47,6 +71,12 @@ async def main() -> None:
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])
+                case "shards":
+                    stops[of] = asyncio.Event()
+                    run = partial(work, request, AsyncStore() if request["work"] == "count" else None)
+                    await client.run_shards(work=run, stop=stops[of], **shards_options(request))
+                case "cancel" if of in stops:
+                    stops[of].set()
                 case "cancel":
                     tasks[of].cancel()
                 case "release":

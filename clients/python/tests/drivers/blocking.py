@@ -3,19 +3,44 @@
 # mypy: disable-error-code="import-untyped"
 import json
 import sys
+import threading
+from functools import partial
 from typing import Any
 
 import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
-from leasehold_client import Client, Lease, LeaseSet, Unavailable, _native
-from protocol import Message, answering, describe, options, send, send_leader, send_notice
+from leasehold_client import Client, Lease, LeaseSet, Shard, Store, Unavailable, _native
+from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
+
+
+def work(request: Message, store: Store | None, shard: Shard) -> None:
+    with working(request, shard) as report:
+        match request["work"]:
+            case "hold":
+                shard.wait_notice()
+            case "hang":
+                shard.wait_notice()
+                report("stopping")
+                shard.lease.wait_lost()
+            case "fail":
+                raise RuntimeError("the work fails on purpose")
+            case "count":
+                assert store
+                data, last = store.fenced(shard.lease), False
+                while not last:
+                    last = shard.should_stop()
+                    value = int(data.get("counter") or 0) + 1
+                    data.put("counter", str(value))
+                    report("counted", value=value, last=last)
+                    shard.wait_notice(0.5)
 
 
 def main() -> None:
     client = Client()
     leases: dict[int, Lease] = {}
     sets: dict[int, LeaseSet] = {}
+    stops: dict[int, threading.Event] = {}
     acquires: dict[int, Any] = {}
 
     def watch(of: int) -> None:
@@ -51,6 +76,12 @@ def main() -> None:
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])
+                case "shards":
+                    stops[of] = threading.Event()
+                    run = partial(work, request, Store() if request["work"] == "count" else None)
+                    client.run_shards(work=run, stop=stops[of], **shards_options(request))
+                case "cancel" if of in stops:
+                    stops[of].set()
                 case "cancel":
                     acquires[of].kill(block=False)
                 case "release":
@@ -74,4 +105,5 @@ def main() -> None:
 
 
 gevent.monkey.patch_select()
+gevent.monkey.patch_thread()
 main()

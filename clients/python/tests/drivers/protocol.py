@@ -4,11 +4,11 @@ import json
 import math
 import os
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from leasehold_client import AsyncLease, Error, Holder, Lease, LeaseLost
+from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Shard
 
 Message = dict[str, Any]
 
@@ -22,6 +22,25 @@ def options(request: Message) -> Message:
     durations = {name: request[name] / 1000 for name in names if name in request}
     others = {name: request[name] for name in ("resource", "resources", "shared", "slots", "note") if name in request}
     return durations | others | ({"wait": math.inf} if request.get("wait") == -1 else {})
+
+
+def shards_options(request: Message) -> Message:
+    given = options(request) | {"worker": request["worker"], "at_most": request.get("at_most")}
+    return {"group": given.pop("resource"), "count": given.pop("slots")} | given
+
+
+@contextmanager
+def working(request: Message, shard: Shard | AsyncShard) -> Iterator[Callable[..., None]]:
+    """Reports the start and the end of the block. Yields a function that sends other events of the shard."""
+
+    def report(event: str, **values: object) -> None:
+        send({"event": event, "of": request["id"], "shard": shard.number, "token": str(shard.lease.token)} | values)
+
+    report("started")
+    try:
+        yield report
+    finally:
+        report("stopped")
 
 
 def describe(lease: Lease | AsyncLease) -> Message:

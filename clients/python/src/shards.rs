@@ -1,0 +1,162 @@
+//! The worker of `run_shards`.
+//!
+//! A granted shard stays here until its own thread or task takes it. So an interrupt between the
+//! grant and the start of the work cannot leave a shard behind.
+
+use std::convert::Infallible;
+use std::mem;
+use std::sync::Arc;
+
+use leasehold_client::{self as library, Error};
+use parking_lot::Mutex;
+use pyo3::prelude::*;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::call::{Call, duration};
+use crate::error::{Failure, to_python};
+use crate::lease::{Lease, Shared};
+use crate::log::Warnings;
+use crate::process::{Local, Process, is_exiting};
+
+/// The attributes of `ShardsRequest` in Python.
+#[derive(FromPyObject)]
+pub(crate) struct ShardsRequest {
+    group: String,
+    count: u32,
+    worker: String,
+    ttl: Option<f64>,
+    notice: Option<f64>,
+    lock_delay: f64,
+    note: String,
+    at_most: Option<u32>,
+}
+
+#[pyclass(frozen)]
+pub(crate) struct Shards(Local<Arc<Worker>>);
+
+struct Worker {
+    shards: library::Shards,
+    shared: Arc<Shared>,
+    /// The shards whose work has not started. Only threads with the GIL lock it.
+    granted: Mutex<Vec<library::Shard>>,
+    /// Logs the cause of an outage, until the worker leaves.
+    check: Mutex<JoinSet<Infallible>>,
+}
+
+impl Shards {
+    pub(crate) fn start(shared: Arc<Shared>, request: ShardsRequest) -> PyResult<Self> {
+        let mut builder = (shared.client.shards(&request.group, request.count, &request.worker))
+            .lock_delay(duration(request.lock_delay))
+            .note(&request.note);
+        if let Some(ttl) = request.ttl {
+            builder = builder.ttl(duration(ttl));
+        }
+        if let Some(notice) = request.notice {
+            builder = builder.notice(duration(notice));
+        }
+        if let Some(at_most) = request.at_most {
+            builder = builder.at_most(at_most);
+        }
+        let Process { runtime, log, .. } = Process::current()?;
+        let _entered = runtime.enter();
+        let shards = builder.start().map_err(to_python)?;
+        let mut check = JoinSet::new();
+        check.spawn(Arc::clone(&shared.servers).check(move |warning| log.push(warning)));
+        let worker = Worker { shards, shared, granted: Mutex::default(), check: check.into() };
+        Ok(Self(Local::new(Arc::new(worker))))
+    }
+}
+
+#[pymethods]
+impl Shards {
+    /// The result is whether a shard was granted in time. Then [`Self::take`] returns it.
+    fn wait_grant(&self, seconds: f64) -> PyResult<Call> {
+        let worker = Arc::clone(self.0.get()?);
+        logging_call(async move {
+            let Ok(next) = timeout(duration(seconds), worker.shards.next()).await else {
+                return Ok(false);
+            };
+            worker.granted.lock().push(next?.ok_or(Error::Closed)?);
+            Ok(true)
+        })
+    }
+
+    /// `None` if the worker has begun to leave.
+    fn take(&self) -> Option<(Shard, Lease)> {
+        let worker = self.0.own()?;
+        let shard = worker.granted.lock().pop()?;
+        let lease = Lease::of_shard(&shard, Arc::clone(&worker.shared));
+        Some((Shard { number: shard.number(), running: Local::new(Some(shard).into()) }, lease))
+    }
+
+    /// Begins to leave now. The call waits for the work and for the releases.
+    fn leave(&self) -> PyResult<Call> {
+        let worker = Arc::clone(self.0.get()?);
+        drop(worker.shards.leave());
+        for unused in worker.granted.lock().drain(..) {
+            // An end before the notice would count as a failure.
+            Process::current()?.runtime.spawn(async move {
+                unused.notice().await;
+                unused.finish();
+            });
+        }
+        worker.check.lock().abort_all();
+        logging_call(async move { worker.shards.leave().await })
+    }
+}
+
+/// A call that also delivers the warnings of all workers in this process.
+fn logging_call<T>(
+    future: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> PyResult<Call>
+where
+    T: for<'py> IntoPyObject<'py> + Send + 'static,
+{
+    let (log, warnings) = (Process::current()?.log, Warnings::default());
+    Ok(Call::with_warnings(Arc::clone(&warnings), async move {
+        let result = tokio::select! {
+            result = future => result,
+            never = log.forward(&warnings) => match never {},
+        };
+        log.move_to(&warnings);
+        result.map_err(Failure::from)
+    }))
+}
+
+#[pyclass(frozen)]
+pub(crate) struct Shard {
+    #[pyo3(get)]
+    number: u32,
+    running: Local<Mutex<Option<library::Shard>>>,
+}
+
+impl Shard {
+    fn take(&self) -> Option<library::Shard> {
+        self.running.own()?.lock().take()
+    }
+}
+
+#[pymethods]
+impl Shard {
+    /// Reports that the work has returned.
+    fn finish(&self) {
+        if let Some(shard) = self.take() {
+            shard.finish();
+        }
+    }
+
+    /// Reports that the work has failed, unless it has finished.
+    fn close(&self) {
+        drop(self.take());
+    }
+}
+
+/// The exit of the interpreter must not end the lease, because the work may still run in C code.
+impl Drop for Shard {
+    fn drop(&mut self) {
+        if is_exiting() {
+            mem::forget(self.take());
+        }
+    }
+}

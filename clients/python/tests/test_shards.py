@@ -1,0 +1,90 @@
+"""The parts of `run_shards` that only Python has. `tests/conformance` tests how the workers share the shards."""
+
+import asyncio
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+from leasehold_client import AsyncClient, Error, Store
+from testkit import wait_for
+
+# After notice, the work waits for the file "save".
+WORKERS = {
+    "threads": """
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        def work(shard):
+            print("started")
+            shard.wait_notice()
+            print("notice")
+            while not os.path.exists("save"):
+                time.sleep(0.01)
+            Store().fenced(shard.lease).put("state", "saved")
+        run = lambda: Client().run_shards(resource, 1, work, worker="a", ttl=60, lock_delay=60)
+        raises(KeyboardInterrupt, run)
+    """,
+    "tasks": """
+        import asyncio
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        async def work(shard):
+            print("started")
+            await shard.wait_notice()
+            print("notice")
+            while not os.path.exists("save"):
+                await asyncio.sleep(0.01)
+            await AsyncStore().fenced(shard.lease).put("state", "saved")
+        run = AsyncClient().run_shards(resource, 1, work, worker="a", ttl=60, lock_delay=60)
+        raises(KeyboardInterrupt, lambda: asyncio.run(run))
+    """,
+}
+
+
+def interrupt(worker):
+    worker.expect("started")
+    worker.send_signal(signal.SIGINT)
+    worker.expect("notice")
+
+
+@pytest.mark.parametrize("kind", WORKERS)
+def test_ctrl_c_lets_the_work_save_and_releases_its_shard(client, folder, resource, start, kind):
+    interrupt(worker := start(WORKERS[kind]))
+    (folder / "save").touch()
+    assert worker.finish().split() == ["started", "notice"]
+    with client.acquire(resource, slots=1) as lease:
+        assert Store().fenced(lease).get("state") == b"saved"
+
+
+def test_a_second_ctrl_c_exits_without_a_release(client, resource, start):
+    interrupt(worker := start(WORKERS["threads"]))
+    worker.send_signal(signal.SIGINT)
+    worker.finish()
+    [owner] = client.get(f"{resource}#0")
+    assert (owner.name, owner.slot) == ("a", 0) and next(client.observe(f"{resource}#0")) == owner
+
+
+def test_the_log_has_the_traceback_of_failed_work_and_the_warning_of_the_worker(caplog, client, resource):
+    with ThreadPoolExecutor() as threads, client:
+        worker = threads.submit(client.run_shards, resource, 1, lambda shard: 1 / 0, worker="a")
+        wait_for(lambda: len(caplog.records) >= 2, "two log records")
+    failure, warning, *_ = caplog.records
+    assert failure.name == warning.name == "leasehold_client" and failure.exc_info[0] is ZeroDivisionError
+    assert warning.levelname == "WARNING" and resource in warning.message
+    assert isinstance(worker.exception(), Error) and worker.exception().reason == "CLOSED"
+
+
+def test_a_worker_leaves_if_a_thread_cannot_start(client, monkeypatch, resource):
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    with pytest.raises(RuntimeError, match="new thread"):
+        client.run_shards(resource, 20, print, worker="a", lock_delay=60)
+    assert not client.list(resource)
+
+
+def test_work_of_the_wrong_kind_is_refused(client, resource):
+    with pytest.raises(TypeError, match="use AsyncClient.run_shards"):
+        client.run_shards(resource, 1, partial(asyncio.sleep, 0), worker="a")
+    with pytest.raises(TypeError, match="use Client.run_shards"):
+        asyncio.run(AsyncClient().run_shards(resource, 1, print, worker="a"))
