@@ -16,6 +16,7 @@ from testkit import Failure
 # Seconds to wait for a state. A claim that waits and is never cancelled lives for longer, namely 30 s.
 PATIENCE = 20
 BEARER_TOKEN = "a-token-for-the-tests"
+# A worker has the four permissions that the group "orders" needs. It lacks one for each of the groups "a" to "d".
 ACCESS = f"""
 [[rule]]
 principals = ["cn:operator"]
@@ -25,6 +26,14 @@ may = ["admin", "force", "inspect", "hold"]
 principals = ["cn:worker", "bearer:ci"]
 resources = ["allowed/"]
 may = ["hold"]
+[[rule]]
+principals = ["cn:worker"]
+resources = ["orders", "orders/workers/", "a/workers/", "b", "c", "c/workers/", "d", "d/workers/"]
+may = ["hold"]
+[[rule]]
+principals = ["cn:worker"]
+resources = ["orders", "orders/workers/", "a", "a/workers/", "b", "b/workers/", "c/workers/", "d"]
+may = ["inspect"]
 [[bearer]]
 name = "ci"
 sha256 = "{hashlib.sha256(BEARER_TOKEN.encode()).hexdigest()}"
@@ -43,12 +52,14 @@ def wait_for(condition, description, timeout=PATIENCE):
 class Cluster:
     """Nodes that tell clients the addresses of their relays. `nodes` and `relays` begin with the first leader."""
 
-    def __init__(self, stack, folder, binary, size=1, is_secure=False, settings=""):
+    def __init__(self, stack, folder, binary, size=1, is_secure=False, settings="", has_store=False):
         folder.mkdir()
         self.binary, self.certs, self.tls, self.options = binary, folder / "certs", None, []
         settings = (self._secure(folder) if is_secure else "") + TIMING + settings
         pairs = [self._start_node(stack, folder, f"node-{number}", settings) for number in range(size)]
         self.addresses = [node.address for node, _ in pairs]
+        self.store = self._start_store(stack, folder) if has_store else None
+        self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
         self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
         leader = wait_for(self.leader, "a leader", testkit.TIMEOUT)
@@ -75,6 +86,13 @@ class Cluster:
         relay.target = node.address
         stack.callback(node.start(self.binary).process.kill)
         return node, relay
+
+    def _start_store(self, stack, folder):
+        """Returns the address of a new store, which has no relay."""
+        with _ports:
+            store = testkit.Daemon(folder, "store", "store", "")
+        stack.callback(store.start(self.binary).process.kill)
+        return store.address
 
     def run(self, *arguments):
         """Runs the command `leasehold`."""
@@ -112,11 +130,11 @@ class Cluster:
             return json.load(connection.getresponse())
         return {"code": "unavailable"}
 
-    def acquire(self, resource, wait=0, refusals=()):
-        """Claims the resource for an hour. Returns the lease, or None after one of the `refusals`."""
+    def acquire(self, resource, wait=0, refusals=(), ttl=3600, **fields):
+        """Claims the resource, with durations in seconds. Returns the lease, or None after one of the `refusals`."""
         request_id = base64.b64encode(os.urandom(16)).decode()
-        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl="3600s", wait=f"{wait}s",
-                           holder="the-rival")
+        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl=f"{ttl}s",
+                           wait=f"{wait}s", holder="the-rival", **fields)
         return answer.get("lease")
 
     def release(self, lease):

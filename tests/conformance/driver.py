@@ -30,12 +30,30 @@ def expect(is_true, complaint):
         raise Failure(complaint)
 
 
+class Work:
+    """The work on one shard under one token. Its times say when the runner has read the events."""
+
+    def __init__(self, event):
+        self.shard, self.token = event["shard"], int(event["token"])
+        self.started_at, self.stopped_at = time.monotonic(), math.inf
+        self.values, self.has_saved, self.is_hanging = [], False, False
+
+    def record(self, event):
+        if event["event"] == "counted":
+            self.values.append(event["value"])
+            self.has_saved = event["last"]
+        elif event["event"] == "stopping":
+            self.is_hanging = True
+        else:
+            self.stopped_at = time.monotonic()
+
+
 class Request:
-    """A request to a driver. `sent_at` is from before it was sent."""
+    """A request to a driver. `sent_at` is from before it was sent. For `shards`, `work` has each `Work` by token."""
 
     def __init__(self, driver, fields):
         self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
-        self.id, self.answer, self.is_over = fields["id"], None, threading.Event()
+        self.id, self.answer, self.is_over, self.work = fields["id"], None, threading.Event(), {}
 
     def wait(self, timeout=PATIENCE):
         """Returns the answer, which may be an error."""
@@ -143,6 +161,10 @@ class Driver:
             self.outages.add(message["of"])
         elif message.get("event") == "leader":
             self.leaders.append((int(message["token"] or 0), message["note"]))
+        elif message.get("event") == "started":
+            self.open[message["of"]].work[message["token"]] = Work(message)
+        elif message.get("event") in ("counted", "stopping", "stopped"):
+            self.open[message["of"]].work[message["token"]].record(message)
         else:
             request = self.open.pop(message["id"])
             request.answer = message

@@ -44,6 +44,8 @@ class Relay:
         self.withheld = 0
         # Gets the connection and the bytes of each request, before they pass.
         self.on_request = lambda connection, data: None
+        # Says whether a connection is in a partition, and so delivers nothing.
+        self.is_cut = lambda connection: False
         threading.Thread(target=self._accept, daemon=True).start()
 
     def hold(self, *kinds):
@@ -62,14 +64,15 @@ class Relay:
     def _accept(self):
         with self.listener, suppress(OSError):
             while True:
-                self.connections.append(Connection(self, self.listener.accept()[0]))
+                self.connections.append(Connection(self, *self.listener.accept()))
 
 
 class Connection:
     """One client's connection through a relay. `recording` has all bytes that the client has sent."""
 
-    def __init__(self, relay, client):
+    def __init__(self, relay, client, address):
         self.relay, self.recording, self.is_reset = relay, bytearray(), False
+        self.ports = (address[1], client.getsockname()[1])
         threading.Thread(target=self._serve, args=[client], daemon=True).start()
 
     def reset(self):
@@ -121,6 +124,8 @@ class Direction:
 
     def deliver(self):
         """Sends what is neither held nor delayed. Returns false after the end of the stream."""
+        if self.relay.is_cut(self.connection):
+            return True
         held, now, pieces, rest = self.relay.held, time.monotonic(), [], []
         for piece in self.queue:
             (pieces if piece.kind not in held and piece.due <= now else rest).append(piece)

@@ -1,5 +1,6 @@
 """What a scenario works with: a cluster, its relays, drivers, and the rival with its oracle."""
 
+import itertools
 import random
 import threading
 import time
@@ -81,17 +82,26 @@ class World:
         folder.mkdir()
         self.stack, self.folder, self.binary, self.command = stack, folder, binary, command
         self.cluster, self.drivers, self.leases = self.start_cluster("cluster", **cluster), [], []
-        self.rival = Rival(self.cluster, self.leases)
+        self.rival, self.groups, self.driver_numbers = Rival(self.cluster, self.leases), [], itertools.count()
 
     def start_cluster(self, name, **options):
         return Cluster(self.stack, self.folder / name, self.binary, **options)
 
-    def start_driver(self, **variables):
+    def start_driver(self, command=None, **variables):
         """`variables` are named without LEASEHOLD_. The driver has not connected yet."""
         variables.setdefault("ENDPOINTS", ",".join(relay.address for relay in self.cluster.relays))
-        driver = Driver(self.stack, self.folder, f"driver-{len(self.drivers)}", self.command, variables, self.leases)
+        if self.cluster.store:
+            variables["STORE"] = self.cluster.store
+        name = f"driver-{next(self.driver_numbers)}"
+        driver = Driver(self.stack, self.folder, name, command or self.command, variables, self.leases)
         self.drivers.append(driver)
         return driver
+
+    def end_drivers(self):
+        for driver in self.drivers:
+            driver.process.stdin.close()
+        for driver in self.drivers:
+            driver.wait_for_exit()
 
     def connected_driver(self):
         """A driver that has had quick answers, and whose next request needs no handshake."""
@@ -153,6 +163,11 @@ class World:
 
     def wait_for_count(self, resource, field, count):
         wait_for(lambda: self.cluster.count(resource, field) == count, f"{field} = {count} on {resource!r}")
+
+    def wait_for_ttl(self, ttl):
+        """Waits until the cluster has expired each lease with this ttl that gets no more renewals."""
+        self.cluster.acquire("timer", ttl=ttl / 1000)
+        wait_for(lambda: not self.cluster.token("timer"), "the expiry of a lease", PATIENCE + ttl / 1000)
 
     def stays_held(self, duration, *leases):
         """Checks the leases for `duration` and at least once. Returns the most time that was left."""

@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_client::{AcquireBuilder, Client, ClientConfig, Error, LeaseGuard, LeaseSet};
+use leasehold_client::{
+    AcquireBuilder, Client, ClientConfig, Error, LeaseGuard, LeaseSet, Shard, StoreClient,
+};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -22,7 +24,7 @@ impl Clock for SuspendedClock {
     }
 }
 
-/// One `acquire` request, and its lease.
+/// One `acquire` or `shards` request, and its lease.
 #[derive(Default)]
 struct Claim {
     cancel: Notify,
@@ -64,6 +66,7 @@ impl Driver {
             "cancel" => claim.cancel.notify_one(),
             op @ ("release" | "abandon") => guard().end(op == "release").await?,
             "set_note" => guard().set_note(text(&request["note"])).await?,
+            "shards" => self.run_shards(request, claim).await?,
             "observe" => self.observe(request),
             "suspend" => *self.clock.0.lock() += duration(&request["duration"]),
             "close" => self.client.close().await?,
@@ -94,6 +97,33 @@ impl Driver {
         Ok(answer)
     }
 
+    async fn run_shards(&self, request: &Value, claim: &Claim) -> Result<(), Error> {
+        let (group, worker) = (text(&request["resource"]), text(&request["worker"]));
+        let mut builder = self.client.shards(group, number(&request["slots"]), worker);
+        for (name, value) in request.as_object().into_iter().flatten() {
+            builder = match name.as_str() {
+                "ttl" => builder.ttl(duration(value)),
+                "notice" => builder.notice(duration(value)),
+                "lock_delay" => builder.lock_delay(duration(value)),
+                "note" => builder.note(text(value)),
+                "at_most" => builder.at_most(number(value)),
+                _ => builder,
+            };
+        }
+        let store = (request["work"] == "count").then(StoreClient::from_env).transpose()?;
+        let shards = builder.start()?;
+        loop {
+            tokio::select! {
+                shard = shards.next() => {
+                    let Some(shard) = shard? else { return Ok(()) };
+                    tokio::spawn(work(shard, request.clone(), store.clone()));
+                }
+                // The call begins to leave, and `next` reports the end.
+                () = claim.cancel.notified() => drop(shards.leave()),
+            }
+        }
+    }
+
     fn observe(&self, request: &Value) {
         let mut observer = self.client.observe(text(&request["resource"]));
         let of = request["id"].clone();
@@ -118,6 +148,54 @@ impl Driver {
     }
 }
 
+async fn work(shard: Shard, request: Value, store: Option<StoreClient>) {
+    let emit = |mut event: Value| {
+        event["of"] = request["id"].clone();
+        event["shard"] = shard.number().into();
+        event["token"] = shard.token().to_string().into();
+        println!("{event}");
+    };
+    emit(json!({"event": "started"}));
+    let has_succeeded = match (text(&request["work"]), store) {
+        ("count", Some(store)) => count(&shard, &store, emit).await.is_ok(),
+        ("hold", _) => {
+            shard.notice().await;
+            true
+        }
+        ("hang", _) => {
+            shard.notice().await;
+            emit(json!({"event": "stopping"}));
+            shard.lost().await;
+            true
+        }
+        (kind, _) => kind == "return",
+    };
+    emit(json!({"event": "stopped"}));
+    if has_succeeded {
+        shard.finish();
+    }
+}
+
+async fn count(shard: &Shard, store: &StoreClient, emit: impl Fn(Value)) -> Result<(), Error> {
+    let data = store.fenced(shard);
+    loop {
+        let is_last = shard.should_stop();
+        let before: u64 = data.get("counter").await?.map_or(0, |entry| {
+            String::from_utf8_lossy(&entry.value).parse().expect("only drivers write the counter")
+        });
+        data.put("counter", (before + 1).to_string()).await?;
+        emit(json!({"event": "counted", "value": before + 1, "last": is_last}));
+        if is_last {
+            return Ok(());
+        }
+        let _ = tokio::time::timeout(Duration::from_millis(500), shard.notice()).await;
+    }
+}
+
+fn number(field: &Value) -> u32 {
+    field.as_u64().unwrap_or_default() as u32
+}
+
 fn text(field: &Value) -> &str {
     field.as_str().unwrap_or_default()
 }
@@ -138,7 +216,7 @@ fn with_options<T>(mut acquire: AcquireBuilder<T>, request: &Value) -> AcquireBu
             "hold_at_least" => acquire.hold_at_least(duration(value)),
             "note" => acquire.note(text(value)),
             "shared" => acquire.shared(),
-            "slots" => acquire.slots(value.as_u64().unwrap_or_default() as u32),
+            "slots" => acquire.slots(number(value)),
             _ => acquire,
         };
     }
@@ -147,6 +225,7 @@ fn with_options<T>(mut acquire: AcquireBuilder<T>, request: &Value) -> AcquireBu
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let clock = Arc::<SuspendedClock>::default();
     let client = Client::new(ClientConfig { clock: clock.clone(), ..ClientConfig::from_env()? })?;
     let driver = Arc::new(Driver { client, clock });

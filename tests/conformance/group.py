@@ -1,0 +1,79 @@
+"""A group of workers that share shards, as the events of their drivers show it."""
+
+import math
+import signal
+
+from cluster import PATIENCE, wait_for
+from driver import HOUR, expect
+from testkit import Failure
+
+
+class Worker:
+    """One `shards` request. `resource` is the name of the worker's own lease."""
+
+    def __init__(self, world, request):
+        self.world, self.request, self.driver, self.name = world, request, request.driver, request.fields["worker"]
+        self.resource = f"{request.fields['resource']}/workers/{self.name}"
+
+    def work(self):
+        """All work that has started, oldest token first."""
+        return sorted(self.request.work.copy().values(), key=lambda work: work.token)
+
+    def running(self):
+        return [work for work in self.work() if work.stopped_at == math.inf]
+
+    def leave(self):
+        """Returns the request, which gets its answer when the worker has left."""
+        self.driver.send("cancel", of=self.request.id).succeeds()
+        return self.request
+
+    def kill(self):
+        self.driver.signal(signal.SIGKILL)
+        self.driver.process.wait()
+        self.world.drivers.remove(self.driver)
+
+    def wait_for_warning(self, words):
+        wait_for(lambda: words in self.driver.process.output(), f"a warning with {words!r}")
+
+
+class Group:
+    """`options` are the default fields of each worker's request. `workers` includes those that have ended."""
+
+    def __init__(self, world, name, count, **options):
+        self.world, self.workers = world, []
+        self.fields = {"resource": name, "slots": count, "ttl": HOUR, "work": "hold"} | options
+        world.groups.append(self)
+
+    def start(self, driver, name, **options):
+        self.workers.append(Worker(self.world, driver.send("shards", worker=name, **self.fields | options)))
+        return self.workers[-1]
+
+    def work(self):
+        """All work that has started, oldest token first."""
+        return sorted((work for worker in self.workers for work in worker.work()), key=lambda work: work.token)
+
+    def wait_for_shares(self, shares, timeout=PATIENCE):
+        """Waits until each of these workers runs its number of shards, and no two of them run the same shard."""
+        def is_reached():
+            for worker in shares:
+                expect(not worker.request.is_over.is_set(), f"{worker.name} has ended with {worker.request.answer}")
+            shards = [[work.shard for work in worker.running()] for worker in shares]
+            return list(map(len, shards)) == list(shares.values()) and len(set().union(*shards)) == sum(shares.values())
+
+        try:
+            wait_for(is_reached, f"the shares {list(shares.values())}", timeout)
+        except Failure as failure:
+            raise Failure(f"{failure}; the workers run { {it.name: len(it.running()) for it in shares} }") from None
+
+    def expect_starts(self, count):
+        """Each move of a shard is one more start."""
+        expect(len(self.work()) == count, f"work has started {len(self.work())} times, instead of {count}")
+
+    def judge(self):
+        """The oracle: each shard's counter grows in the order of the tokens, so no value is acknowledged twice."""
+        latest = {}
+        for work in self.work():
+            for value in work.values:
+                expect(value > latest.get(work.shard, 0),
+                       f"COUNTED TWICE: shard {work.shard} got {value} after {latest.get(work.shard)}")
+                latest[work.shard] = value
