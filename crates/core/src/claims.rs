@@ -10,14 +10,14 @@ use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
 use hashbrown::HashMap;
-use hashbrown::hash_map::{Entry, EntryRef};
+use hashbrown::hash_map::Entry;
 use leasehold_types::{
     Caller, FencingToken, LeaseKind, LeaseTime, PrincipalName, RequestId, ResourceName, Revision,
     WaitLimit,
 };
 
 use crate::claim::{Claim, Phase};
-use crate::index::{ClaimSlab, Deadlines, Handle, Index, Names};
+use crate::index::{ClaimSlab, Handle, Index, Map, Names};
 use crate::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
@@ -27,8 +27,8 @@ pub(crate) struct Claims {
     /// Shared leases have their token in common. It leads to the oldest of them.
     pub(crate) by_token: Index<FencingToken>,
     /// The live claims by due time, then by age: the order in which they end by themselves.
-    pub(crate) deadlines: Deadlines,
-    pub(crate) by_resource: HashMap<ResourceName, Resource>,
+    pub(crate) deadlines: BTreeMap<(LeaseTime, Revision), Handle>,
+    pub(crate) by_resource: Map<ResourceName, Resource>,
     pub(crate) names: Names,
     /// The lock-delays by token and age, so that a forced release need not search for them.
     pub(crate) lock_delays: BTreeMap<(FencingToken, Revision), Handle>,
@@ -105,11 +105,11 @@ impl Claims {
         start: Bound<&str>,
     ) -> impl Iterator<Item = (&ResourceName, &Resource)> {
         let names = self.names.from(start);
-        names.filter_map(|name| Some((name, self.by_resource.get(name)?)))
+        names.filter_map(|name| Some((name, self.by_resource.get(name.as_str())?)))
     }
 
     pub(crate) fn first_due(&self) -> Option<(LeaseTime, Handle)> {
-        self.deadlines.first()
+        self.deadlines.first_key_value().map(|((due, _), handle)| (*due, *handle))
     }
 
     /// Whether a new claim of this kind can be a lease beside those that the resource has.
@@ -129,7 +129,7 @@ impl Claims {
         if claim.slot().is_some() != (claim.kind().is_slot() && !is_waiting) {
             return false;
         }
-        let Some(resource) = self.by_resource.get(&claim.resource) else { return true };
+        let Some(resource) = self.resource(claim.resource.as_str()) else { return true };
         let same_sort = self.has_slots(resource) == claim.kind().is_slot();
         same_sort
             && match (claim.kind(), claim.slot()) {
@@ -149,7 +149,7 @@ impl Claims {
 
     /// The first waiter, if it can be granted at `now` or is overdue.
     pub(crate) fn next_to_serve(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
-        let resource = self.by_resource.get(resource)?;
+        let resource = self.resource(resource.as_str())?;
         if resource.is_held_alone() {
             return None;
         }
@@ -160,25 +160,25 @@ impl Claims {
 
     /// The token that a new shared lease gets from those that are held.
     pub(crate) fn shared_token(&self, resource: &ResourceName) -> Option<FencingToken> {
-        self.get(self.by_resource.get(resource)?.lease?).token()
+        self.get(self.resource(resource.as_str())?.lease?).token()
     }
 
     pub(crate) fn lowest_free_slot(&self, resource: &ResourceName) -> u32 {
-        self.by_resource.get(resource).map_or(0, Resource::lowest_free_slot)
+        self.resource(resource.as_str()).map_or(0, Resource::lowest_free_slot)
     }
 
     /// Position of a waiting claim in its queue; 1 is next.
     pub(crate) fn place(&self, claim: &Claim) -> u64 {
-        let resource = self.by_resource.get(&claim.resource);
+        let resource = self.resource(claim.resource.as_str());
         let place = resource.and_then(|resource| resource.place(claim.age));
         place.expect("a waiting claim is in its resource's queue")
     }
 
     /// Adds a claim: as a lease of its resource, at the end of the queue, or in lock-delay.
     pub(crate) fn insert(&mut self, mut claim: Claim, principal: &PrincipalName) -> Handle {
-        let entry = self.by_resource.entry(claim.resource);
-        claim.resource = entry.key().clone();
-        if let Entry::Vacant(_) = entry {
+        let (name, resource) = self.by_resource.get_or_default(claim.resource);
+        claim.resource = name.clone();
+        if resource.is_idle() {
             self.names.insert(&claim.resource);
         }
         let new = || Account { principal: principal.clone(), ..Account::default() };
@@ -189,7 +189,6 @@ impl Claims {
         self.bytes += bytes;
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
         let handle = self.slab.insert(claim);
-        let resource = entry.or_default();
         let claim = self.slab.get(handle);
         resource.add(claim, handle);
         if let Some(token) = token
@@ -202,14 +201,14 @@ impl Claims {
         } else {
             self.by_request.insert(&self.slab, handle, &request);
         }
-        self.deadlines.push(due, age, handle);
+        self.deadlines.insert((due, age), handle);
         handle
     }
 
     #[inline(always)]
     pub(crate) fn remove(&mut self, handle: Handle) -> Removal {
         let claim = self.slab.remove(handle);
-        self.by_request.remove(handle, &claim.request);
+        self.by_request.remove(&self.slab, handle, &claim.request);
         if let Some(token) = claim.lock_delay_token() {
             self.lock_delays.remove(&(token, claim.age));
         }
@@ -222,14 +221,12 @@ impl Claims {
                 account.remove();
             }
         }
-        self.deadlines.settle(&self.slab);
-        let EntryRef::Occupied(mut entry) = self.by_resource.entry_ref(&claim.resource) else {
-            unreachable!("a resource with live claims is indexed")
-        };
-        let resource = entry.get_mut();
+        self.deadlines.remove(&(claim.due(), claim.age));
+        let resource = self.by_resource.get_mut(claim.resource.as_str());
+        let resource = resource.expect("a resource with live claims is indexed");
         resource.remove(&claim, handle);
         if let Some(token) = claim.token() {
-            self.by_token.remove(handle, &token);
+            self.by_token.remove(&self.slab, handle, &token);
             if claim.kind() == LeaseKind::Shared
                 && let Some(next) = resource.lease
                 && self.by_token.find(&self.slab, &token).is_none()
@@ -239,7 +236,7 @@ impl Claims {
         }
         let may_let_in = resource.waiting() > 0 && !resource.is_held_alone();
         if resource.is_idle() {
-            entry.remove();
+            self.by_resource.remove(claim.resource.as_str());
             self.names.remove(&claim.resource);
         }
         Removal { claim, may_let_in }
@@ -255,7 +252,7 @@ impl Claims {
             }
         });
         let claim = self.slab.get(handle);
-        let resource = self.by_resource.get_mut(&claim.resource);
+        let resource = self.by_resource.get_mut(claim.resource.as_str());
         let resource = resource.expect("a resource with live claims is indexed");
         resource.leave(claim.age, claim.caller);
         resource.add(claim, handle);
@@ -294,6 +291,9 @@ impl Claims {
         let before = claim.due();
         change(claim);
         debug_assert!(before <= claim.due(), "a claim's due time only moves on");
-        self.deadlines.settle(&self.slab);
+        if claim.due() != before {
+            self.deadlines.remove(&(before, claim.age));
+            self.deadlines.insert((claim.due(), claim.age), handle);
+        }
     }
 }

@@ -95,14 +95,17 @@ impl LeaseState {
             && claims.by_token.len() == by_token.sum::<usize>()
             && claims.len() == resources().map(|one| one.taken() + one.waiting()).sum::<usize>()
             && claims.iter().all(|(handle, claim)| self.is_found(handle, claim))
-            && claims.deadlines.mirror(&claims.slab)
+            && claims.deadlines.len() == claims.len()
             && claims.lock_delays.len() + claims.by_request.len() == claims.len()
             && claims.by_caller.len() == used.len()
             && used.iter().all(|(caller, used)| claims.used_by(*caller) == *used)
             && claims.bytes == used.values().map(|(_, bytes)| bytes).sum::<u64>()
             && claims.by_resource.iter().all(|(name, resource)| self.mirrors(name, resource))
             && claims.names.len() == claims.by_resource.len()
-            && claims.names.from(Bound::Unbounded).all(|name| claims.by_resource.contains_key(name))
+            && claims
+                .names
+                .from(Bound::Unbounded)
+                .all(|name| claims.resource(name.as_str()).is_some())
     }
 
     fn is_found(&self, handle: Handle, claim: &Claim) -> bool {
@@ -115,7 +118,9 @@ impl LeaseState {
                 })
         };
         let by_request = self.claims.with_request(&claim.request) == Some(handle);
-        by_request != claim.is_in_lock_delay() && claim.token().is_none_or(by_token)
+        by_request != claim.is_in_lock_delay()
+            && claim.token().is_none_or(by_token)
+            && self.claims.deadlines.get(&(claim.due(), claim.age)) == Some(&handle)
     }
 
     fn mirrors(&self, name: &ResourceName, resource: &Resource) -> bool {
@@ -201,7 +206,7 @@ impl LeaseState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{Deadlines, Handle, Names};
+    use crate::index::{Handle, Names};
     use crate::memory::{EndedId, Memory};
     use crate::{Acquire, Command, Settings};
     use alloc::vec;
@@ -339,28 +344,28 @@ mod tests {
             }),
             (I3, "an id that is not indexed", |state| {
                 let handle = handle(state, 4);
-                state.claims.by_request.remove(handle, &id(4));
+                state.claims.by_request.remove(&state.claims.slab, handle, &id(4));
             }),
             (I3, "an id that names another claim", |state| {
                 let (own, other) = (handle(state, 4), handle(state, 1));
-                state.claims.by_request.remove(own, &id(4));
+                state.claims.by_request.remove(&state.claims.slab, own, &id(4));
                 state.claims.by_request.insert(&state.claims.slab, other, &id(4));
             }),
             (I3, "a token that is not indexed", |state| {
                 let (handle, token) = (handle(state, 4), token(state, 4));
-                state.claims.by_token.remove(handle, &token);
+                state.claims.by_token.remove(&state.claims.slab, handle, &token);
             }),
             (I3, "a token that names another claim", |state| {
                 let (own, other, token) = (handle(state, 4), handle(state, 1), token(state, 4));
-                state.claims.by_token.remove(own, &token);
+                state.claims.by_token.remove(&state.claims.slab, own, &token);
                 state.claims.by_token.insert(&state.claims.slab, other, &token);
             }),
             (I3, "deadlines that are not indexed", |state| {
-                state.claims.deadlines = Deadlines::default();
+                state.claims.deadlines.clear();
             }),
             (I3, "a deadline that is indexed twice", |state| {
                 let (handle, age) = (handle(state, 4), age(state, 4));
-                state.claims.deadlines.push(LeaseTime(10_200), age, handle);
+                state.claims.deadlines.insert((LeaseTime(10_201), age), handle);
             }),
             (I3, "a deadline that is indexed too late", |state| {
                 claim(state, 4).deadline = LeaseTime(10_199);

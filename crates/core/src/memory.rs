@@ -20,7 +20,7 @@ use leasehold_types::{Caller, ConnectionTag, EndReason, LeaseTime, RequestId};
 
 use crate::index::{Handle, Index, Key, Ranking, Slab};
 
-type Ids = Slab<Link, 128>;
+type Ids = Slab<Link>;
 
 /// A request id whose claim has ended, or that was cancelled before its `Acquire` arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,7 +231,7 @@ impl Memory {
         let List { oldest: handle, youngest, rank: old } = *list.get();
         let rank = Rank { len: old.len - 1, ..old };
         let Link { id, before, after, after_in_list } = self.ids.remove(handle);
-        self.by_request.remove(handle, &id.request);
+        self.by_request.remove(&self.ids, handle, &id.request);
         match before {
             Some(before) => self.ids.get_mut(before).after = after,
             None => self.oldest = after,
@@ -276,7 +276,7 @@ mod tests {
         /// Breaks the index.
         pub(crate) fn lose_an_id(&mut self, request: &RequestId) {
             let handle = self.by_request.find(&self.ids, request).expect("it is remembered");
-            self.by_request.remove(handle, request);
+            self.by_request.remove(&self.ids, handle, request);
         }
 
         /// Breaks the list of a share.

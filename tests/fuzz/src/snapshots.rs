@@ -17,7 +17,9 @@ pub fn check(bytes: &[u8]) {
 }
 
 fn state(body: &[u8]) {
+    let checked = LeaseState::check_snapshot(body);
     let Ok(mut state) = LeaseState::restore(body) else { return };
+    checked.expect("a snapshot that can be restored passes the check");
     assert_eq!(state.snapshot(), body);
     in_a_document(&state);
     for _ in 0..3 {

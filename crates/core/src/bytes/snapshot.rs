@@ -5,6 +5,7 @@
 //! restart changes. Indexes and queues are not written, because they follow from the claims.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use leasehold_types::{Caller, LeaseKind, PrincipalName};
@@ -47,9 +48,11 @@ impl FrozenState {
         let mut writer = Writer::after(head, Document::Snapshot, self.version);
         writer.field(&self.settings);
         writer.field(&self.counters);
-        let mut claims: Vec<&Claim> = self.claims.iter().map(|(_, claim)| claim).collect();
-        claims.sort_unstable_by_key(|claim| claim.age);
-        writer.list(claims.into_iter(), |writer, claim| claim.write(writer));
+        // The ages are copied, because each comparison would otherwise miss the cache.
+        let mut claims = Vec::with_capacity(self.claims.len());
+        claims.extend(self.claims.iter().map(|(_, claim)| (claim.age, claim)));
+        claims.sort_unstable_by_key(|(age, _)| *age);
+        writer.list(claims.into_iter(), |writer, (_, claim)| claim.write(writer));
         let mut principals: Vec<_> = self.principals.iter().collect();
         principals.sort_unstable_by_key(|(caller, _)| caller);
         principals.iter().for_each(|(_, name)| writer.field(name));
@@ -78,6 +81,25 @@ impl LeaseState {
     /// The snapshot's bytes: the same on every node that applied the same log entries (I5).
     pub fn snapshot(&self) -> Vec<u8> {
         self.freeze().encode()
+    }
+
+    /// Checks that every field of a snapshot can be read, without building the state. Only
+    /// [`Self::restore`] checks the invariants.
+    pub fn check_snapshot(bytes: &[u8]) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(Document::Snapshot, bytes)?;
+        let _: (Settings, Counters) = (reader.field()?, reader.field()?);
+        let mut principals = BTreeSet::new();
+        for _ in 0..reader.length("claims", Claim::BYTES_MIN)? {
+            let Claim { caller, .. } = reader.field()?;
+            principals.extend(caller.is_principal().then_some(caller));
+        }
+        for _ in principals {
+            let _: PrincipalName = reader.field()?;
+        }
+        for _ in 0..reader.length("ended ids", EndedId::BYTES_MIN)? {
+            let _: EndedId = reader.field()?;
+        }
+        reader.finish()
     }
 
     /// Reads a snapshot. The returned state behaves exactly like the one that the snapshot was

@@ -4,19 +4,16 @@
 //! Tables that also store the field would take 59 more bytes for each of a million leases (request
 //! id and token together). They would save no cache miss, because the claim is read next
 //! in any case.
-//!
-//! The disadvantage: when a table grows, it must read the field of every claim again. Three tables
-//! double their size when the 917,505th claim is added, which takes 0.2 s. With stored fields it
-//! would take 0.125 s.
 
 use core::hash::{BuildHasher, Hash};
 use core::marker::PhantomData;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::DefaultHashBuilder;
 use leasehold_types::{FencingToken, RequestId};
 
 use crate::claim::Claim;
 use crate::index::slab::{Handle, Slab};
+use crate::index::table::Table;
 
 /// A field by which an item is found. It is unique in the slab.
 pub(crate) trait Key<T>: Hash + Eq + Sized {
@@ -38,14 +35,14 @@ impl Key<Claim> for FencingToken {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Index<K> {
-    handles: HashTable<Handle>,
+    handles: Table<Handle>,
     hasher: DefaultHashBuilder,
     key: PhantomData<K>,
 }
 
 impl<K> Default for Index<K> {
     fn default() -> Self {
-        Self { handles: HashTable::new(), hasher: DefaultHashBuilder::default(), key: PhantomData }
+        Self { handles: Table::default(), hasher: DefaultHashBuilder::default(), key: PhantomData }
     }
 }
 
@@ -55,11 +52,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 
     #[inline]
-    pub(crate) fn find<T: Clone, const CHUNK: usize>(
-        &self,
-        slab: &Slab<T, CHUNK>,
-        key: &K,
-    ) -> Option<Handle>
+    pub(crate) fn find<T: Clone>(&self, slab: &Slab<T>, key: &K) -> Option<Handle>
     where
         K: Key<T>,
     {
@@ -69,28 +62,27 @@ impl<K: Hash + Eq> Index<K> {
 
     /// Adds an item that is in the slab and has this key.
     #[inline]
-    pub(crate) fn insert<T: Clone, const CHUNK: usize>(
-        &mut self,
-        slab: &Slab<T, CHUNK>,
-        handle: Handle,
-        key: &K,
-    ) where
+    pub(crate) fn insert<T: Clone>(&mut self, slab: &Slab<T>, handle: Handle, key: &K)
+    where
         K: Key<T>,
     {
-        let hash = self.hasher.hash_one(key);
-        self.handles.insert_unique(hash, handle, |handle| {
-            let key = K::of(slab.get(*handle)).expect("what is in an index has a key");
-            self.hasher.hash_one(key)
-        });
+        self.handles.insert(self.hasher.hash_one(key), handle, Self::hash_of(&self.hasher, slab));
     }
 
     /// Removes an item by its key. The item may already be gone from the slab.
     #[inline]
-    pub(crate) fn remove(&mut self, handle: Handle, key: &K) {
-        if let Ok(entry) =
-            self.handles.find_entry(self.hasher.hash_one(key), |other| *other == handle)
-        {
-            entry.remove();
-        }
+    pub(crate) fn remove<T: Clone>(&mut self, slab: &Slab<T>, handle: Handle, key: &K)
+    where
+        K: Key<T>,
+    {
+        let hash_of = Self::hash_of(&self.hasher, slab);
+        self.handles.remove(self.hasher.hash_one(key), |other| *other == handle, hash_of);
+    }
+
+    fn hash_of<T: Clone>(hasher: &DefaultHashBuilder, slab: &Slab<T>) -> impl Fn(&Handle) -> u64
+    where
+        K: Key<T>,
+    {
+        |handle| hasher.hash_one(K::of(slab.get(*handle)).expect("an indexed item has a key"))
     }
 }

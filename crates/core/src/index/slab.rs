@@ -2,16 +2,19 @@
 //!
 //! The slab is split into reference-counted chunks, so a snapshot of a million claims copies only
 //! some 60,000 pointers. After that, the first change in a chunk copies the chunk. So `apply` never
-//! waits for a snapshot, and a snapshot never sees a later change.
+//! waits for a snapshot, and a snapshot never sees a later change. An empty chunk is freed.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::array;
 use core::num::NonZeroU32;
 
 use crate::claim::Claim;
 
-pub(crate) type ClaimSlab = Slab<Claim, 16>;
+pub(crate) type ClaimSlab = Slab<Claim>;
+
+/// Items of one chunk. They are few, so that a copy takes microseconds, and one long lease keeps
+/// little memory in use.
+const CHUNK: usize = u16::BITS as usize;
 
 /// The index of an item in its slab. After the item is removed, another item can get the same
 /// index.
@@ -24,79 +27,117 @@ impl Handle {
         Self(number.expect("settings bound the number of items far below 2^32"))
     }
 
-    fn index(self) -> usize {
-        self.0.get() as usize - 1
+    /// The number of the item's chunk, and of its cell there.
+    fn position(self) -> (usize, usize) {
+        let index = self.0.get() as usize - 1;
+        (index / CHUNK, index % CHUNK)
     }
 }
 
-/// A slab in chunks of `CHUNK` items. After a snapshot, the first change in a chunk copies the
-/// chunk, which takes microseconds because `CHUNK` is small.
 #[derive(Clone, Debug)]
-pub(crate) struct Slab<T, const CHUNK: usize> {
-    chunks: Vec<Arc<[Option<T>; CHUNK]>>,
-    free: Vec<Handle>,
-    used: usize,
+pub(crate) struct Slab<T> {
+    chunks: Vec<Chunk<T>>,
+    /// The numbers of the chunks that are not full. The last one gets the next item.
+    with_room: Vec<u32>,
+    len: usize,
 }
 
-impl<T, const CHUNK: usize> Default for Slab<T, CHUNK> {
+#[derive(Clone, Debug)]
+struct Chunk<T> {
+    /// `None` if all cells are free.
+    cells: Option<Arc<[Option<T>; CHUNK]>>,
+    /// One bit for each cell with an item.
+    used: u16,
+}
+
+impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), free: Vec::new(), used: 0 }
+        Self { chunks: Vec::new(), with_room: Vec::new(), len: 0 }
     }
 }
 
-impl<T: Clone, const CHUNK: usize> Slab<T, CHUNK> {
+impl<T: Clone> Chunk<T> {
+    #[inline(always)]
+    fn cell(&mut self, at: usize) -> &mut Option<T> {
+        let cells = self.cells.get_or_insert_with(|| Arc::new([const { None }; CHUNK]));
+        &mut Arc::make_mut(cells)[at]
+    }
+}
+
+impl<T: Clone> Slab<T> {
     pub(crate) fn len(&self) -> usize {
-        self.used - self.free.len()
+        self.len
     }
 
     pub(crate) fn get(&self, handle: Handle) -> &T {
-        self.find(handle).expect("an index names live items only")
-    }
-
-    /// The item with this handle; `None` if the handle is free.
-    pub(crate) fn find(&self, handle: Handle) -> Option<&T> {
-        let index = handle.index();
-        self.chunks.get(index / CHUNK).and_then(|chunk| chunk[index % CHUNK].as_ref())
+        let (number, at) = handle.position();
+        let item = self.chunks[number].cells.as_ref().and_then(|cells| cells[at].as_ref());
+        item.expect("an index names live items only")
     }
 
     pub(crate) fn get_mut(&mut self, handle: Handle) -> &mut T {
-        self.cell(handle).as_mut().expect("an index names live items only")
+        let (number, at) = handle.position();
+        self.chunks[number].cell(at).as_mut().expect("an index names live items only")
     }
 
     pub(crate) fn insert(&mut self, item: T) -> Handle {
-        let handle = self.free.pop().unwrap_or_else(|| self.extend());
-        *self.cell(handle) = Some(item);
-        handle
+        let number = self.with_room.pop().unwrap_or_else(|| {
+            self.chunks.push(Chunk { cells: None, used: 0 });
+            self.chunks.len() as u32 - 1
+        });
+        let chunk = &mut self.chunks[number as usize];
+        let at = chunk.used.trailing_ones() as usize;
+        *chunk.cell(at) = Some(item);
+        chunk.used |= 1 << at;
+        if chunk.used != u16::MAX {
+            self.with_room.push(number);
+        }
+        self.len += 1;
+        Handle::new(number as usize * CHUNK + at)
     }
 
     pub(crate) fn remove(&mut self, handle: Handle) -> T {
-        let item = self.cell(handle).take().expect("an index names live items only");
-        self.free.push(handle);
+        let (number, at) = handle.position();
+        let chunk = &mut self.chunks[number];
+        let item = chunk.cell(at).take().expect("an index names live items only");
+        if chunk.used == u16::MAX {
+            self.with_room.push(number as u32);
+        }
+        chunk.used &= !(1 << at);
+        if chunk.used == 0 {
+            chunk.cells = None;
+        }
+        self.len -= 1;
         item
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        let cells = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        let numbered = cells.enumerate();
-        numbered.filter_map(|(index, cell)| cell.as_ref().map(|item| (Handle::new(index), item)))
+        self.chunks.iter().enumerate().flat_map(|(number, chunk)| {
+            let cells = chunk.cells.as_deref().into_iter().flatten().zip(number * CHUNK..);
+            cells.filter_map(|(cell, index)| Some((Handle::new(index), cell.as_ref()?)))
+        })
     }
 
     /// A copy-on-write snapshot of the items.
     pub(crate) fn freeze(&self) -> Self {
-        Self { chunks: self.chunks.clone(), free: Vec::new(), used: self.used }
+        Self { chunks: self.chunks.clone(), with_room: Vec::new(), len: self.len }
     }
+}
 
-    fn extend(&mut self) -> Handle {
-        if self.used == self.chunks.len() * CHUNK {
-            self.chunks.push(Arc::new(array::from_fn(|_| None)));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_chunks_are_freed_and_their_handles_are_used_again() {
+        let mut slab = Slab::default();
+        for _ in 0..3 {
+            let handles: Vec<_> = (0..10 * CHUNK).map(|number| slab.insert(number)).collect();
+            let frozen = slab.freeze();
+            assert!(handles.iter().map(|handle| slab.remove(*handle)).eq(0..10 * CHUNK));
+            assert!(handles.iter().map(|handle| *frozen.get(*handle)).eq(0..10 * CHUNK));
+            assert!(slab.chunks.iter().all(|chunk| chunk.cells.is_none()));
+            assert_eq!((slab.len(), slab.chunks.len()), (0, 10));
         }
-        self.used += 1;
-        Handle::new(self.used - 1)
-    }
-
-    #[inline(always)]
-    fn cell(&mut self, handle: Handle) -> &mut Option<T> {
-        let index = handle.index();
-        &mut Arc::make_mut(&mut self.chunks[index / CHUNK])[index % CHUNK]
     }
 }

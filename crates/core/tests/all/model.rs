@@ -274,6 +274,7 @@ impl Story {
         let snapshot = self.straight.snapshot();
         prop_assert_eq!(&frozen.encode(), &before, "a frozen state sees no later change");
         prop_assert_eq!(&self.restored.snapshot(), &snapshot, "I5");
+        LeaseState::check_snapshot(&snapshot).expect("a snapshot can be read");
         self.restored = LeaseState::restore(&snapshot).expect("a snapshot can be restored");
         prop_assert_eq!(&self.restored.snapshot(), &snapshot);
         prop_assert_eq!(

@@ -44,6 +44,7 @@ fn a_request_id_is_repeated_only_by_its_principal_but_from_any_address() {
 
 fn restored_after(mut state: LeaseState, commands: &[Command]) -> LeaseState {
     state.apply(LeaseTime(0), commands);
+    LeaseState::check_snapshot(&state.snapshot()).unwrap();
     LeaseState::restore(&state.snapshot()).unwrap()
 }
 
