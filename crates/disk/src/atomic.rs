@@ -11,12 +11,14 @@
 //! 32  payload
 //! ```
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::iter;
 
 use crate::bytes_le::{has_preamble, put, put_preamble, u32_at, u64_at};
 use crate::damage::{Damage, OpenError};
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile};
 use crate::error::{DiskFault, could_not};
+use crate::window::{PIECE_BYTES, Window};
 
 const MAGIC: &[u8; 8] = b"lhwhole\0";
 const VERSION: u32 = 1;
@@ -30,28 +32,76 @@ pub(crate) const TEMPORARY_SUFFIX: &str = ".new";
 /// # Errors
 /// [`DiskFault`]. It is then unknown whether the file has the old payload or the new one.
 pub fn replace_atomically(disk: &dyn Disk, name: &str, payload: &[u8]) -> Result<(), DiskFault> {
-    let mut header = [0; HEADER_BYTES];
-    put_preamble(&mut header, MAGIC, VERSION);
-    put(&mut header, 16, &(payload.len() as u64).to_le_bytes());
-    put(&mut header, 24, &crc32c::crc32c(payload).to_le_bytes());
-    let checksum = header_checksum(name, &header);
-    put(&mut header, 28, &checksum.to_le_bytes());
-    create_atomically(disk, name, 0, &[(HEADER_BYTES as u64, payload), (0, &header)])
+    replace_pieces(disk, name, iter::once(payload))
 }
 
-/// Creates a file of at least `len` bytes, with each of the `pieces` at its offset. The file gets
-/// its name only when all of it is durable.
+/// Like [`replace_atomically`], for a list that should not be in memory as a whole. In the payload,
+/// each item follows its length, which is a `u32`.
+pub fn replace_items(
+    disk: &dyn Disk,
+    name: &str,
+    items: impl Iterator<Item = Vec<u8>>,
+) -> Result<(), DiskFault> {
+    let mut items = items.fuse();
+    let next_piece = || {
+        let mut piece = Vec::new();
+        while piece.len() < PIECE_BYTES
+            && let Some(item) = items.next()
+        {
+            piece.extend(u32::try_from(item.len()).expect("an item is small").to_le_bytes());
+            piece.extend(item);
+        }
+        (!piece.is_empty()).then_some(piece)
+    };
+    replace_pieces(disk, name, iter::from_fn(next_piece))
+}
+
+fn replace_pieces(
+    disk: &dyn Disk,
+    name: &str,
+    pieces: impl Iterator<Item: AsRef<[u8]>>,
+) -> Result<(), DiskFault> {
+    create_atomically(disk, name, 0, |file| {
+        let mut digest = Digest::default();
+        for piece in pieces {
+            file.write_at(HEADER_BYTES as u64 + digest.len, piece.as_ref())?;
+            digest = digest.with(piece.as_ref());
+        }
+        let mut header = [0; HEADER_BYTES];
+        put_preamble(&mut header, MAGIC, VERSION);
+        put(&mut header, 16, &digest.len.to_le_bytes());
+        put(&mut header, 24, &digest.checksum.to_le_bytes());
+        let checksum = header_checksum(name, &header);
+        put(&mut header, 28, &checksum.to_le_bytes());
+        file.write_at(0, &header)
+    })
+}
+
+/// The length and the checksum of a payload.
+#[derive(Clone, Copy, Default)]
+struct Digest {
+    len: u64,
+    checksum: u32,
+}
+
+impl Digest {
+    fn with(self, piece: &[u8]) -> Self {
+        let checksum = crc32c::crc32c_append(self.checksum, piece);
+        Self { len: self.len + piece.len() as u64, checksum }
+    }
+}
+
+/// Creates a file of at least `len` bytes, which `write` fills. The file gets its name only when
+/// all of it is durable.
 pub(crate) fn create_atomically(
     disk: &dyn Disk,
     name: &str,
     len: u64,
-    pieces: &[(u64, &[u8])],
+    write: impl FnOnce(&mut dyn DiskFile) -> io::Result<()>,
 ) -> Result<(), DiskFault> {
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
     let mut file = disk.create(&temporary, len).map_err(could_not("create", &temporary))?;
-    for (offset, bytes) in pieces {
-        file.write_at(*offset, bytes).map_err(could_not("write", &temporary))?;
-    }
+    write(&mut *file).map_err(could_not("write", &temporary))?;
     file.sync().map_err(could_not("sync", &temporary))?;
     disk.rename(&temporary, name).map_err(could_not("rename", &temporary))?;
     disk.sync_directory().map_err(could_not("sync the directory of", name))
@@ -59,17 +109,42 @@ pub(crate) fn create_atomically(
 
 /// Reads and checks the payload that [`replace_atomically`] wrote. `None` if there is no such file.
 pub fn read_checked(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
-    let mut bytes = match disk.read(name) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(could_not("read", name)(error).into()),
-    };
-    check(name, &bytes)?;
+    let Some(mut bytes) = read_start(disk, name, usize::MAX)? else { return Ok(None) };
+    check(name, &bytes, Digest::default().with(bytes.get(HEADER_BYTES..).unwrap_or_default()))?;
     bytes.drain(..HEADER_BYTES);
     Ok(Some(bytes))
 }
 
-fn check(name: &str, bytes: &[u8]) -> Result<(), OpenError> {
+/// Checks the file that [`replace_items`] wrote, and then reads its items one by one. A missing
+/// file has no items.
+pub fn read_items<'a>(
+    disk: &'a dyn Disk,
+    name: &'a str,
+) -> Result<impl Iterator<Item = Result<Vec<u8>, DiskFault>>, OpenError> {
+    let (mut window, mut digest) = (Window::new(disk, name), Digest::default());
+    let mut offset = HEADER_BYTES as u64;
+    if let Some(header) = read_start(disk, name, HEADER_BYTES)? {
+        window.scan(offset, |_, piece| digest = digest.with(piece))?;
+        check(name, &header, digest)?;
+    }
+    let mut next_item = move || {
+        let Some(&len) = window.read(offset, 4)?.first_chunk() else { return Ok(None) };
+        let item = window.read(offset + 4, u32::from_le_bytes(len) as usize)?.to_vec();
+        offset += 4 + item.len() as u64;
+        Ok(Some(item))
+    };
+    Ok(iter::from_fn(move || if digest.len == 0 { None } else { next_item().transpose() }))
+}
+
+fn read_start(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>, DiskFault> {
+    match disk.read_at(name, 0, len) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(could_not("read", name)),
+    }
+}
+
+/// Compares the header at the start of `bytes` with the payload.
+fn check(name: &str, bytes: &[u8], payload: Digest) -> Result<(), OpenError> {
     let damaged = |what| Err(Damage::whole_file(name, what).into());
     if !has_preamble(name, bytes, MAGIC, VERSION)? {
         return damaged("it does not start like a file of this program");
@@ -77,11 +152,10 @@ fn check(name: &str, bytes: &[u8]) -> Result<(), OpenError> {
     if bytes.len() < HEADER_BYTES || u32_at(bytes, 28) != header_checksum(name, bytes) {
         return damaged("its header is wrong, or it is a copy of another file");
     }
-    let payload = &bytes[HEADER_BYTES..];
-    if payload.len() as u64 != u64_at(bytes, 16) {
+    if payload.len != u64_at(bytes, 16) {
         return damaged("its length is wrong");
     }
-    if crc32c::crc32c(payload) != u32_at(bytes, 24) {
+    if payload.checksum != u32_at(bytes, 24) {
         return damaged("its checksum is wrong");
     }
     Ok(())

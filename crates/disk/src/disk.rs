@@ -15,8 +15,14 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// All names, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Reads the whole file. [`io::ErrorKind::NotFound`] if there is no file of that name.
-    fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file.
+    /// [`io::ErrorKind::NotFound`] if there is no file of that name.
+    fn read_at(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>>;
+
+    /// Reads the whole file.
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.read_at(name, 0, usize::MAX)
+    }
 
     /// Creates a file of `len` zero bytes with its space allocated. Replaces an older file of that
     /// name.

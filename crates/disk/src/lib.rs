@@ -36,8 +36,9 @@ mod segment;
 mod segment_file;
 mod start;
 mod stream;
+mod window;
 
-pub use atomic::{read_checked, remove_temporaries, replace_atomically};
+pub use atomic::{read_checked, read_items, remove_temporaries, replace_atomically, replace_items};
 pub use damage::{ADVICE, Damage, Harm, OpenError, Proof};
 pub use disk::{Disk, DiskFile};
 pub use error::DiskFault;

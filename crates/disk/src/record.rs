@@ -181,10 +181,9 @@ pub(crate) fn encode_group(
     Cursor { last_group: cursor.last_group + 1, ..cursor }
 }
 
-/// The header at `offset` in the bytes of a segment, if it is intact.
-pub(crate) fn decode_header(segment: &[u8], salt: Salt, offset: u64) -> Option<Header> {
-    let at = usize::try_from(offset).ok()?;
-    let bytes = segment.get(at..)?.get(..HEADER_BYTES)?;
+/// The header in `bytes`, if it is intact and belongs at `offset` of this segment.
+pub(crate) fn decode_header(bytes: &[u8], salt: Salt, offset: u64) -> Option<Header> {
+    let bytes = bytes.get(..HEADER_BYTES)?;
     if bytes[..4] != MAGIC || salt.checksum(offset, &bytes[..52]) != u32_at(bytes, 52) {
         return None;
     }
@@ -201,9 +200,8 @@ pub(crate) fn decode_header(segment: &[u8], salt: Salt, offset: u64) -> Option<H
     })
 }
 
-/// The payload that follows an intact header. `None` if the payload is damaged.
-pub(crate) fn payload_of<'a>(segment: &'a [u8], offset: u64, header: &Header) -> Option<&'a [u8]> {
-    let at = usize::try_from(offset).ok()? + HEADER_BYTES;
-    let payload = segment.get(at..)?.get(..header.payload_len as usize)?;
-    (crc32c::crc32c(payload) == header.payload_checksum).then_some(payload)
+/// Whether `payload` is the undamaged payload of an intact header.
+pub(crate) fn is_payload_of(header: &Header, payload: &[u8]) -> bool {
+    payload.len() == header.payload_len as usize
+        && crc32c::crc32c(payload) == header.payload_checksum
 }

@@ -34,18 +34,18 @@ use bytes::Bytes;
 
 use crate::damage::{Damage, Harm, OpenError, Proof};
 use crate::disk::Disk;
-use crate::error::could_not;
+use crate::error::{DiskFault, could_not};
 use crate::ids::DiskId;
 use crate::manifest::{self, Manifest};
 use crate::record::{
-    Cursor, GroupPosition, Header, Record, SEAL, Salt, align_to_block, chain, decode_header,
-    payload_of,
+    Cursor, GroupPosition, HEADER_BYTES, Header, Record, SEAL, Salt, align_to_block, chain,
+    decode_header, is_payload_of,
 };
 use crate::segment::{self, DATA_START, Head, MarkerBlock, file_name, newest_marker};
+use crate::window::Window;
 
 /// The result of reading a stream.
 pub(crate) struct Inspection {
-    pub(crate) records: Vec<Record>,
     pub(crate) segments: Vec<u64>,
     /// Segments whose removal was interrupted.
     pub(crate) leftovers: Vec<u64>,
@@ -78,7 +78,12 @@ pub(crate) struct Tail {
     pub(crate) repair: Vec<u8>,
 }
 
-pub(crate) fn inspect(disk: &dyn Disk, disk_id: DiskId) -> Result<Inspection, OpenError> {
+/// Passes each record to `visit`. Only one group is in memory at a time.
+pub(crate) fn inspect(
+    disk: &dyn Disk,
+    disk_id: DiskId,
+    visit: &mut dyn FnMut(Record),
+) -> Result<Inspection, OpenError> {
     let manifest = Manifest::read(disk)?;
     if let Some(Manifest { disk_id: found, .. }) = manifest
         && found != disk_id
@@ -86,21 +91,25 @@ pub(crate) fn inspect(disk: &dyn Disk, disk_id: DiskId) -> Result<Inspection, Op
         return Err(foreign(manifest::FILE, disk_id, found));
     }
     let (leftovers, segments) = segments_to_read(disk, manifest)?;
-    let mut found = Inspection { records: Vec::new(), segments, leftovers, tail: None, torn: None };
+    let mut found = Inspection { segments, leftovers, tail: None, torn: None };
     let mut previous: Option<Walk> = None;
     for &number in &found.segments {
         let file = file_name(number);
-        let bytes = disk.read(&file).map_err(could_not("read", &file))?;
-        let head = check_head(&file, &bytes, disk_id, number)?;
+        let mut window = Window::new(disk, &file);
+        let first_blocks = window.read(0, DATA_START as usize)?;
+        let head = check_head(&file, first_blocks, disk_id, number)?;
         if let Some(previous) = &previous {
             check_continues(previous, &head)?;
         }
-        let mut walk = Walk::start(head);
-        walk.run(&bytes, &mut found.records);
+        let mut walk = Walk::start(head, first_blocks);
+        while let Some(group) = walk.next_group(&mut window)? {
+            walk.take(group, visit);
+        }
         if number == *found.segments.last().expect("the loop has a segment") {
-            check_tail(&bytes, &walk, manifest)?;
-            found.torn = walk.torn(&bytes);
-            found.tail = Some(walk.tail(&bytes, manifest));
+            let last_used = walk.last_used(&mut window)?;
+            check_tail(later_record(&mut window, &walk, last_used)?, &walk, manifest)?;
+            found.torn = walk.torn(last_used);
+            found.tail = Some(walk.tail(last_used, manifest));
         }
         previous = Some(walk);
     }
@@ -165,12 +174,16 @@ fn check_continues(previous: &Walk, head: &Head) -> Result<(), Damage> {
 }
 
 /// Applies the module's rules to the newest segment: fails if the missing group was durable.
-fn check_tail(bytes: &[u8], walk: &Walk, manifest: Option<Manifest>) -> Result<(), Damage> {
+fn check_tail(
+    later_record: Option<u64>,
+    walk: &Walk,
+    manifest: Option<Manifest>,
+) -> Result<(), Damage> {
     let missing = walk.group + 1;
-    if let Some(offset) = later_record(bytes, walk) {
+    if let Some(offset) = later_record {
         return Err(walk.lost(Proof::LaterRecord { offset }));
     }
-    if newest_marker(bytes, walk.salt).is_some_and(|(_, synced)| synced >= missing) {
+    if walk.marker.is_some_and(|(_, synced)| synced >= missing) {
         return Err(walk.lost(Proof::SyncMarker));
     }
     match manifest {
@@ -186,62 +199,66 @@ fn check_tail(bytes: &[u8], walk: &Walk, manifest: Option<Manifest>) -> Result<(
 
 /// Searches after the last intact group for a record that names the missing group as synced.
 /// Returns the offset of that record.
-fn later_record(bytes: &[u8], walk: &Walk) -> Option<u64> {
+fn later_record(
+    window: &mut Window<'_>,
+    walk: &Walk,
+    last_used: u64,
+) -> Result<Option<u64>, DiskFault> {
     let names_it = |header: Header| header.synced > walk.group;
-    (walk.end..bytes.len() as u64)
-        .step_by(8)
-        .find(|offset| decode_header(bytes, walk.salt, *offset).is_some_and(names_it))
+    for offset in (walk.end..last_used).step_by(8) {
+        if decode_header(window.read(offset, HEADER_BYTES)?, walk.salt, offset)
+            .is_some_and(names_it)
+        {
+            return Ok(Some(offset));
+        }
+    }
+    Ok(None)
 }
 
 /// Reads the groups of one segment in order.
 struct Walk {
     head: Head,
     salt: Salt,
+    /// See [`newest_marker`].
+    marker: Option<(MarkerBlock, u64)>,
     /// Where the last intact group ends and the next one has to start.
     end: u64,
     next_sequence: u64,
     group: u64,
     group_start: u64,
+    /// The checked bytes of the last intact group. After a failed sync, a second read could return
+    /// other bytes.
+    last_group: Vec<u8>,
     chain: u32,
     /// Offset of the first record that is missing or unreadable.
     stopped_at: u64,
 }
 
 /// A record with intact header and payload.
-struct IntactRecord<'a> {
+struct IntactRecord {
     offset: u64,
     header: Header,
-    payload: &'a [u8],
+    payload: Bytes,
 }
 
 impl Walk {
-    fn start(head: Head) -> Self {
+    fn start(head: Head, first_blocks: &[u8]) -> Self {
+        let salt = Salt::new(head.disk_id, head.segment);
         Self {
-            salt: Salt::new(head.disk_id, head.segment),
+            salt,
+            marker: newest_marker(first_blocks, salt),
             end: DATA_START,
             next_sequence: head.first_sequence,
             group: head.first_group - 1,
             group_start: DATA_START,
+            last_group: Vec::new(),
             chain: head.previous_chain,
             stopped_at: DATA_START,
             head,
         }
     }
 
-    /// Reads groups until one is missing or incomplete.
-    fn run(&mut self, bytes: &[u8], records: &mut Vec<Record>) {
-        loop {
-            match self.next_group(bytes) {
-                Ok(group) => self.take(group, records),
-                Err(offset) => {
-                    self.stopped_at = offset;
-                    return;
-                }
-            }
-        }
-    }
-
-    fn take(&mut self, group: Vec<IntactRecord<'_>>, records: &mut Vec<Record>) {
+    fn take(&mut self, group: Vec<IntactRecord>, visit: &mut dyn FnMut(Record)) {
         let position = GroupPosition { segment: self.head.segment, offset: self.end };
         self.group += 1;
         self.group_start = self.end;
@@ -250,31 +267,41 @@ impl Walk {
             self.next_sequence += 1;
             self.chain = chain(self.chain, header.checksum);
             if header.kind != SEAL {
-                let payload = Bytes::copy_from_slice(payload);
-                records.push(Record { position, kind: header.kind, payload });
+                visit(Record { position, kind: header.kind, payload });
             }
         }
     }
 
-    /// All records of the next group, or the offset of the first one that is missing.
-    fn next_group<'a>(&self, bytes: &'a [u8]) -> Result<Vec<IntactRecord<'a>>, u64> {
-        let mut group = Vec::new();
+    /// All records of the next group. `None` if one of them is missing.
+    fn next_group(
+        &mut self,
+        window: &mut Window<'_>,
+    ) -> Result<Option<Vec<IntactRecord>>, DiskFault> {
+        let (mut group, mut bytes) = (Vec::new(), Vec::new());
         let mut offset = self.end;
         loop {
-            let header = decode_header(bytes, self.salt, offset).ok_or(offset)?;
-            let belongs = group.last().is_none_or(
-                |IntactRecord { header: before, .. }: &IntactRecord<'_>| {
+            self.stopped_at = offset;
+            let encoded = window.read(offset, HEADER_BYTES)?;
+            let Some(header) = decode_header(encoded, self.salt, offset) else { return Ok(None) };
+            bytes.resize((offset - self.end) as usize, 0);
+            bytes.extend_from_slice(encoded);
+            let belongs =
+                group.last().is_none_or(|IntactRecord { header: before, .. }: &IntactRecord| {
                     header.life == before.life && header.remaining == before.remaining - 1
-                },
-            );
+                });
             let expected = header.group == self.group + 1
                 && header.synced == self.group
                 && header.sequence == self.next_sequence + group.len() as u64
                 && belongs;
-            let payload = payload_of(bytes, offset, &header).filter(|_| expected).ok_or(offset)?;
-            group.push(IntactRecord { offset, header, payload });
+            let payload = window.read(offset + HEADER_BYTES as u64, header.payload_len as usize)?;
+            if !expected || !is_payload_of(&header, payload) {
+                return Ok(None);
+            }
+            bytes.extend_from_slice(payload);
+            group.push(IntactRecord { offset, header, payload: Bytes::copy_from_slice(payload) });
             if header.remaining == 0 {
-                return Ok(group);
+                self.last_group = bytes;
+                return Ok(Some(group));
             }
             offset += header.record_bytes();
         }
@@ -290,8 +317,8 @@ impl Walk {
         Damage::new(file_name(self.head.segment), self.stopped_at, harm)
     }
 
-    fn torn(&self, bytes: &[u8]) -> Option<TornTail> {
-        (self.last_used(bytes) > self.end).then(|| TornTail {
+    fn torn(&self, last_used: u64) -> Option<TornTail> {
+        (last_used > self.end).then(|| TornTail {
             file: file_name(self.head.segment),
             offset: self.end,
             group: self.group + 1,
@@ -299,25 +326,24 @@ impl Walk {
     }
 
     /// The offset after the last byte that is not zero.
-    fn last_used(&self, bytes: &[u8]) -> u64 {
-        let behind = bytes.get(self.end as usize..).unwrap_or_default();
-        behind
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(self.end, |last| self.end + last as u64 + 1)
+    fn last_used(&self, window: &mut Window<'_>) -> Result<u64, DiskFault> {
+        let mut last_used = self.end;
+        window.scan(self.end, |offset, piece| {
+            if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+                last_used = offset + last as u64 + 1;
+            }
+        })?;
+        Ok(last_used)
     }
 
-    fn tail(&self, bytes: &[u8], manifest: Option<Manifest>) -> Tail {
+    fn tail(&self, last_used: u64, manifest: Option<Manifest>) -> Tail {
         // Write the last group again, because its sync may have failed. Linux then treats the group
         // as written although it is not on the disk. Only a new write makes the next sync include
         // the group.
-        let last_group = &bytes[self.group_start as usize..];
-        let mut repair =
-            last_group[..last_group.len().min((self.end - self.group_start) as usize)].to_vec();
-        let repair_end = align_to_block(self.last_used(bytes));
+        let mut repair = self.last_group.clone();
+        let repair_end = align_to_block(last_used);
         repair.resize((repair_end - self.group_start) as usize, 0);
-        let next_marker =
-            newest_marker(bytes, self.salt).map_or(MarkerBlock::FIRST, |(block, _)| block.other());
+        let next_marker = self.marker.map_or(MarkerBlock::FIRST, |(block, _)| block.other());
         let Self { head, end, next_sequence, group: last_group, chain, .. } = *self;
         let life = manifest.map_or(1, |manifest| manifest.life + 1);
         let cursor = Cursor { next_sequence, last_group, life, chain };

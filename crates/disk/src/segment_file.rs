@@ -23,7 +23,7 @@ impl SegmentFile {
     pub(crate) fn create(disk: &dyn Disk, head: &Head, step_bytes: u64) -> Result<Self, DiskFault> {
         let name = file_name(head.segment);
         let allocated = DATA_START + step_bytes.max(BLOCK);
-        create_atomically(disk, &name, allocated, &[(0, &head.encode())])?;
+        create_atomically(disk, &name, allocated, |file| file.write_at(0, &head.encode()))?;
         let file = disk.open(&name).map_err(could_not("open", &name))?;
         let salt = Salt::new(head.disk_id, head.segment);
         let (number, end) = (head.segment, DATA_START);

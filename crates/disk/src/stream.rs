@@ -107,14 +107,30 @@ impl RecordStream {
     /// Most records of one group, including those of `carry`.
     pub const GROUP_RECORDS_MAX: usize = 1 << 24;
 
-    /// Reads all records back in order, removes a torn tail, and makes everything that it returns
-    /// durable. On an empty disk it creates the first segment.
+    /// Like [`Self::replay`], but returns the records.
     pub fn open(
         disk: Arc<dyn Disk>,
         options: StreamOptions,
     ) -> Result<(Self, Vec<Record>, OpenReport), OpenError> {
-        let Inspection { records, segments, leftovers, tail, torn } =
-            inspect(&*disk, options.disk_id)?;
+        let mut records = Vec::new();
+        let (stream, report) = Self::replay(disk, options, &mut |record| records.push(record))?;
+        Ok((stream, records, report))
+    }
+
+    /// Passes all records to `visit` in order, and removes a torn tail. On an empty disk it creates
+    /// the first segment. The records are durable only when this has returned `Ok`.
+    pub fn replay(
+        disk: Arc<dyn Disk>,
+        options: StreamOptions,
+        visit: &mut dyn FnMut(Record),
+    ) -> Result<(Self, OpenReport), OpenError> {
+        let mut records = 0;
+        let mut count = |record| {
+            records += 1;
+            visit(record);
+        };
+        let Inspection { segments, leftovers, tail, torn } =
+            inspect(&*disk, options.disk_id, &mut count)?;
         let oldest = segments.first().copied().unwrap_or(1);
         let (cursor, segment) = match tail {
             Some(tail) => (tail.cursor, SegmentFile::reopen(&*disk, tail)?),
@@ -129,17 +145,16 @@ impl RecordStream {
         // The node relies on the records from here on, so the manifest must say that they are
         // durable.
         stream.replace_manifest()?;
-        let report = OpenReport {
-            segments: segments.len().max(1) as u64,
-            records: records.len() as u64,
-            torn,
-        };
-        Ok((stream, records, report))
+        Ok((stream, OpenReport { segments: segments.len().max(1) as u64, records, torn }))
     }
 
-    /// Reads all records back in order, as [`Self::open`] does, but changes nothing on the disk.
-    pub fn read(disk: &dyn Disk, disk_id: DiskId) -> Result<Vec<Record>, OpenError> {
-        Ok(inspect(disk, disk_id)?.records)
+    /// Reads all records as [`Self::replay`] does, but changes nothing on the disk.
+    pub fn read(
+        disk: &dyn Disk,
+        disk_id: DiskId,
+        visit: &mut dyn FnMut(Record),
+    ) -> Result<(), OpenError> {
+        inspect(disk, disk_id, visit).map(drop)
     }
 
     /// The number of the newest group. This group and all groups before it are synced. The

@@ -233,8 +233,8 @@ impl Disk for Slow<Arc<dyn Disk>> {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
     }
-    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.0.read(name)
+    fn read_at(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.0.read_at(name, offset, len)
     }
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(Slow(self.0.create(name, len)?)))

@@ -61,11 +61,12 @@ impl Disk for Mount {
         Ok(self.state()?.medium.names())
     }
 
-    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+    fn read_at(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         check_name(name)?;
         let state = self.state()?;
         let file = state.medium.find(name)?;
-        Ok(state.medium.cached(file)?.to_vec())
+        let rest = state.medium.cached(file)?.get(offset as usize..).unwrap_or_default();
+        Ok(rest[..len.min(rest.len())].to_vec())
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {

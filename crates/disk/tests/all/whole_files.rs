@@ -2,8 +2,8 @@
 //! one, never a mixture.
 use leasehold_disk::{
     AdmitError, Admitted, BootId, DiskFault, DiskId, Identity, IdentityError, OpenError, Past,
-    PeerMemory, PeerRefused, STARTS_KEPT, Start, read_checked, remove_temporaries,
-    replace_atomically,
+    PeerMemory, PeerRefused, STARTS_KEPT, Start, read_checked, read_items, remove_temporaries,
+    replace_atomically, replace_items,
 };
 use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
@@ -424,4 +424,16 @@ fn a_peer_that_could_not_be_remembered_is_not_believed() {
         let latched = memory.admit(NodeId(2), start(incarnation, BOOT)).unwrap_err();
         assert!(matches!(latched, AdmitError::Fault(DiskFault::Latched { .. })));
     }
+}
+
+#[test]
+fn items_of_any_size_are_read_back_and_damage_is_found_before_the_first_one() {
+    let disk = FakeDisk::new(1).mount();
+    assert_eq!(read_items(&*disk, "list").unwrap().count(), 0);
+    let sizes = (0..1_500).chain([700_000, 0]);
+    let items: Vec<_> = sizes.map(|len| vec![len as u8; len]).collect();
+    replace_items(&*disk, "list", items.iter().cloned()).unwrap();
+    assert!(read_items(&*disk, "list").unwrap().map(Result::unwrap).eq(items));
+    disk.open("list").unwrap().write_at(1_800_000, b"damage").unwrap();
+    assert!(read_items(&*disk, "list").is_err());
 }

@@ -94,6 +94,7 @@ impl MemoryLog {
         while self.entries.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| weight(&entry));
         }
+        self.entries.shrink_to(2 * self.entries.len());
         self.purged = self.purged.max(Some(upto));
     }
 

@@ -51,34 +51,45 @@ pub(crate) fn recover(
     disk: Arc<dyn Disk>,
     options: StreamOptions,
 ) -> Result<OpenLog, RecoverError> {
-    let (stream, records, report) = RecordStream::open(disk, options)?;
-    let (memory, segments) = replay(records)?;
+    let (memory, segments, (stream, report)) =
+        replay(|visit| RecordStream::replay(disk, options, visit))?;
     Ok(OpenLog { memory, stream, segments, report })
 }
 
 /// Reads the log of a stopped node without changing its disk.
 pub(crate) fn read(disk: &dyn Disk, disk_id: DiskId) -> Result<MemoryLog, RecoverError> {
-    Ok(replay(RecordStream::read(disk, disk_id)?)?.0)
+    Ok(replay(|visit| RecordStream::read(disk, disk_id, visit))?.0)
 }
 
 /// Replays the records. Some come twice, because every segment starts with a summary of the older
 /// ones. There may be a gap before the first entry until the purge record that explains it is read.
-fn replay(records: Vec<Record>) -> Result<(MemoryLog, Segments), RecoverError> {
+///
+/// Each record is replayed as soon as `read` finds it, so that purged entries do not pile up.
+fn replay<T>(
+    read: impl FnOnce(&mut dyn FnMut(Record)) -> Result<T, OpenError>,
+) -> Result<(MemoryLog, Segments, T), RecoverError> {
     let mut memory = MemoryLog::default();
     let mut segments = Segments::default();
     let mut position = GroupPosition { segment: 0, offset: 0 };
-    for record in records {
+    let mut apply = |record: Record| {
         position = record.position;
         let decoded = LogRecord::decode(record.kind, record.payload)
             .map_err(|record| RecoverError::Record { position, record })?;
         segments.add(position, [&decoded]);
-        replay_one(&mut memory, decoded).map_err(|hole| RecoverError::Gap { position, hole })?;
-    }
+        replay_one(&mut memory, decoded).map_err(|hole| RecoverError::Gap { position, hole })
+    };
+    let mut replayed = Ok(());
+    let output = read(&mut |record| {
+        if replayed.is_ok() {
+            replayed = apply(record);
+        }
+    })?;
+    replayed?;
     let (expected, found) = (memory.purged().next_index(), memory.first_index());
     if expected != found {
         return Err(RecoverError::Gap { position, hole: Hole { expected, found } });
     }
-    Ok((memory, segments))
+    Ok((memory, segments, output))
 }
 
 fn replay_one(memory: &mut MemoryLog, record: LogRecord) -> Result<(), Hole> {

@@ -37,8 +37,8 @@ impl Disk for Watched {
         self.disk.list()
     }
 
-    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.disk.read(name)
+    fn read_at(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.disk.read_at(name, offset, len)
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {

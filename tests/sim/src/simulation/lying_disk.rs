@@ -26,8 +26,8 @@ impl Disk for LyingDisk {
         self.0.list()
     }
 
-    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.0.read(name)
+    fn read_at(&self, name: &str, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        self.0.read_at(name, offset, len)
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
