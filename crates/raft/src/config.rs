@@ -118,11 +118,13 @@ const DISK_DEFAULTS: StreamOptions = StreamOptions::new(DiskId([0; 16]));
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// When to take a snapshot, and how much of the log to keep after it.
+/// When to take a snapshot, and how much of the log to keep after it. Each node lowers `entries`
+/// and `bytes` by a random part of up to a quarter.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnapshotPolicy {
-    /// Take a snapshot when this many entries were applied since the last snapshot.
+    /// Take a snapshot when this many entries were applied since the last snapshot. Every
+    /// 200,000 claims add the same number.
     pub entries: u64,
     /// Take a snapshot when the log in memory exceeds this many bytes.
     pub bytes: u64,

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use leasehold_clock::Clock;
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
+use leasehold_host::requeue;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -24,7 +25,7 @@ use tokio::sync::broadcast;
 
 use self::change::{AppliedBatch, Change};
 use self::progress::{Anchor, Progress, StateSummary};
-use self::snapshot::{LoadError, SnapshotFile};
+use self::snapshot::{Document, LoadError, SnapshotFile};
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{
@@ -35,6 +36,10 @@ use crate::log::store::LogReader;
 use crate::watched::Publisher;
 
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, Bytes>;
+
+/// `apply` lets other tasks run after this many entries, events and renewals. A long replay would
+/// otherwise delay heartbeats, and all its events would wait in the feed.
+const WORK_PER_TURN: usize = 1_024;
 
 /// The lease state, and its position in the log.
 #[derive(Debug)]
@@ -48,6 +53,8 @@ pub(crate) struct StateMachine {
     clock: Arc<dyn Clock>,
     file: SnapshotFile,
     execution: Execution,
+    /// See [`WORK_PER_TURN`].
+    work: usize,
 }
 
 /// Publishes what the state machine has applied.
@@ -75,6 +82,7 @@ impl StateMachine {
             clock,
             file,
             execution,
+            work: 0,
         };
         if let Some((document, _)) = machine.file.load()? {
             machine.state = document.restore()?;
@@ -118,6 +126,7 @@ impl StateMachine {
             EntryPayload::Normal(data) => {
                 let (answered, batch) = self.apply_batch(log_id, &data)?;
                 outcomes = answered;
+                self.work += 1 + batch.events.len() + batch.renewals.timely as usize;
                 change = Some(Change::Batch(Arc::new(AppliedBatch { is_proposed_here, ..batch })));
             }
         }
@@ -214,6 +223,10 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<Types<RT>>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some(next) = entries.next().await {
+            if self.work >= WORK_PER_TURN {
+                self.work = 0;
+                requeue().await;
+            }
             let (entry, responder) = next?;
             let outcomes = self.apply_entry(entry, responder.is_some())?;
             if let Some(responder) = responder {
@@ -236,8 +249,12 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     /// metadata, so the first argument is not needed.
     async fn install_snapshot(&mut self, _: &SnapshotMeta, document: Bytes) -> io::Result<()> {
         let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
+        // The old state is freed first, so that the new one fits. An error stops the node anyway.
+        let old = self.state.take();
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
-            let (meta, state) = file.restore(&document).map_err(broken)?;
+            drop(old);
+            let opened = Document::open(document.clone()).map_err(broken)?;
+            let (state, meta) = (opened.restore().map_err(broken)?, opened.meta);
             identity.learn(meta.last_membership.membership()).map_err(broken)?;
             file.store(meta.last_log_id, &document).map_err(broken)?;
             Ok((meta, state))

@@ -24,20 +24,20 @@ use crate::peer::transport::{
 };
 use crate::propose::forwarded;
 use crate::replica::Replica;
-use crate::state_machine::Snapshot;
-use crate::state_machine::snapshot::SnapshotFile;
+use crate::state_machine::{Snapshot, snapshot};
 use crate::status::NodeFailure;
 
 /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
 /// installed.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
+/// Room for this many bytes is reserved at once, because a growing buffer needs its memory twice.
+const SNAPSHOT_BYTES_RESERVED: u64 = 256 << 20;
 
 pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) replica: Arc<Replica<RT>>,
     pub(crate) members: Arc<Members<RT>>,
     pub(crate) elections: Arc<Elections<RT>>,
     pub(crate) sealer: Arc<Sealer<RT>>,
-    pub(crate) snapshots: SnapshotFile,
 }
 
 impl<RT: AsyncRuntime> PeerHandler for Arc<Handler<RT>> {
@@ -183,17 +183,15 @@ impl<RT: AsyncRuntime> Handler<RT> {
     ) -> Result<pb::SnapshotReply, PeerFault> {
         let Replica { raft, peers, failure, .. } = &*self.replica;
         let (vote, document) = gather(chunks, SNAPSHOT_BYTES_MAX).await?;
-        let (snapshots, bytes) = (self.snapshots.clone(), document.clone());
-        // Before installing the snapshot, check that it can be restored, because a bad one would
+        let bytes = document.clone();
+        // Before installing the snapshot, check that it can be read, because a bad one would
         // stop this node.
-        let received = peers.execution.run::<RT, _, _>(move || snapshots.receive(&bytes)).await;
-        let received = received
+        let checked = peers.execution.run::<RT, _, _>(move || snapshot::check(bytes)).await;
+        let meta = checked
             .map_err(|error| PeerFault::Stopping { why: error.to_string() })?
             .map_err(|bad| PeerFault::Malformed { why: leasehold_types::with_causes(&bad) })?;
-        let meta = received.meta.clone();
         peers.auth.check_members(meta.last_membership.membership())?;
         let reply = raft.install_full_snapshot(vote, Snapshot { meta, snapshot: document }).await?;
-        drop(received);
         if let Err(error) = self.sealer.seal().await {
             // Recorded here, because the consensus library does not see this error.
             let why = format!("could not sync the log after installing a snapshot: {error}");
@@ -252,7 +250,7 @@ pub(crate) async fn gather(
         let why = format!("a snapshot of {size} bytes; at most {size_max} are allowed");
         return Err(PeerFault::Malformed { why });
     }
-    let mut document = BytesMut::new();
+    let mut document = BytesMut::with_capacity(size.min(SNAPSHOT_BYTES_RESERVED) as usize);
     let mut next = Some(first);
     while let Some(chunk) = next {
         let (at, len) = (document.len() as u64, chunk.data.len() as u64);

@@ -1,5 +1,6 @@
 //! The handle through which the rest of the program uses a Raft node.
 
+mod compactor;
 mod consensus;
 pub(crate) mod handler;
 mod observer;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use leasehold_host::TaskFailure;
-use leasehold_limits::table::LOG_BYTES_KEPT;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, ServerState};
 use openraft_rt::AsyncRuntime;
 
+use super::compactor::{Compactor, Position};
 use crate::config::timing::IDLE_MAX;
 use crate::config::{Member, SnapshotPolicy};
 use crate::library::types::{Metrics, Types};
@@ -26,9 +26,7 @@ pub(crate) struct Observer<RT: AsyncRuntime> {
     metrics: WatchReceiverOf<Types<RT>, Metrics<RT>>,
     progress: Watched<Progress>,
     status: Publisher<NodeStatus>,
-    snapshots: SnapshotPolicy,
-    /// The applied index when the observer last requested a snapshot.
-    snapshot_asked: u64,
+    compactor: Compactor<RT>,
     /// When the observer first noticed that the consensus task or the state machine has ended.
     orphaned: Option<RT::Instant>,
     outage: Outage<RT::Instant>,
@@ -54,8 +52,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
             progress: replica.progress.clone(),
             replica,
             status,
-            snapshots,
-            snapshot_asked: 0,
+            compactor: Compactor::new(snapshots),
             orphaned: None,
             outage: Outage::Began(RT::Instant::now()),
         };
@@ -154,24 +151,11 @@ impl<RT: AsyncRuntime> Observer<RT> {
         };
     }
 
-    /// Requests a snapshot when the log in memory is too large. Every snapshot leaves the last
-    /// `keep` entries in the log. So another snapshot makes the log smaller only after more than
-    /// `keep` new entries. Of large entries fewer are kept, because clients choose their size.
     async fn keep_log_small(&mut self) {
-        if self.replica.log.bytes() <= self.snapshots.bytes {
-            return;
-        }
-        let applied = self.progress.borrow().applied.map_or(0, |at| at.index);
-        let cut = self.replica.log.cut_for(LOG_BYTES_KEPT.value as u64).unwrap_or(0).min(applied);
-        if cut.max(applied.saturating_sub(self.snapshots.keep)) > self.snapshot_asked {
-            self.snapshot_asked = applied;
-            self.replica.take_snapshot().await;
-        }
-        // The library purges only what a snapshot covers.
-        if cut > 0
-            && let Err(error) = self.replica.raft.trigger().purge_log(cut).await
-        {
-            tracing::debug!(%error, "the log was not purged, because the node is stopping");
+        let NodeStatus { applied_index, snapshot_index: snapshot, claims, .. } =
+            *self.status.borrow();
+        if let Some(applied) = applied_index {
+            self.compactor.step(&self.replica, Position { applied, snapshot, claims }).await;
         }
     }
 }

@@ -133,8 +133,8 @@ impl Node {
 
     /// Like [`Node::start`], but sends changes to an existing channel. A receiver that subscribes
     /// to `feed` before the start also gets the changes that the recovery replays: the snapshot, if
-    /// there is one, and every batch after it. If there are more changes than the channel holds,
-    /// the oldest are lost.
+    /// there is one, and every batch after it. The start yields after about a thousand changes,
+    /// so that the receiver can keep up.
     pub async fn start_with_feed(
         runtime: Runtime,
         feed: broadcast::Sender<Change>,
@@ -167,7 +167,7 @@ async fn start<RT: AsyncRuntime>(
     let (publisher, progress) = watched(Progress::default());
     let outputs = Outputs { progress: publisher, feed: feed.clone(), identity: cluster.clone() };
     let snapshots = SnapshotFile::new(disk.clone());
-    let machine = StateMachine::open(snapshots.clone(), outputs, clock.clone(), execution);
+    let machine = StateMachine::open(snapshots, outputs, clock.clone(), execution);
     let machine = machine.map_err(storage)?;
     let options = StreamOptions {
         segment_bytes: limits.segment_bytes,
@@ -252,7 +252,7 @@ async fn start<RT: AsyncRuntime>(
         proposer: proposer.map(drop).boxed().shared(),
         log_ended: log_ended.map(drop).boxed().shared(),
         failure: replica.failure.clone(),
-        handler: Arc::new(Arc::new(Handler { replica, members, elections, sealer, snapshots })),
+        handler: Arc::new(Arc::new(Handler { replica, members, elections, sealer })),
     };
     Ok(Node { inner: Arc::new(inner), relay: None })
 }
@@ -305,7 +305,8 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         election_timeout_min: ms(*answer_max),
         election_timeout_max: LIBRARY_TRUST_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),
-        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(*entries),
+        // `Compactor` decides.
+        snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: *keep,
         // The library uses the value only for a learner that it waits for itself, which never
         // happens here.

@@ -89,15 +89,13 @@ impl Document {
     }
 }
 
-/// Decodes and checks a snapshot. Slow if the state is large.
-fn restore(bytes: &Bytes) -> Result<Content, BadSnapshot> {
-    let document = Document::open(bytes.clone())?;
-    let state = document.restore()?;
-    Ok((document.meta, state))
+/// Checks that a snapshot can be read, and returns what it covers. Does not build its state,
+/// because the node has no memory for two states.
+pub(crate) fn check(bytes: Bytes) -> Result<SnapshotMeta, BadSnapshot> {
+    let Document { meta, state } = Document::open(bytes)?;
+    state.as_deref().map(LeaseState::check_snapshot).transpose()?;
+    Ok(meta)
 }
-
-/// What a snapshot covers, and its state.
-type Content = (SnapshotMeta, Option<LeaseState>);
 
 /// Encodes a snapshot. Slow if the state is large.
 pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes {
@@ -149,49 +147,11 @@ pub(crate) enum LoadError {
 pub(crate) struct SnapshotFile {
     disk: Arc<dyn Disk>,
     newest: Arc<Mutex<Option<LogId>>>,
-    /// A snapshot from a peer that was decoded, and is not installed yet.
-    received: Arc<Mutex<Option<(Bytes, Content)>>>,
-}
-
-/// A snapshot from a peer that can be restored. The decoded state is forgotten when this is
-/// dropped.
-#[derive(Debug)]
-pub(crate) struct ReceivedSnapshot {
-    pub(crate) meta: SnapshotMeta,
-    file: SnapshotFile,
-}
-
-impl Drop for ReceivedSnapshot {
-    fn drop(&mut self) {
-        self.file.take_received();
-    }
 }
 
 impl SnapshotFile {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, newest: Arc::default(), received: Arc::default() }
-    }
-
-    /// Decodes a snapshot from a peer, and keeps the result until the state machine installs it.
-    pub(crate) fn receive(&self, bytes: &Bytes) -> Result<ReceivedSnapshot, BadSnapshot> {
-        let restored = restore(bytes)?;
-        let meta = restored.0.clone();
-        *self.received.lock() = Some((bytes.clone(), restored));
-        Ok(ReceivedSnapshot { meta, file: self.clone() })
-    }
-
-    fn take_received(&self) -> Option<(Bytes, Content)> {
-        self.received.lock().take()
-    }
-
-    /// Returns the content of a snapshot. Decodes it only if it is not the one that was received
-    /// last.
-    pub(crate) fn restore(&self, bytes: &Bytes) -> Result<Content, BadSnapshot> {
-        let place = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
-        match self.take_received() {
-            Some((received, restored)) if place(&received) == place(bytes) => Ok(restored),
-            _ => restore(bytes),
-        }
+        Self { disk, newest: Arc::default() }
     }
 
     /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.

@@ -16,7 +16,7 @@ use leasehold_disk::{BootId, Identity};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime};
 use leasehold_sim_runtime::SimRuntime;
-use leasehold_types::{Caller, FencingToken, Renew, Source};
+use leasehold_types::{Caller, FencingToken, Renew, RequestId, Source};
 
 pub(crate) struct World {
     pub(crate) net: Net,
@@ -366,5 +366,25 @@ fn lease_time_is_never_ahead_of_real_time_and_a_change_of_leader_loses_little() 
         for node in world.nodes.values() {
             node.shutdown().await;
         }
+    });
+}
+
+#[test]
+fn the_log_of_a_burst_is_compacted_although_no_more_entries_come() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::start(1).await;
+        let leader = &world.nodes[&world.leader().await];
+        let requests = vec![RequestId::from_bytes([1; 16]); 4_000];
+        let large = Command::Renew(Renew { tokens: Vec::new(), requests, caller: Caller::NODE });
+        for _ in 0..40 {
+            let proposal = leader.propose(Source::NODE, large.clone()).expect("there is room");
+            proposal.await.expect("a majority lives");
+        }
+        assert_eq!(leader.status().snapshot_index, None);
+        SimRuntime::sleep(Duration::from_secs(125)).await;
+        for node in world.nodes.values() {
+            assert!(node.status().snapshot_index > Some(40), "{:?}", node.status());
+        }
+        join_all(world.nodes.values().map(Node::shutdown)).await;
     });
 }
