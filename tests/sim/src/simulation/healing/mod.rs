@@ -77,7 +77,8 @@ impl World {
             Trial::DeadHolderAndElections => self.a_dead_holder_goes(true).await?,
             Trial::Hub => self.a_hub_is_enough().await?,
         }
-        let everything_over = Duration::from_secs(50) + Duration::from_millis(self.plan.ttl_ms.1);
+        // A client may need 50 s to end, and its last request can leave a lease of 35 s.
+        let everything_over = Duration::from_secs(85) + Duration::from_millis(self.plan.ttl_ms.1);
         self.nothing_is_left(everything_over).await?;
         self.clients_end().await?;
         self.replicas_are_equal().await?;
