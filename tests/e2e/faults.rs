@@ -253,3 +253,17 @@ async fn a_stopped_store_answers_when_it_wakes_and_still_knows_its_marks() {
     let entry = store.get(read("r", "k")).await.unwrap().into_inner().entry.unwrap();
     assert_eq!(&entry.value[..], b"new");
 }
+
+#[tokio::test]
+async fn a_killed_leader_is_replaced_although_no_timeout_passes() {
+    let node_config = "[timing]\nelection_min = \"59s\"\nelection_max = \"60s\"\n".into();
+    let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
+    let leader = cluster.wait_for_leader().await;
+    for node in 0..3 {
+        cluster.acquire_through(&[node], acquire(&format!("by/{node}"), "ann", TTL)).await.unwrap();
+    }
+    let killed = Instant::now();
+    cluster.kill(leader);
+    assert_ne!(cluster.wait_for_leader().await, leader);
+    assert!(killed.elapsed() < Duration::from_secs(60), "election_max has passed");
+}

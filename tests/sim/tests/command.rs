@@ -74,3 +74,13 @@ fn a_stall_of_all_disks_does_not_delay_the_failover_after_its_end() {
 fn a_hand_over_to_a_successor_that_is_cut_off_is_given_up() {
     holds("cut-off-successor", "leaders replaced");
 }
+
+#[test]
+fn a_crashed_leader_is_replaced_before_any_timeout() {
+    holds("crashing-leaders", "leaders replaced");
+}
+
+#[test]
+fn a_follower_that_gets_refusals_deposes_no_leader() {
+    holds("refused-follower", "drops by firewalls");
+}

@@ -22,7 +22,8 @@ pub struct Timing {
     /// Shortest random delay before a follower that no longer trusts its leader starts an election.
     pub election_min: Duration,
     /// Longest random delay before an election, and also how long a follower trusts a silent
-    /// leader. So a failover takes `election_max`, plus the random delay, plus two round trips.
+    /// leader. So a failover after silence takes `election_max`, plus the random delay, plus two
+    /// round trips.
     pub election_max: Duration,
     /// Interval between two probes, with which a node measures the link to another member.
     pub probe: Duration,
@@ -82,8 +83,8 @@ impl Timing {
     }
 
     /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A
-    /// failover takes about half a second. Ten minutes with saturated processors caused no election
-    /// (tests/comparison/limits). An unnecessary election would cost half a second, but no lease.
+    /// failover after silence takes about half a second. Ten minutes with saturated processors
+    /// caused no election (tests/comparison/limits). An unnecessary election would cost no lease.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }

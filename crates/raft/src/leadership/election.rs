@@ -11,19 +11,24 @@
 //! * Of two nodes that ask at the same time, the one with the shorter log or the smaller id yields.
 //!   It does so only once, because the other may be unable to win.
 //!
+//! A node waits for a random time before it asks, unless its leader has crashed.
+//!
 //! None of this matters for safety.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use rand::RngExt;
+use tokio::sync::Notify;
 
+use super::crash_detector;
 use crate::config::timing::Timing;
 use crate::library::types::{Vote, VoteRequest, VoteResponse, is_majority};
 use crate::library::wire;
@@ -51,6 +56,11 @@ struct Candidacy<I> {
     since: Silence<I>,
     /// Whether this node has yielded since it last was a candidate or had a leader.
     has_yielded: bool,
+    /// The last term whose leader this node knows.
+    decided_term: u64,
+    /// A node that has just started refuses pre-votes, because the leader's first heartbeat may be
+    /// on its way. That ends early if the node sees the leader crash.
+    abstains_until: I,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +83,15 @@ impl<I: Instant> Candidacy<I> {
 
 impl<RT: AsyncRuntime> Elections<RT> {
     pub(crate) fn new(replica: Arc<Replica<RT>>) -> Self {
-        let since = Silence::since(RT::Instant::now());
-        let candidacy = Candidacy { phase: Phase::Waiting, since, has_yielded: false };
+        let now = RT::Instant::now();
+        let (since, abstains_until) = (Silence::since(now), now + replica.timing.election_min);
+        let candidacy = Candidacy {
+            phase: Phase::Waiting,
+            since,
+            has_yielded: false,
+            decided_term: 0,
+            abstains_until,
+        };
         Self { replica, candidacy: Mutex::new(candidacy) }
     }
 
@@ -82,18 +99,28 @@ impl<RT: AsyncRuntime> Elections<RT> {
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut rounds, mut delay) = (FuturesUnordered::new(), self.random_delay());
         let mut next_tick = RT::Instant::now();
+        let refusals = Notify::new();
+        let mut crashes = pin!(crash_detector::run(&self.replica, &refusals).fuse());
         loop {
+            let mut wait = delay;
             let won = tokio::select! {
                 biased;
                 () = self.replica.stopped() => return,
                 Some(won) = rounds.next() => won,
+                () = &mut crashes => false,
+                () = refusals.notified() => {
+                    self.replica.leader_view.detector.suspect();
+                    self.candidacy.lock().abstains_until = RT::Instant::now();
+                    wait = Duration::ZERO;
+                    false
+                }
                 () = RT::sleep_until(next_tick) => {
                     next_tick = RT::Instant::now() + self.replica.timing.heartbeat;
                     self.tick();
                     false
                 }
             };
-            match self.advance(won, delay) {
+            match self.advance(won, wait) {
                 Some(Phase::Asking) => {
                     rounds.push(self.pre_vote());
                     delay = self.random_delay();
@@ -134,7 +161,13 @@ impl<RT: AsyncRuntime> Elections<RT> {
         // A node with a lower priority would have to hand over again, so the others go first.
         let is_first = self.replica.latencies.own_priority() == Priority::HIGH;
         let delay = if is_first { delay } else { (delay + election) * 2 };
+        let vote = self.replica.leader_view.metrics.borrow_watched().vote;
         let mut candidacy = self.candidacy.lock();
+        // An election is over when it has a winner. That leader can crash in the next moment.
+        if vote.committed && vote.leader_id.term > candidacy.decided_term {
+            (candidacy.decided_term, candidacy.has_yielded) = (vote.leader_id.term, false);
+            candidacy.enter(Phase::Waiting);
+        }
         let lasted = candidacy.since.lasted(RT::Instant::now(), self.replica.timing.heartbeat);
         let next = match candidacy.phase {
             Phase::Yielding | Phase::Voting if lasted < election => return None,
@@ -191,7 +224,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let now = self.replica.leader_view.metrics.borrow_watched().clone();
         let (last, has_leader) = (self.replica.log.last(), self.has_leader());
         let mut candidacy = self.candidacy.lock();
-        let grants = !has_leader && candidacy.phase != Phase::Voting && request.last_log_id >= last;
+        let abstains =
+            candidacy.phase == Phase::Voting || RT::Instant::now() < candidacy.abstains_until;
+        let grants = !has_leader && !abstains && request.last_log_id >= last;
         let outranks = (request.last_log_id, request.vote.leader_id.voted_for) > (last, now.id);
         if grants && !candidacy.has_yielded && (outranks || candidacy.phase == Phase::Waiting) {
             candidacy.enter(Phase::Yielding);

@@ -90,7 +90,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
 
     /// Returns the link to `member` for this lane. Makes a new one if the member's address has
     /// changed.
-    fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
+    pub(crate) fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
         let (mut links, key) = (self.links.lock(), (member.node_id(), lane));
         if let Some((_, link)) = links.get(&key).filter(|(to, _)| *to == member.peer_address) {
             return link.clone();

@@ -55,6 +55,11 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         self.silence.lock().is_some()
     }
 
+    /// Ends the trust until the leader is heard again.
+    pub(crate) fn suspect(&self) {
+        *self.silence.lock() = None;
+    }
+
     /// Ends the trust in a leader that has been silent for `trust`.
     pub(crate) fn tick(&self, trust: Duration) {
         self.silence.lock().take_if(|silence| {

@@ -43,7 +43,8 @@ pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
     pub(crate) directory: Directory,
 }
 
-/// The consensus library's metrics that change only with the role, the vote or the members.
+/// The consensus library's metrics of role, vote and members. On a follower, they also change with
+/// each message from the leader.
 pub(crate) type ServerMetricsWatch<RT> = WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>;
 
 impl<RT: AsyncRuntime> LeaderWatch<RT> {

@@ -141,6 +141,10 @@ pub trait PeerLink: Send + Sync + Debug + 'static {
         request: PeerRequest,
         within: Duration,
     ) -> AnswerFuture<PeerReply>;
+
+    /// Resolves when the connection of the last call has closed. It does not keep that connection
+    /// open.
+    fn closed(&self) -> BoxFuture<'static, ()>;
 }
 
 impl dyn PeerLink {

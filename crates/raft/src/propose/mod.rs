@@ -82,7 +82,7 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     /// The largest stamp proposed in this leadership. Reset after a refusal, because a refused
     /// entry expires nothing.
     last_stamp: LeaseTime,
-    /// After a refusal, nothing is sent until this instant.
+    /// After a refusal, nothing is sent until this instant, or until the leader changes.
     hold_until: Option<RT::Instant>,
     /// When the queue was last searched for overdue commands.
     searched: Option<RT::Instant>,
@@ -135,7 +135,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             biased;
             () = self.replica.stopped() => return false,
             Some(result) = self.in_flight.next() => self.finish(result),
-            Ok(()) = self.leadership.changed() => {}
+            Ok(()) = self.leadership.changed() => {
+                self.hold_until.take_if(|_| self.replica.leader_view.now() != leader_view);
+            }
             Ok(()) = self.progress.changed(), if awaits_anchor => {}
             // The commands of other ready tasks get into the same batch.
             () = self.queue.arrived(), if may_send => requeue().await,

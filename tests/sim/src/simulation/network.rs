@@ -104,6 +104,10 @@ struct State {
     cuts: BTreeSet<(Place, Place)>,
     /// The callers and the called places between which a firewall stands.
     firewalls: BTreeSet<(Place, Place)>,
+    /// The callers and the called places between which a firewall refuses connections.
+    refusals: BTreeSet<(Place, Place)>,
+    /// For each caller and called place, the tasks that wait until their connection is closed.
+    close_waiters: BTreeMap<(Place, Place), Vec<oneshot::Sender<()>>>,
     /// Places whose replies to single messages are lost.
     unheard: BTreeSet<Place>,
     /// How often the connections of each path were broken.
@@ -136,6 +140,8 @@ impl Network {
             look_ups: BTreeMap::new(),
             cuts: BTreeSet::new(),
             firewalls: BTreeSet::new(),
+            refusals: BTreeSet::new(),
+            close_waiters: BTreeMap::new(),
             unheard: BTreeSet::new(),
             breaks: BTreeMap::new(),
             paths: BTreeMap::new(),
@@ -190,6 +196,29 @@ impl Network {
         bars
     }
 
+    /// Closes the connections on this path, and refuses new ones.
+    pub(crate) fn refuse(&self, caller: Place, called: Place) {
+        self.state.lock().refusals.insert((caller, called));
+        self.close(|path| path == (caller, called));
+    }
+
+    pub(crate) fn refuses(&self, caller: Place, called: Place) -> bool {
+        let mut state = self.state.lock();
+        let refuses = state.refusals.contains(&(caller, called));
+        state.did.barred += u64::from(refuses);
+        refuses
+    }
+
+    /// Tells the callers on the chosen paths that their connections are closed.
+    pub(crate) fn close(&self, is_chosen: impl Fn((Place, Place)) -> bool) {
+        let all = std::mem::take(&mut self.state.lock().close_waiters);
+        let (chosen, others) = all.into_iter().partition(|(path, _)| is_chosen(*path));
+        self.state.lock().close_waiters = others;
+        for ((caller, called), waiters) in chosen {
+            waiters.into_iter().for_each(|waiter| self.reply(called, caller, waiter, ()));
+        }
+    }
+
     /// A connection that is not open yet.
     pub(crate) fn connection(&self, from: Place, to: Place) -> Connection {
         Connection { network: self.clone(), from, to, opening: Arc::default() }
@@ -232,6 +261,7 @@ impl Network {
     pub(crate) fn mend_all(&self) {
         self.state.lock().cuts.clear();
         self.state.lock().firewalls.clear();
+        self.state.lock().refusals.clear();
         self.state.lock().unheard.clear();
     }
 
@@ -247,6 +277,7 @@ impl Network {
     /// Breaks all connections in this direction. Items on their way are lost.
     pub(crate) fn break_pipes(&self, from: Place, to: Place) {
         *self.state.lock().breaks.entry((from, to)).or_default() += 1;
+        self.close(|path| path == (from, to));
     }
 
     fn breaks(&self, from: Place, to: Place) -> u64 {
@@ -410,6 +441,16 @@ pub(crate) struct Connection {
 type Opening = Shared<BoxFuture<'static, Option<Pid>>>;
 
 impl Connection {
+    /// Waits for [`Network::close`].
+    pub(crate) fn closed(&self) -> BoxFuture<'static, ()> {
+        let (waiter, closed) = oneshot::channel();
+        let mut state = self.network.state.lock();
+        let waiters = state.close_waiters.entry((self.from, self.to)).or_default();
+        waiters.retain(|waiter| !waiter.is_closed());
+        waiters.push(waiter);
+        closed.map(drop).boxed()
+    }
+
     /// Waits until the connection is open or refused. The opening goes on if the caller stops
     /// waiting.
     pub(crate) fn opened(&self) -> Opening {

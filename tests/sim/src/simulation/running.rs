@@ -67,6 +67,8 @@ impl World {
         machine.node = None;
         self.network.detach(id);
         process::kill(pid);
+        // A machine without power closes no connection.
+        self.network.close(|(_, called)| called == Place::Node(id) && !power);
         match (std::mem::take(&mut machine.power_fails), power) {
             (Some(PowerCut::Tearing), _) => machine.disk.tear(),
             (Some(PowerCut::AnyHow), _) | (None, true) => machine.disk.crash(),

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use leasehold_client::internal::Random;
 use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient, StoreConfig};
+use leasehold_raft::Timing;
 
 use super::calls::Dialler;
 use super::calm::clocks;
@@ -46,12 +47,20 @@ pub enum SlowWorld {
     StalledDisks,
     /// The leader hands over to a follower that has just been cut off.
     CutOffSuccessor,
+    /// The leader's process dies, twenty times.
+    CrashingLeaders,
+    /// A firewall refuses one follower. Meanwhile, the connections of the others are often closed.
+    RefusedFollower,
 }
 
 /// A fault of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
+    /// Its process dies, and its machine closes the connections.
     Dies,
+    LosesPower,
+    /// A firewall closes its connections to the leader, and refuses new ones.
+    IsRefused,
     CannotBeCalled,
     /// It cannot be called, and can call only a bare majority.
     CallsFew,
@@ -190,10 +199,56 @@ impl Scene<'_> {
             SlowWorld::UnreachableLeader => (None, Some((Fault::CannotBeCalled, true))),
             SlowWorld::LeaderCallsFew => (None, Some((Fault::CallsFew, true))),
             SlowWorld::StalledDisks => return self.kill_leader_during_stall().await,
+            SlowWorld::CrashingLeaders => return self.crash_leaders().await,
+            SlowWorld::RefusedFollower => return self.refuse_follower().await,
             SlowWorld::CutOffSuccessor => (None, Some((Fault::CutOffAsSuccessor, false))),
         };
         let holds = kind != SlowWorld::SlowLeader;
         self.episode(Episode { slowness, holds, pause: ms(5_000), fault }).await
+    }
+
+    /// Checks that a client has its next lease before any election timeout could pass.
+    async fn crash_leaders(&mut self) -> Result<(), Violation> {
+        for _ in 0..20 {
+            self.requests().await?;
+            // Some crashes come while the entries of these requests are still on their way.
+            let pause = self.world.ms(0..1_000) / (1 << self.world.chance.u8(0..12));
+            self.world.live_until(true_time() + pause).await?;
+            self.strike(Fault::Dies, true).await?;
+            let struck = true_time();
+            let _lease = self.acquire(self.asker.0.clone(), Duration::from_secs(10)).await?;
+            let took = true_time() - struck;
+            if took >= Timing::quick().election_min {
+                let what = format!("after the crash at {struck:?}, the next grant took {took:?}");
+                return Err(broken("L12 a crashed leader is replaced at once", what));
+            }
+            self.world.figures.count("leaders replaced");
+            self.repair().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the leader stays.
+    async fn refuse_follower(&mut self) -> Result<(), Violation> {
+        self.world.live_until(self.stable_at).await?;
+        for _ in 0..10 {
+            // In some rounds, another follower has just started and knows no leader yet.
+            let id = self.world.chance.u64(1..=self.world.plan.nodes);
+            if Place::Node(id) != self.leader().await? {
+                self.world.kill_node(id, false);
+                self.world.start_node(id);
+            }
+            self.strike(Fault::IsRefused, false).await?;
+            for _ in 0..10 {
+                self.world.network.close(|_| true);
+                let pause = self.world.ms(1..500);
+                self.world.live_until(true_time() + pause).await?;
+            }
+            self.requests().await?;
+            self.repair().await?;
+            self.world.live_until(self.recovered_at).await?;
+        }
+        Ok(())
     }
 
     /// Checks that the failover takes no longer after a stall than on disks that were always quick.
@@ -219,6 +274,8 @@ impl Scene<'_> {
             let chance = &mut self.world.chance;
             let faults = [
                 Dies,
+                LosesPower,
+                IsRefused,
                 CannotBeCalled,
                 CallsFew,
                 CannotCall,
@@ -230,7 +287,9 @@ impl Scene<'_> {
                 slowness: (chance.u8(0..3) > 0).then_some(slowness),
                 holds: if number == 0 { chance.u8(0..3) == 0 } else { chance.u8(0..6) > 0 },
                 pause: Duration::from_millis(chance.u64(0..10_000) >> chance.u8(0..4)),
-                fault: faults.get(chance.usize(0..10)).map(|fault| (*fault, chance.u8(0..3) > 0)),
+                fault: faults
+                    .get(chance.usize(0..12))
+                    .map(|fault| (*fault, chance.u8(0..3) > 0 && *fault != IsRefused)),
             };
             if chance.bool() {
                 self.asker = self.world.default_clients(ASKER);
@@ -241,7 +300,7 @@ impl Scene<'_> {
             self.change(Slowness::new());
             self.world.live_until(true_time() + MEMORY).await?;
             self.bounds = Bounds::default();
-            self.episode(Episode { fault: Some((Dies, true)), ..Episode::default() }).await?;
+            self.episode(Episode { fault: Some((LosesPower, true)), ..Episode::default() }).await?;
         }
         Ok(())
     }
@@ -316,6 +375,8 @@ impl Scene<'_> {
         let clients = [(HOLDER, node), (ASKER, node)];
         match fault {
             Fault::Dies => self.world.kill_node(id, false),
+            Fault::LosesPower => self.world.kill_node(id, true),
+            Fault::IsRefused => network.refuse(node, leader),
             Fault::CannotBeCalled | Fault::CallsFew => {
                 if fault == Fault::CallsFew {
                     let minority = peers.clone().take(peers.len() / 2);
@@ -345,7 +406,8 @@ impl Scene<'_> {
         let deposes =
             hits_leader && fault != Fault::HiddenFromClients || fault == Fault::CutOffAsSuccessor;
         self.disturb(deposes);
-        let is_quick = fault == Fault::Dies && self.bounds == Bounds::default();
+        let is_quick =
+            matches!(fault, Fault::Dies | Fault::LosesPower) && self.bounds == Bounds::default();
         Ok(deposes.then(|| if is_quick { QUICK_FAILOVER } else { self.bounds.recovery() }))
     }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_raft::transport::{
     AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest,
@@ -121,6 +122,10 @@ fn repeated(request: &PeerRequest) -> Option<PeerRequest> {
 }
 
 impl PeerLink for Link {
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        self.connection.closed()
+    }
+
     /// Runs the call in the process of the called node, and returns its reply.
     fn send(
         &self,
@@ -146,9 +151,10 @@ impl PeerLink for Link {
                         None => return,
                     },
                 };
-                let Some((pid, handler)) = far.network.peer(far.to) else {
+                let peer = far.network.peer(far.to).filter(|_| !far.network.refuses(here, there));
+                let Some((pid, handler)) = peer else {
                     if let Some(asker) = asker {
-                        let why = format!("node {} is down", far.to);
+                        let why = format!("node {} refuses connections", far.to);
                         let fault = PeerFault::NotDelivered { why };
                         far.network.reply(there, here, asker, Err(fault));
                     }

@@ -78,6 +78,7 @@ type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, PeerFault>>>
 struct Connection {
     client: Client,
     sender: http2::SendRequest<Body>,
+    closed: Shared<BoxFuture<'static, ()>>,
     /// `None` if the listener has proven nothing.
     challenge: Option<Challenge>,
 }
@@ -99,7 +100,7 @@ impl GrpcTransport {
             .handshake(TokioIo::new(stream.map_err(not_delivered)?))
             .await
             .map_err(not_delivered)?;
-        tokio::spawn(driver);
+        let closed = tokio::spawn(driver).map(drop).boxed().shared();
         let shared = sender.clone();
         let service = tower::service_fn(move |request| {
             let mut sender = shared.clone();
@@ -110,7 +111,7 @@ impl GrpcTransport {
         let client = PeerServiceClient::with_origin(channel(service), origin)
             .max_decoding_message_size(self.message_bytes_max)
             .max_encoding_message_size(self.message_bytes_max);
-        Ok(Connection { client, sender, challenge: None })
+        Ok(Connection { client, sender, closed, challenge: None })
     }
 
     /// Opens a connection, and lets the listener prove itself.
@@ -215,6 +216,13 @@ impl<T> Stream for Outgoing<T> {
 }
 
 impl PeerLink for GrpcLink {
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        match self.connection.lock().as_ref().and_then(Shared::peek) {
+            Some(Ok(open)) => open.closed.clone().boxed(),
+            _ => future::ready(()).boxed(),
+        }
+    }
+
     fn send(
         &self,
         call: pb::Call,

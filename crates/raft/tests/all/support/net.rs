@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_raft::transport::{
     AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerHandler, PeerLink, PeerReply,
@@ -190,6 +191,10 @@ impl<RT: AsyncRuntime> Link<RT> {
 }
 
 impl<RT: AsyncRuntime> PeerLink for Link<RT> {
+    fn closed(&self) -> BoxFuture<'static, ()> {
+        std::future::pending().boxed()
+    }
+
     fn send(
         &self,
         call: pb::Call,
