@@ -11,7 +11,7 @@ use leasehold_api::pb::admin::v1::ClaimState;
 use leasehold_core::LeaseState;
 use leasehold_host::{Histogram, Monitor, Scrape};
 use leasehold_raft::{AppliedBatch, Change, Member, Node};
-use leasehold_types::{Event, EventKind, LeaseTime, NodeId, Revision};
+use leasehold_types::{Event, EventKind, NodeId, Revision};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -73,19 +73,18 @@ impl Recorder {
 
     /// `lost_until`: the hub has lost the changes up to this revision.
     pub(crate) fn on_change(self: &Arc<Self>, change: &Change, lost_until: Option<Revision>) {
+        self.history.on_change(change, lost_until);
         match change {
-            Change::SnapshotInstalled { revision, at, .. } => self.on_gap(*revision, *at),
+            Change::SnapshotInstalled { revision, .. } => self.on_gap(*revision),
             Change::Batch(batch) => {
-                lost_until.inspect(|revision| self.on_gap(*revision, batch.at));
-                self.history.on_batch(batch);
+                lost_until.inspect(|revision| self.on_gap(*revision));
                 self.count(batch);
             }
         }
     }
 
-    /// Counts the claims anew, because their events are missing.
-    fn on_gap(self: &Arc<Self>, revision: Revision, at: LeaseTime) {
-        self.history.on_gap(revision, at);
+    /// Counts the claims anew, because their events up to `revision` are missing.
+    pub(crate) fn on_gap(self: &Arc<Self>, revision: Revision) {
         if self.counts.lock().counted_at.take_if(|counted| *counted < revision).is_none() {
             return;
         }

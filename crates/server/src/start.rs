@@ -10,7 +10,7 @@ use leasehold_host::{
     common_services, connections_within_files, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, STREAMS_PER_CONNECTION};
-use leasehold_raft::{Change, Limits, Node, NodeConfig, grpc};
+use leasehold_raft::{Change, Limits, Node, NodeConfig, StartError, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::error::ServeError;
 use crate::grpc::with_services;
 use crate::history::History;
-use crate::hub::Hub;
+use crate::hub::{Hub, Replay};
 use crate::leadership::{self, Cluster};
 use crate::machine::{Listeners, Machine};
 use crate::metrics::Recorder;
@@ -35,10 +35,6 @@ const PEER_CONNECTIONS_MAX: usize = 96;
 /// Maximum number of calls on one connection from a member, which needs one stream and a few unary
 /// calls.
 const PEER_STREAMS_MAX: usize = 256;
-
-/// Maximum number of batches that the feed keeps when a starting node replays its log. After a
-/// longer replay, watches can read only the events of the last batches.
-const REPLAY_MAX: u64 = 1 << 16;
 
 /// A node that serves its two ports.
 pub(crate) struct Running {
@@ -74,23 +70,25 @@ pub(crate) async fn start(
         members_only: false,
         access: protection.rules.clone(),
     };
-    let (feed, changes) = broadcast::channel(feed_capacity(config));
+    let (feed, changes) = broadcast::channel(Limits::from(&config.limits).feed_lag_max);
     let client_host = Some(config.client_address.host());
     monitor.watch_port(&listeners.client, Some(CONNECTIONS.with(connections_max)), client_host);
     monitor.watch_port(&listeners.peer, None, Some(config.peer_address.host()));
     let disk = machine.disk.clone();
-    let (node, incarnation) = start_node(config, machine, feed).await?;
+    let (starting, incarnation) = start_node(config, machine, feed)?;
     let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
     if let Err(error) = history.load(&*disk, incarnation) {
         tracing::warn!(error, "the saved history cannot be read, so this node begins a new one");
     }
+    let mut replay = replay(changes, config, history.clone());
+    let node = replay.follow(starting).await.map_err(ServeError::Start)?;
     let peers = serve_peers(&node, config, listeners.peer);
 
     let stopping = CancellationToken::new();
     let (health, routes) = common_services();
     let shown = Shown { monitor: monitor.clone(), history: history.clone(), health };
     let (pipeline, background) =
-        pipeline(&node, incarnation, changes, config, &stopping, protection, shown);
+        pipeline(&node, incarnation, replay, config, &stopping, protection, shown);
     let mut tasks = JoinSet::new();
     tasks.spawn(supervise("ticks", monitor.watch_thread("consensus")));
     tasks.spawn_on(supervise("ticks", monitor.watch_thread("clients")), &threads.runtime);
@@ -123,12 +121,12 @@ pub(crate) async fn start(
     })
 }
 
-/// Records this start on the disk and starts the consensus node. Also returns its incarnation.
-pub(crate) async fn start_node(
+/// Records this start on the disk. Returns the start of the consensus node, and its incarnation.
+pub(crate) fn start_node(
     config: &Config,
     machine: Machine,
     feed: broadcast::Sender<Change>,
-) -> Result<(Node, u64), ServeError> {
+) -> Result<(BoxFuture<'static, Result<Node, StartError>>, u64), ServeError> {
     let Machine { disk, fresh_disk, boot, clock, connector, runtime, execution } = machine;
     let identity = Identity::claim(&*disk, fresh_disk, boot)
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
@@ -148,14 +146,12 @@ pub(crate) async fn start_node(
         settings: config.cluster.clone(),
     };
     let node = Node::start_with_feed(runtime, feed, node_config, identity, disk, clock, transport);
-    Ok((node.await.map_err(ServeError::Start)?, incarnation))
+    Ok((node.boxed(), incarnation))
 }
 
-/// The capacity of the feed. The hub starts to read only after the log was replayed, so the whole
-/// replay must fit. A replay has about as many entries as there are between two snapshots.
-fn feed_capacity(config: &Config) -> usize {
-    let replayed = config.snapshots.entries.min(REPLAY_MAX) as usize;
-    Limits::from(&config.limits).feed_lag_max + replayed
+fn replay(changes: broadcast::Receiver<Change>, config: &Config, history: Arc<History>) -> Replay {
+    let observer = Box::new(move |change: &_, lost_until| history.on_change(change, lost_until));
+    Replay::new(changes, config.limits.events_retained_max, observer)
 }
 
 fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
@@ -201,7 +197,7 @@ struct Shown {
 fn pipeline(
     node: &Node,
     incarnation: u64,
-    changes: broadcast::Receiver<Change>,
+    replay: Replay,
     config: &Config,
     stopping: &CancellationToken,
     protection: Protection,
@@ -211,7 +207,8 @@ fn pipeline(
     let recorder = Recorder::new(node.clone(), monitor.clone(), history.clone());
     let of_hub = recorder.clone();
     let observer = Box::new(move |change: &_, lost_until| of_hub.on_change(change, lost_until));
-    let (hub, hub_task) = Hub::new(changes, config.limits.events_retained_max, observer);
+    let (hub, hub_task) = Hub::new(replay, observer);
+    recorder.on_gap(*hub.reached().borrow());
     // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
     // client tries another node.
     let timeout = config.timing.of_raft().proposal_deadline;
@@ -264,8 +261,9 @@ pub fn lease_service(
     let prefixes = config.monitor.prefixes.clone();
     let monitor = Monitor::new(DaemonKind::Node, prefixes, node.clock().clone());
     let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
+    let replay = replay(changes, config, history.clone());
     let shown = Shown { monitor, history, health: health_reporter().0 };
     let never = CancellationToken::new();
-    let (pipeline, background) = pipeline(&node, 1, changes, config, &never, protection, shown);
+    let (pipeline, background) = pipeline(&node, 1, replay, config, &never, protection, shown);
     (with_services(Routes::default(), pipeline), background.map(|(_, task)| task))
 }

@@ -183,9 +183,10 @@ mod tests {
         let machine = Machine::open(&config).expect("a disk");
         let node: leasehold_raft::Node =
             crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))
+                .expect("a disk")
+                .0
                 .await
-                .expect("started")
-                .0;
+                .expect("started");
         let (routes, [hub, relay, _waiting_room, _leadership]) =
             crate::lease_service(node.clone(), node.applied(), &config, Default::default());
         tokio::spawn(relay);

@@ -1,16 +1,17 @@
 //! The file `history`. A node writes it when it stops, and reads it at its next start.
 //!
 //! The file stays, so a crash loses only the records since the last stop. A node needs nothing in
-//! it, and starts without it if it is damaged.
+//! it, and starts without it if it is damaged. Its first item is a [`Saved`]. One item for each
+//! record follows, with lease times.
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1 as pb;
-use leasehold_disk::{Disk, DiskFault, read_checked, replace_atomically};
-use leasehold_types::{BadField, FencingToken, Holder, LeaseTime, ResourceName, Revision};
+use leasehold_disk::{Disk, DiskFault, read_items, replace_items};
+use leasehold_types::{BadField, FencingToken, LeaseTime, Revision};
 use prost::Message;
 
 use super::calendar::Range;
-use super::{History, Record, push_bounded};
+use super::{History, Names, Record, push_bounded};
 
 const FILE: &str = "history";
 
@@ -23,7 +24,7 @@ struct Saved {
     revision: u64,
     #[prost(message, repeated, tag = 3)]
     calendar: Vec<Range>,
-    /// `claims`, `until_ms` and the gaps with missing leases have lease times.
+    /// `until_ms` and the gaps with missing leases have lease times.
     #[prost(message, required, tag = 4)]
     history: pb::HistoryResponse,
     /// For each group of resources, its label and the end of its last dropped record.
@@ -51,7 +52,6 @@ impl History {
             gaps: view.downtimes().chain(missing).collect(),
             leaders: view.leaders().collect(),
             slow: view.slow().collect(),
-            claims: records.iter().map(|record| record.to_wire(|at| at.0)).collect(),
             forced_releases: state.forced.iter().cloned().collect(),
             ..Default::default()
         };
@@ -62,8 +62,8 @@ impl History {
         let dropped = state.rings.chunks(2).map(|two| two[0].dropped.1.max(two[1].dropped.1).0);
         let dropped = labels.map(str::to_owned).zip(dropped).collect();
         let saved = Saved { incarnation, revision: state.reached.0.0, calendar, history, dropped };
-        drop(view);
-        replace_atomically(disk, FILE, &saved.encode_to_vec())
+        let records = records.iter().map(|record| record.to_wire(|at| at.0).encode_to_vec());
+        replace_items(disk, FILE, [saved.encode_to_vec()].into_iter().chain(records))
     }
 
     /// Reads the file, if there is one. Call it before the first batch.
@@ -73,17 +73,21 @@ impl History {
         incarnation: u64,
     ) -> Result<(), Box<dyn std::error::Error>> {
         self.state.lock().first = (incarnation > 1).then_some(LeaseTime(0));
-        let Some(bytes) = read_checked(disk, FILE)? else { return Ok(()) };
+        let mut items = read_items(disk, FILE)?;
+        let Some(bytes) = items.next().transpose()? else { return Ok(()) };
         let saved = Saved::decode(&bytes[..])?;
         let (history, state) = (saved.history, &mut *self.state.lock());
-        let records: Vec<_> = history.claims.iter().map(record).collect::<Result<_, _>>()?;
         let latest = saved.dropped.values().max().copied().unwrap_or(0);
         let is_same = self.monitor.prefixes.labels().all(|it| saved.dropped.contains_key(it))
             && saved.dropped.len() == state.rings.len() / 2;
         for (two, label) in state.rings.chunks_mut(2).zip(self.monitor.prefixes.labels()) {
             two[0].dropped.1 = LeaseTime(if is_same { saved.dropped[label] } else { latest });
         }
-        records.into_iter().for_each(|record| self.add(state, record));
+        let read = items.try_for_each(|item| {
+            self.add(state, record(&pb::ClaimRecord::decode(&item?[..])?)?);
+            Ok::<_, Box<dyn std::error::Error>>(())
+        });
+        read.inspect_err(|_| state.rings.iter_mut().for_each(|ring| ring.records.clear()))?;
         state.reached = (Revision(saved.revision), LeaseTime(history.until_ms));
         state.slow = history.slow.into();
         (state.calendar.0, state.forced) = (saved.calendar.into(), history.forced_releases.into());
@@ -108,8 +112,7 @@ impl History {
 
 fn record(saved: &pb::ClaimRecord) -> Result<Record, BadField> {
     Ok(Record {
-        resource: ResourceName::new(&saved.resource)?,
-        holder: Holder::new(&saved.holder)?,
+        names: Names::new(&saved.resource, &saved.holder),
         token: FencingToken::from_wire(saved.token)?,
         kind: kind_from_wire(saved.kind, saved.slots)?,
         slot: saved.slot,

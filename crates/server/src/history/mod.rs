@@ -16,10 +16,9 @@ use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_host::{EVIDENCE, Monitor};
-use leasehold_raft::{AppliedBatch, Member};
+use leasehold_raft::{AppliedBatch, Change, Member};
 use leasehold_types::{
-    EndReason, Event, EventKind, FencingToken, Holder, LeaseKind, LeaseTime, RequestId,
-    ResourceName, Revision,
+    EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime, RequestId, Revision,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -38,8 +37,7 @@ const LOST_PART: usize = 20;
 /// A lease that has ended.
 #[derive(Clone, Debug)]
 struct Record {
-    resource: ResourceName,
-    holder: Holder,
+    names: Names,
     token: FencingToken,
     kind: LeaseKind,
     slot: Option<u32>,
@@ -50,6 +48,28 @@ struct Record {
     ttl_ms: u32,
     lock_delay_ms: u32,
     late_renewal_ms: u32,
+}
+
+/// The resource and the holder, in one allocation. They are copied, because the originals lie
+/// between the names of other leases, and would keep those pages of memory in use.
+#[derive(Clone, Debug)]
+struct Names {
+    both: Box<str>,
+    resource_len: usize,
+}
+
+impl Names {
+    fn new(resource: &str, holder: &str) -> Self {
+        Self { both: [resource, holder].concat().into(), resource_len: resource.len() }
+    }
+
+    fn resource(&self) -> &str {
+        &self.both[..self.resource_len]
+    }
+
+    fn holder(&self) -> &str {
+        &self.both[self.resource_len..]
+    }
 }
 
 /// How a lease has ended. `None` for other events.
@@ -121,8 +141,19 @@ impl History {
         (self.monitor.clock.read().boot.as_millis() as u64).saturating_add_signed(self.epoch_ms)
     }
 
+    /// `lost_until`: the hub has lost the changes up to this revision.
+    pub(crate) fn on_change(&self, change: &Change, lost_until: Option<Revision>) {
+        match change {
+            Change::SnapshotInstalled { revision, at, .. } => self.on_gap(*revision, *at),
+            Change::Batch(batch) => {
+                lost_until.inspect(|revision| self.on_gap(*revision, batch.at));
+                self.on_batch(batch);
+            }
+        }
+    }
+
     /// Skips a batch that the history had before the start of this node.
-    pub(crate) fn on_batch(&self, batch: &AppliedBatch) {
+    fn on_batch(&self, batch: &AppliedBatch) {
         let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
         if batch.revision <= state.reached.0 {
             return;
@@ -144,8 +175,7 @@ impl History {
             let late = if state.late.is_empty() { None } else { state.late.remove(&event.request) };
             let late = late.filter(|(at, _)| *at > before(event.details.ttl_ms.into()));
             let record = Record {
-                resource: event.resource.clone(),
-                holder: event.holder.clone(),
+                names: Names::new(event.resource.as_str(), event.holder.as_str()),
                 token,
                 kind: event.lease_kind,
                 slot: event.slot,
@@ -167,9 +197,10 @@ impl History {
     /// Every node logs a lost lease, because the leader can crash before it has written its line.
     /// Only the `leader`'s line surely has the right time, because other nodes may replay the log.
     fn log(&self, record: &Record, leader: bool) {
-        let (Record { resource, holder, ttl_ms, .. }, token) = (record, record.token.get());
+        let (Record { names, ttl_ms, .. }, token) = (record, record.token.get());
+        let (resource, holder) = (names.resource(), names.holder());
         let prefixes = &self.monitor.prefixes;
-        let prefix = prefixes.labels().nth(prefixes.group_of(resource.as_str()));
+        let prefix = prefixes.labels().nth(prefixes.group_of(resource));
         let how =
             if record.state == ClaimState::Forced { "was released by force" } else { "expired" };
         tracing::info!(
@@ -180,18 +211,19 @@ impl History {
 
     #[inline]
     fn add(&self, state: &mut State, record: Record) {
-        let group = self.monitor.prefixes.group_of(record.resource.as_str());
+        let group = self.monitor.prefixes.group_of(record.names.resource());
         let ring = &mut state.rings[2 * group + usize::from(record.state != ClaimState::Released)];
         ring.records.push_back(record);
         if ring.records.len() > ring.records_max
             && let Some(oldest) = ring.records.pop_front()
         {
             ring.dropped = (ring.dropped.0 + 1, oldest.ended);
+            ring.records.shrink_to(ring.records_max + 1);
         }
     }
 
     /// Records that the events up to this revision will not come.
-    pub(crate) fn on_gap(&self, revision: Revision, at: LeaseTime) {
+    fn on_gap(&self, revision: Revision, at: LeaseTime) {
         let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
         if revision > state.reached.0 {
             push_bounded(&mut state.missing, (state.reached.1, at));
@@ -328,8 +360,8 @@ impl Record {
     fn to_wire(&self, time_of: impl Fn(LeaseTime) -> u64) -> pb::ClaimRecord {
         let (kind, slots) = leasehold_api::kind_to_wire(self.kind);
         pb::ClaimRecord {
-            resource: self.resource.to_string(),
-            holder: self.holder.to_string(),
+            resource: self.names.resource().to_owned(),
+            holder: self.names.holder().to_owned(),
             token: self.token.get(),
             kind,
             slot: self.slot,

@@ -64,7 +64,7 @@ impl History {
                     let end = next.saturating_sub(dropped.0).min(records.len()).max(first);
                     let start = end.saturating_sub(RECORDS_TOGETHER).max(first);
                     let matches = records.range(start..end).rev().filter(|record| {
-                        request.covers(record.resource.as_str())
+                        request.covers(record.names.resource())
                             && view.time_of(record.granted) <= request.to_ms
                     });
                     let matches: Vec<_> = matches.take(room).cloned().collect();

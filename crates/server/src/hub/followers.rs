@@ -7,10 +7,10 @@
 //! If the hub itself has lost events, each follower can see that it missed something. This is safe
 //! because events are only hints: the answer to the next renewal has the claim's state.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use hashbrown::HashMap;
 use leasehold_limits::table::SUBSCRIPTIONS_PER_CLAIM;
 use leasehold_types::{Event, EventKind, RequestId, Revision};
 use tokio::sync::mpsc;
@@ -77,15 +77,21 @@ const SWEEP_MIN: usize = 1_024;
 /// it.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
-    by_claim: HashMap<RequestId, Vec<(Follower, Revision)>>,
+    /// A tree, because a large hash table pauses all clients when it grows, and does not shrink.
+    by_claim: BTreeMap<u128, Vec<(Follower, Revision)>>,
     sweep_at: usize,
+}
+
+/// Numbers compare faster than arrays of bytes.
+fn key(request: RequestId) -> u128 {
+    u128::from_le_bytes(*request.as_bytes())
 }
 
 impl Followers {
     /// Subscribes `follower` to the claim's events after this revision. A repeated call only
     /// replaces the revision.
     pub(super) fn add(&mut self, request: RequestId, after: Revision, follower: &Follower) {
-        let followers = self.by_claim.entry(request).or_default();
+        let followers = self.by_claim.entry(key(request)).or_insert_with(|| Vec::with_capacity(1));
         followers.retain(|(other, _)| !other.is_gone() && !other.0.ptr_eq(&follower.0));
         if followers.len() >= SUBSCRIPTIONS_PER_CLAIM.value {
             followers.remove(0).0.miss();
@@ -95,14 +101,14 @@ impl Followers {
     }
 
     pub(super) fn send(&mut self, event: &Event) {
-        let Some(followers) = self.by_claim.get(&event.request) else { return };
+        let Some(followers) = self.by_claim.get(&key(event.request)) else { return };
         for (follower, after) in followers {
             if event.revision > *after {
                 follower.send(event);
             }
         }
         if matches!(event.kind, EventKind::Ended { .. }) {
-            self.by_claim.remove(&event.request);
+            self.by_claim.remove(&key(event.request));
         }
     }
 

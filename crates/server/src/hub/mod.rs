@@ -20,6 +20,9 @@ mod model;
 mod next_events;
 mod ring;
 
+use std::future::poll_fn;
+use std::pin::pin;
+
 use hashbrown::HashSet;
 use leasehold_api::Problem;
 use leasehold_raft::{AppliedBatch, Change};
@@ -149,22 +152,49 @@ pub(crate) struct Hub {
     reached: watch::Receiver<Revision>,
 }
 
-impl Hub {
-    /// Creates the hub and its task, which the caller must run with [`Task::run`].
+/// The hub of a node that is still replaying its log.
+pub(crate) struct Replay {
+    state: HubState,
+    feed: broadcast::Receiver<Change>,
+}
+
+impl Replay {
     pub(crate) fn new(
-        mut feed: broadcast::Receiver<Change>,
+        feed: broadcast::Receiver<Change>,
         events_max: usize,
         observer: Observer,
-    ) -> (Self, Task) {
-        let mut state = HubState { observer, ..HubState::new(events_max) };
-        // Processes the changes from the replayed log before the first request.
+    ) -> Self {
+        Self { state: HubState { observer, ..HubState::new(events_max) }, feed }
+    }
+
+    /// Runs `start`, and processes its changes whenever it yields. All events of a log would take
+    /// several times the memory of the log itself.
+    pub(crate) async fn follow<T>(&mut self, start: impl Future<Output = T>) -> T {
+        let mut start = pin!(start);
+        poll_fn(|context| {
+            self.catch_up();
+            start.as_mut().poll(context)
+        })
+        .await
+    }
+
+    fn catch_up(&mut self) {
         loop {
-            match feed.try_recv() {
-                Ok(change) => state.on_change(change),
-                Err(TryRecvError::Lagged(changes)) => state.on_lag(changes),
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            match self.feed.try_recv() {
+                Ok(change) => self.state.on_change(change),
+                Err(TryRecvError::Lagged(changes)) => self.state.on_lag(changes),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
             }
         }
+    }
+}
+
+impl Hub {
+    /// Creates the hub and its task, which the caller must run with [`Task::run`]. `observer` gets
+    /// the changes after the replay.
+    pub(crate) fn new(mut replay: Replay, observer: Observer) -> (Self, Task) {
+        replay.catch_up();
+        let (state, feed) = (HubState { observer, ..replay.state }, replay.feed);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let (progress, reached) = watch::channel(state.ring.reached());
         (Self { requests, reached }, Task { state, feed, inbox, progress })
@@ -300,7 +330,7 @@ mod tests {
         for change in changes {
             feed.send(change).expect("there is a receiver");
         }
-        let (_, task) = Hub::new(heard, 100, Box::new(|_, _| {}));
+        let (_, task) = Hub::new(Replay::new(heard, 100, Box::new(|_, _| {})), Box::new(|_, _| {}));
         task.state
     }
 

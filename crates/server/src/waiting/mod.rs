@@ -203,9 +203,10 @@ mod tests {
         let machine = Machine::open(&config).expect("a disk");
         let node =
             crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1))
+                .expect("a disk")
+                .0
                 .await
-                .expect("started")
-                .0;
+                .expect("started");
         node.init(vec![node.own().clone()]).await.expect("an empty disk");
         node
     }

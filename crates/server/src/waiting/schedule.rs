@@ -4,7 +4,7 @@
 //! others that are due at about that time. It is dropped when no call waits for it any more, or
 //! when renewing it has failed for too long.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_types::{Caller, LeaseTtl, RequestId};
@@ -31,7 +31,7 @@ struct Timer<W> {
 /// All claims with waiting calls. `W` is the handle of a waiting call.
 #[derive(Debug)]
 pub(super) struct Schedule<W> {
-    entries: HashMap<RequestId, Timer<W>>,
+    entries: BTreeMap<RequestId, Timer<W>>,
     by_due: BTreeSet<(Instant, RequestId)>,
     timeout: Duration,
 }
@@ -40,7 +40,7 @@ impl<W> Schedule<W> {
     /// A claim is given up when it could not be renewed for its ttl or for `timeout`, whichever is
     /// longer.
     pub(super) fn new(timeout: Duration) -> Self {
-        Self { entries: HashMap::new(), by_due: BTreeSet::new(), timeout }
+        Self { entries: BTreeMap::new(), by_due: BTreeSet::new(), timeout }
     }
 
     /// Adds a waiting call for a claim that has `valid_for` left of its `ttl`.

@@ -132,7 +132,7 @@ struct Session {
 #[derive(Default)]
 struct Subscriptions {
     claims: HashMap<RequestId, Followed>,
-    /// The session keeps them, because the map does not shrink.
+    /// The session keeps them until the map shrinks.
     permits: Vec<QuotaPermit>,
 }
 
@@ -169,6 +169,16 @@ impl Subscriptions {
         followed.is_known |= is_known;
         followed.waits_for = is_waiting.then(|| (claim.resource.clone(), revision));
         self.claims.len() > before
+    }
+
+    /// Forgets a claim that has ended. Gives memory and quota back when most of the map is empty.
+    fn remove(&mut self, request: &RequestId) -> Option<Followed> {
+        let needed = self.claims.len().div_ceil(SUBSCRIPTIONS_TOGETHER) + 1;
+        if self.permits.len() > 4 * needed {
+            self.permits.truncate(needed);
+            self.claims.shrink_to(needed * SUBSCRIPTIONS_TOGETHER);
+        }
+        self.claims.remove(request)
     }
 
     /// The claims that wait. They are sorted, because a simulation must be repeatable.
@@ -435,9 +445,7 @@ impl Session {
 
     fn on_event(&mut self, event: &Event, replies: &Replies) -> Result<(), Problem> {
         let is_known = match is_end(event) {
-            true => {
-                self.subscriptions.claims.remove(&event.request).map(|followed| followed.is_known)
-            }
+            true => self.subscriptions.remove(&event.request).map(|followed| followed.is_known),
             false => self.subscriptions.claims.get_mut(&event.request).map(|followed| {
                 if matches!(event.kind, EventKind::Granted { .. }) {
                     followed.waits_for = None;
