@@ -14,7 +14,7 @@ use leasehold_types::{exit_code, with_causes};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Failure};
-use crate::os::die_with_parent;
+use crate::os::{die_with_parent, disable_huge_pages};
 use crate::output::{print_line, say};
 use crate::process::{runtime, start_log};
 use crate::signals;
@@ -117,6 +117,9 @@ where
     S: FnOnce(BoxFuture<'static, ()>) -> F,
     F: Future<Output = Result<(), Failure>>,
 {
+    if let Err(error) = disable_huge_pages() {
+        tracing::debug!(%error, "cannot disable transparent huge pages");
+    }
     let runtime = runtime(threads)?;
     let ended = runtime.block_on(async {
         let mut stop = signals::stopping()?;

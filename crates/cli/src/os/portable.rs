@@ -88,3 +88,8 @@ impl Descendants {
         Delivery { is_refused, recipients: vec![format!("process group {group}")] }
     }
 }
+
+/// Only Linux has transparent huge pages.
+pub(crate) fn disable_huge_pages() -> io::Result<()> {
+    Ok(())
+}

@@ -123,3 +123,9 @@ impl Descendants {
         Some(processes)
     }
 }
+
+/// Some systems give transparent huge pages to every process, which more than doubles the memory of
+/// an idle daemon. Child processes inherit this setting.
+pub(crate) fn disable_huge_pages() -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(true)?)
+}
