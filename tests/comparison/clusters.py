@@ -1,22 +1,39 @@
-"""Clusters of three nodes on loopback, each durable, each as shipped."""
+"""Clusters of three nodes on loopback, each durable, each as shipped.
 
+The systems with a leader have these methods, in which a node is an index into `processes`:
+
+    find_leader()        waits for a leader, and returns it
+    acquire(node, name)  asks for a lock on a new connection, and returns whether it was granted
+    restart(node)        starts a node that has ended
+    locks()              counts the locks that are held
+"""
+
+import datetime
 import json
 import os
+import platform
 import re
+import resource
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import sys
-import urllib.request
-from contextlib import suppress
+from base64 import b64encode
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import testkit
-from testkit import ROOT, Failure, Process, attempt, free_port, wait_for
+from testkit import ROOT, Failure, Process, attempt, expect, free_port, wait_for
 
 NODES = 3
-POSTGRES = Path("/usr/lib/postgresql/15/bin")
+PEERS = Path(__file__).resolve().parent / "target" / "release" / "leasehold-peers"
+TICKS = os.sysconf("SC_CLK_TCK")
+
+# The usual soft limit of 1,024 open files is too low for loads with a connection for each client.
+resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
 
 
 def say(text):
@@ -35,6 +52,58 @@ def durable_folder(folder):
     if file_system(folder) in ("tmpfs", "ramfs"):
         raise Failure(f"{folder} is in memory, where syncing costs nothing: pass --data-dir")
     return folder
+
+
+def describe_machine(folder):
+    cpu = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"Measured on {datetime.date.today()} with {os.cpu_count()} cores ({cpu[1] if cpu else platform.machine()}) and {file_system(folder)}."
+
+
+def cpu_of(processes):
+    """Seconds of CPU that they and their children have used."""
+    stats, children = {}, {}
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            try:
+                fields = (entry / "stat").read_text().rpartition(")")[2].split()
+            except OSError:
+                continue
+            stats[int(entry.name)] = sum(int(ticks) for ticks in fields[11:15])
+            children.setdefault(int(fields[1]), []).append(int(entry.name))
+    total, left = 0, [process.pid for process in processes]
+    while left:
+        pid = left.pop()
+        total += stats.get(pid, 0)
+        left += children.get(pid, [])
+    return total / TICKS
+
+
+def memory_of(processes, field="VmRSS"):
+    """The resident memory of the largest process, in MiB. The field VmHWM is its peak."""
+    for process in processes:
+        process.check()
+    return round(max(int(re.search(rf"{field}:\s*(\d+)", Path(f"/proc/{it.pid}/status").read_text())[1]) for it in processes) / 1024)
+
+
+def wait_for_locks(cluster, count, load):
+    """Waits until the load holds its locks. 5 % may be missing, because a load does not retry a failed request."""
+    counts = []
+
+    def is_done():
+        counts.append(cluster.locks())
+        return counts[-1] >= count or (len(counts) > 20 and counts[-1] <= counts[-20])
+
+    wait_for(is_done, f"{count:,} locks", load, *cluster.processes, timeout=900, pause=1)
+    expect(counts[-1] >= 0.95 * count, f"the load has got only {counts[-1]:,} of {count:,} locks; check the limits of {cluster.name}")
+    if counts[-1] < count:
+        say(f"the load has got only {counts[-1]:,} of {count:,} locks")
+
+
+def post(address, path, body, timeout=1):
+    """Sends JSON over HTTP/1.1. Returns the answer, also if it is an error."""
+    with closing(HTTPConnection(address, timeout=timeout)) as connection:
+        connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
+        return json.load(connection.getresponse())
 
 
 def output_of(*command):
@@ -68,6 +137,10 @@ class System:
         self.processes, self.endpoints = [], []
         self.start()
 
+    def restart(self, node):
+        ended = self.processes[node]
+        self.processes[node] = Process(self.folder, ended.name, ended.args)
+
     def wait_for(self, condition, description):
         """A node that is starting gives no answer, or half of one."""
         def answer():
@@ -93,9 +166,32 @@ def leasehold_command(given):
 class Leasehold(testkit.Cluster):
     name = "leasehold"
 
-    def __init__(self, folder, binary, built):
-        super().__init__(folder, binary, with_store=True)
+    def __init__(self, folder, binary, built=False, with_store=False):
+        super().__init__(folder, binary, with_store=with_store)
         self.built = built
+
+    def find_leader(self):
+        return self.nodes.index(self.leader())
+
+    def acquire(self, node, name):
+        request = {"resource": name, "requestId": b64encode(os.urandom(16)).decode(), "ttl": "30s"}
+        return "lease" in post(self.nodes[node].address, "/leasehold.lease.v1.LeaseService/Acquire", request)
+
+    def restart(self, node):
+        self.nodes[node].start(self.binary)
+
+    def highest(self, figure):
+        return max(node[figure] for node in wait_for(self.status, "the status of a node").values())
+
+    def locks(self):
+        return self.highest("claims")
+
+    def hold(self, leases, clients, connections=8, ttl="30s"):
+        """Starts a load that renews this many leases until it is stopped. Returns its process when it has them."""
+        load = self.spawn("hold", "bench", "hold", "--resources", leases, "--clients", clients, "--connections", connections,
+                          "--ttl", ttl, "--duration", "1h")
+        wait_for_locks(self, leases, load)
+        return load
 
     def version(self):
         if not self.built:
@@ -104,8 +200,18 @@ class Leasehold(testkit.Cluster):
         return f"{output_of(self.binary, '--version')} ({revision})"
 
 
+def etcd_version(command):
+    """A tuple of numbers. It is empty if the command is no etcd."""
+    found = re.search(r"etcd Version: (\d+)\.(\d+)\.(\d+)", output_of(command, "--version"))
+    return tuple(map(int, found.groups())) if found else ()
+
+
 class Etcd(System):
     name = "etcd"
+
+    def __init__(self, folder, binary):
+        self.binary = binary
+        super().__init__(folder)
 
     def start(self):
         ports = free_ports(2 * NODES)
@@ -114,30 +220,36 @@ class Etcd(System):
         for at in range(NODES):
             client, peer = (f"http://127.0.0.1:{port}" for port in (clients[at], peers[at]))
             self.processes.append(Process(self.folder, f"etcd-{at}", [
-                "etcd", "--name", f"n{at}", "--data-dir", self.folder / f"n{at}", "--log-level", "error",
+                self.binary, "--name", f"n{at}", "--data-dir", self.folder / f"n{at}", "--log-level", "error",
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                 "--initial-cluster", members, "--initial-cluster-state", "new",
                 # The most that its documentation recommends: nothing is compacted meanwhile.
                 "--quota-backend-bytes", "8589934592",
             ]))
-        self.clients = clients
+        self.addresses = [f"127.0.0.1:{port}" for port in clients]
         self.find_leader()
+        self.lease = self.wait_for(lambda: post(self.endpoints[0], "/v3/lease/grant", {"TTL": 3600})["ID"], "a lease")
 
     def find_leader(self):
-        def leader():
-            for port in self.clients:
-                request = urllib.request.Request(f"http://127.0.0.1:{port}/v3/maintenance/status", b"{}")
-                with urllib.request.urlopen(request, timeout=2) as answer:
-                    status = json.load(answer)
-                if status["leader"] == status["header"]["member_id"]:
-                    return port
-            return None
-        # As Leasehold's load does: whoever is not the leader would only pass it on.
-        self.endpoints = [f"127.0.0.1:{self.wait_for(leader, 'the leader')}"]
+        def leads(address):
+            status = post(address, "/v3/maintenance/status", {})
+            return status["leader"] == status["header"]["member_id"]
+        # The load goes to the leader, as with Leasehold, because a follower would only forward it.
+        self.endpoints = self.wait_for(lambda: list(filter(leads, self.addresses))[:1], "the leader")
+        return self.addresses.index(self.endpoints[0])
+
+    def acquire(self, node, name):
+        key = b64encode(name.encode()).decode()
+        request = {"compare": [{"key": key, "target": "VERSION", "version": 0}], "success": [{"request_put": {"key": key, "lease": self.lease}}]}
+        return post(self.addresses[node], "/v3/kv/txn", request).get("succeeded")
+
+    def locks(self):
+        all_keys = {"key": "AA==", "range_end": "AA==", "count_only": True, "serializable": True}
+        return int(post(self.endpoints[0], "/v3/kv/range", all_keys, timeout=60).get("count", 0))
 
     def version(self):
-        return output_of("etcd", "--version").splitlines()[0].replace("etcd Version:", "etcd")
+        return "etcd {}.{}.{}".format(*etcd_version(self.binary))
 
 
 class ZooKeeper(System):
@@ -172,7 +284,25 @@ class ZooKeeper(System):
             modes = {re.search(r"^Mode: (\w+)", talk(port, b"srvr"), re.MULTILINE).group(1): port
                      for port in self.clients}
             return modes.get("leader") if "follower" in modes else None
-        self.endpoints = [f"127.0.0.1:{self.wait_for(leader, 'the leader')}"]
+        port = self.wait_for(leader, "the leader")
+        self.endpoints = [f"127.0.0.1:{port}"]
+        return self.clients.index(port)
+
+    def acquire(self, node, name):
+        """Opens a session, and creates an ephemeral node. src/zookeeper/session.rs has the same messages."""
+        sized = lambda data: struct.pack(">i", len(data)) + data
+        hello = struct.pack(">iqiq", 0, 0, 30_000, 0) + sized(bytes(16)) + b"\0"
+        open_to_all = struct.pack(">ii", 1, 31) + sized(b"world") + sized(b"anyone")
+        create = struct.pack(">ii", 1, 1) + sized(f"/{name}".encode()) + sized(b"") + open_to_all + struct.pack(">i", 1)
+        with socket.create_connection(("127.0.0.1", self.clients[node]), 1) as connection, connection.makefile("rb") as answers:
+            for request in (hello, create):
+                connection.sendall(sized(request))
+                answer = answers.read(int.from_bytes(answers.read(4), "big"))
+        return answer.endswith(name.encode())
+
+    def locks(self):
+        """The count includes a few nodes of ZooKeeper itself."""
+        return int(self.wait_for(lambda: re.search(r"Node count: (\d+)", talk(self.clients[0], b"srvr")), "the node count")[1])
 
     def version(self):
         told = re.search(r"version: ([\d.]+)", talk(self.clients[0], b"srvr"))
@@ -200,22 +330,29 @@ class Redis(System):
         return "Redis " + re.search(r"v=(\S+)", output_of("redis-server", "--version")).group(1)
 
 
+def postgres_programs():
+    """The folder of the newest server that is installed, or None."""
+    folders = [it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
+    return max(folders, key=lambda it: float(it.parent.name), default=None)
+
+
 class Postgres(System):
     name = "postgres"
 
     def start(self):
+        self.programs = postgres_programs()
         # It refuses to be root; Debian's package comes with a user for it.
         if os.geteuid() == 0:
             shutil.chown(self.folder, "postgres", "postgres")
         data, port = self.folder / "data", free_port()
-        testkit.run(POSTGRES / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", user="postgres")
+        testkit.run(self.programs / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", user="postgres")
         self.processes.append(Process(self.folder, "postgres", [
-            POSTGRES / "postgres", "-D", data, "-p", port, "-c", "listen_addresses=127.0.0.1",
+            self.programs / "postgres", "-D", data, "-p", port, "-c", "listen_addresses=127.0.0.1",
             "-c", "unix_socket_directories=", "-c", "fsync=on", "-c", "synchronous_commit=on",
             "-c", "max_connections=300",
         ], user="postgres", ending=signal.SIGQUIT))
         self.endpoints = [f"127.0.0.1:{port}"]
-        self.wait_for(lambda: attempt(POSTGRES / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
+        self.wait_for(lambda: attempt(self.programs / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
 
     def version(self):
-        return re.sub(r".*\(PostgreSQL\) (\S+).*", r"PostgreSQL \1", output_of(POSTGRES / "postgres", "--version"))
+        return re.sub(r".*\(PostgreSQL\) (\S+).*", r"PostgreSQL \1", output_of(self.programs / "postgres", "--version"))

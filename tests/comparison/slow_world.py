@@ -33,7 +33,7 @@ libc = ctypes.CDLL(None, use_errno=True)
 def enter():
     """Moves this process, and all that it starts from now on, into the slow world. There is no way back."""
     if platform.machine() not in CALLS:
-        raise Failure(f"the slow world runs on {' and '.join(CALLS)}, not on {platform.machine()}; pass --worlds local")
+        raise Failure(f"the slow world runs on {' and '.join(CALLS)}, not on {platform.machine()}; omit slow from --parts")
     tunnel, syncs = own_network(), report_syncs()
     if os.fork() == 0:
         try:
@@ -45,7 +45,7 @@ def enter():
 
 def checked(result, what):
     if result < 0:
-        raise Failure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run as root, or pass --worlds local")
+        raise Failure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run as root, or omit slow from --parts")
     return result
 
 

@@ -7,6 +7,7 @@
 mod busy;
 mod etcd;
 mod grouped;
+mod hold;
 mod postgres;
 mod redlock;
 mod verify;
@@ -24,6 +25,7 @@ use tokio::runtime::Builder;
 use busy::BusyResource;
 use etcd::{Cluster, Etcd};
 use grouped::Grouped;
+use hold::{HoldArgs, hold};
 use postgres::Postgres;
 use redlock::Redlock;
 use verify::{Offers, verify};
@@ -52,6 +54,8 @@ struct Cli {
 enum Command {
     /// Measure one workload, and print a line of JSON for each row
     Load(LoadArgs),
+    /// Hold many locks until this process is killed
+    Hold(HoldArgs),
     /// Check that a system works correctly before it is measured
     Verify(SystemArgs),
 }
@@ -175,6 +179,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Load(args) => on_runtime(args.threads, load(&args)),
+        Command::Hold(args) => on_runtime(1, hold(&args)),
         Command::Verify(args) => on_runtime(1, try_out(&args)),
     };
     match outcome {

@@ -21,40 +21,48 @@ from servers import programs, start_pair
 from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_folder
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
-SECONDS = 3
 UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance = balance + 1 where id = :id;\ncommit;\n"
 # A resource for each row, as in the application that the fence protects.
 FENCE = "select leasehold.fence('account/' || :id, 1);\n"
 
 
 def through_a_store(address, clients):
-    rows = run(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{SECONDS}s")
+    rows = run(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{options.seconds}s",
+               "--warmup", f"{options.warmup}s")
     return json.loads(rows.splitlines()[0])["per_second"]
 
 
 def plain(way, server, clients):
     """The better of one and two connections."""
     load = [PEERS, "load", way, "store", "--endpoints", f"{server.folder}:{server.port}", "--clients", str(clients),
-            "--seconds", str(SECONDS)]
+            "--seconds", str(options.seconds), "--warmup", options.warmup]
     return max(json.loads(run(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
 
 def busy_resource(*stores):
     """64 clients read and write one resource."""
-    return json.loads(run(PEERS, "load", "busy-resource", "store", "--endpoints", ",".join(stores), "--seconds", str(SECONDS)).splitlines()[0])["per_second"]
+    rows = run(PEERS, "load", "busy-resource", "store", "--endpoints", ",".join(stores), "--seconds", options.seconds, "--warmup", options.warmup)
+    return json.loads(rows.splitlines()[0])["per_second"]
 
 
 def transactions(server, fence, clients):
     script = server.folder / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
-    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(SECONDS), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
+    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(options.seconds), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
     return float(run(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
 
 
-def main():
+def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    rounds = parser.parse_args().rounds
+    parser.add_argument("--brief", action="store_true", help="only check that the script works, with short runs")
+    parser.set_defaults(seconds=3, warmup=2)
+    if parser.parse_args().brief:
+        parser.set_defaults(rounds=1, seconds=1, warmup=0)
+    return parser.parse_args()
+
+
+def main():
     with temporary_folder() as folder:
         primary, _ = start_pair(folder, fsync=True)
         embedded = Daemon(folder, "embedded", "store", "").start(LEASEHOLD)
@@ -63,7 +71,7 @@ def main():
                     "insert into accounts select g, 0 from generate_series(1, 1000) g")
         with replicas(folder, primary.url(), primary.url()) as [store, second]:
             figures = {}
-            for _ in range(rounds):
+            for _ in range(options.rounds):
                 for clients in (1, 64, 512):
                     for name, measured in [("embedded", through_a_store(embedded.address, clients)),
                                            ("postgres", through_a_store(store.address(), clients)),
@@ -89,4 +97,5 @@ def main():
 
 
 if __name__ == "__main__":
+    options = arguments()
     run_script(main)

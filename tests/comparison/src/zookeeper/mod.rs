@@ -16,6 +16,7 @@ use std::io;
 
 use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
 
+pub(crate) use session::SESSION_TIMEOUT;
 use session::{CONNECTION_LOSS, Code, Kind, NO_NODE, NODE_EXISTS, Session};
 
 const PARENT: &str = "/leasehold-bench";

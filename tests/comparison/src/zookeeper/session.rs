@@ -20,8 +20,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
 /// After this time without a message, the server deletes the ephemeral nodes of the session.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
-const PING_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A third of the timeout, as in ZooKeeper's own clients.
+const PING_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of requests that are written together.
 const TOGETHER: usize = 1_024;
 
