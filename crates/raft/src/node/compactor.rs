@@ -15,7 +15,7 @@ const CLAIMS_PER_STEP: u64 = 200_000;
 /// If the log is larger than the state, entries of this age are purged. So the memory of a burst
 /// returns although no more entries come.
 const ENTRY_AGE: Duration = Duration::from_secs(60);
-/// A smaller log stays, whatever its age.
+/// The compactor keeps old entries of a smaller log, because a snapshot would free little memory.
 const SMALL_LOG_BYTES: u64 = 2 << 20;
 /// A generous estimate for a claim in a snapshot.
 const CLAIM_BYTES: u64 = 128;

@@ -209,7 +209,7 @@ impl Network {
         refuses
     }
 
-    /// Tells the callers on the chosen paths that their connections are closed.
+    /// Closes the connections on the chosen paths. Each caller notices it after one message delay.
     pub(crate) fn close(&self, is_chosen: impl Fn((Place, Place)) -> bool) {
         let all = std::mem::take(&mut self.state.lock().close_waiters);
         let (chosen, others) = all.into_iter().partition(|(path, _)| is_chosen(*path));
