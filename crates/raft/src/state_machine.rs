@@ -12,7 +12,6 @@ pub(crate) mod snapshot;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use leasehold_clock::Clock;
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
@@ -25,7 +24,7 @@ use tokio::sync::broadcast;
 
 use self::change::{AppliedBatch, Change};
 use self::progress::{Anchor, Progress, StateSummary};
-use self::snapshot::{Document, LoadError, SnapshotFile};
+use self::snapshot::{LoadError, SnapshotData, SnapshotFile};
 use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{
@@ -35,7 +34,7 @@ use crate::library::types::{
 use crate::log::store::LogReader;
 use crate::watched::Publisher;
 
-pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, Bytes>;
+pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, SnapshotData>;
 
 /// `apply` lets other tasks run after this many entries, events and renewals. A long replay would
 /// otherwise delay heartbeats, and all its events would wait in the feed.
@@ -211,7 +210,7 @@ impl StateMachine {
 }
 
 impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -247,16 +246,16 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
 
     /// Checks the snapshot, stores it durably and replaces the state. The document contains the
     /// metadata, so the first argument is not needed.
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, document: Bytes) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
         // The old state is freed first, so that the new one fits. An error stops the node anyway.
         let old = self.state.take();
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
             drop(old);
-            let opened = Document::open(document.clone()).map_err(broken)?;
+            let (opened, document) = data.read().map_err(broken)?;
             let (state, meta) = (opened.restore().map_err(broken)?, opened.meta);
             identity.learn(meta.last_membership.membership()).map_err(broken)?;
-            file.store(meta.last_log_id, &document).map_err(broken)?;
+            file.store(&meta, &document).map_err(broken)?;
             Ok((meta, state))
         };
         let (meta, state) = self.execution.run::<RT, _, _>(install).await??;
@@ -269,9 +268,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let file = self.file.clone();
-        let loaded = self.execution.run::<RT, _, _>(move || file.load()).await?.map_err(broken)?;
-        Ok(loaded.map(|(document, bytes)| Snapshot { meta: document.meta, snapshot: bytes }))
+        let snapshot = SnapshotData::Stored(self.file.clone());
+        Ok(self.file.meta().map(|meta| Snapshot { meta, snapshot }))
     }
 }
 
@@ -286,13 +284,14 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (frozen, meta, file) = (self.frozen.take(), self.meta.clone(), self.file.clone());
         let build = move || {
             let document = snapshot::encode(&meta, frozen.as_ref());
-            file.store(meta.last_log_id, &document).map(|()| Snapshot { meta, snapshot: document })
+            let stored = file.store(&meta, &document);
+            stored.map(|()| Snapshot { meta, snapshot: SnapshotData::Stored(file) })
         };
         self.execution.run::<RT, _, _>(build).await?.map_err(broken)
     }
@@ -317,6 +316,6 @@ pub(crate) fn apply_to_copy(
     Ok(())
 }
 
-fn broken(error: impl std::error::Error) -> io::Error {
+pub(crate) fn broken(error: impl std::error::Error) -> io::Error {
     io::Error::other(leasehold_types::with_causes(&error))
 }

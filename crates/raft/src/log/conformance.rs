@@ -6,6 +6,7 @@ use leasehold_clock::MachineClock;
 use leasehold_disk::{Disk, DiskId, MachineDisk, Reached, StreamOptions};
 use leasehold_fake_disk::FakeDisk;
 use openraft::StorageError;
+use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
@@ -17,7 +18,7 @@ use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{MemberRecord, Types};
 use crate::state_machine::progress::Progress;
-use crate::state_machine::snapshot::{BadSnapshot, SnapshotFile};
+use crate::state_machine::snapshot::{BadSnapshot, LoadError, SnapshotFile};
 use crate::state_machine::{Outputs, StateMachine};
 use crate::watched::watched;
 
@@ -86,4 +87,17 @@ fn the_store_conforms_on_a_fake_disk_with_a_writer_task() {
 #[test]
 fn the_store_conforms_on_the_machines_disk() {
     conforms(OnMachine);
+}
+
+#[tokio::test]
+async fn the_snapshot_file_is_read_only_when_its_contents_are_needed() {
+    type Config = Types<TokioRuntime>;
+    let disk = FakeDisk::new(1);
+    let (_, mut machine) = build_on(disk.mount(), Execution::Threads);
+    let mut builder = RaftStateMachine::<Config>::get_snapshot_builder(&mut machine).await;
+    RaftSnapshotBuilder::<Config>::build_snapshot(&mut builder).await.expect("the disk works");
+    disk.lose("snapshot").expect("it was stored");
+    let current = RaftStateMachine::<Config>::get_current_snapshot(&mut machine).await;
+    let current = current.expect("nothing is read").expect("the metadata is in memory");
+    assert!(matches!(current.snapshot.read(), Err(LoadError::Missing)));
 }

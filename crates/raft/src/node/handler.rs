@@ -191,7 +191,8 @@ impl<RT: AsyncRuntime> Handler<RT> {
             .map_err(|error| PeerFault::Stopping { why: error.to_string() })?
             .map_err(|bad| PeerFault::Malformed { why: leasehold_types::with_causes(&bad) })?;
         peers.auth.check_members(meta.last_membership.membership())?;
-        let reply = raft.install_full_snapshot(vote, Snapshot { meta, snapshot: document }).await?;
+        let snapshot = snapshot::SnapshotData::Received(document);
+        let reply = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
         if let Err(error) = self.sealer.seal().await {
             // Recorded here, because the consensus library does not see this error.
             let why = format!("could not sync the log after installing a snapshot: {error}");

@@ -17,7 +17,7 @@ use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
-use openraft::{LogIdOptionExt, OptionalSend};
+use openraft::{AnyError, LogIdOptionExt, OptionalSend, StorageError};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -36,7 +36,8 @@ use crate::library::types::{
 };
 use crate::library::wire::{self, BadMessage};
 use crate::log::store::LogReader;
-use crate::state_machine::Snapshot;
+use crate::state_machine::snapshot::SnapshotData;
+use crate::state_machine::{Snapshot, broken};
 
 type RpcResult<T, RT> = Result<T, RPCError<Types<RT>>>;
 
@@ -252,10 +253,22 @@ impl<RT: AsyncRuntime> Network<RT> {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
-        let chunks = self.snapshot_chunks(&vote, &snapshot.snapshot);
         let (shared, target) = (&self.shared, self.target());
-        let (id, call) = (target.node_id(), rpc::InstallSnapshot(chunks));
+        let id = target.node_id();
         let _under_way = shared.gate.sends_snapshot(id);
+        // The library retries several times a second while the follower is down. Without this call,
+        // each attempt would read the whole file.
+        self.call(Lane::Snapshot, rpc::Introduce(pb::IntroduceRequest::default())).await?;
+        let read = || snapshot.snapshot.read().map_err(broken);
+        let read = shared.peers.execution.run::<RT, _, _>(read).await.flatten();
+        let (document, bytes) =
+            read.map_err(|error| StorageError::read_snapshot(None, AnyError::new(&error)))?;
+        // The file may be newer than the library thinks. That is harmless within one leadership,
+        // because the leader then only underestimates the follower's log.
+        if document.meta.last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
+            return Err(ReplicationClosed::new("the snapshot is from a later term").into());
+        }
+        let call = rpc::InstallSnapshot(self.snapshot_chunks(&vote, &bytes));
         let within = shared.timeout(id, Lane::Snapshot, shared.timing.snapshot_whole);
         let reply = shared.peers.call(&target, Lane::Snapshot, call, within).await;
         let reply = shared.record(id, Lane::Snapshot, reply)?;
@@ -265,7 +278,7 @@ impl<RT: AsyncRuntime> Network<RT> {
 }
 
 impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,

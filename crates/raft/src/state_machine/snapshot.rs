@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::identity::OtherCluster;
-use crate::library::types::{LogId, SnapshotMeta, StoredMembership};
+use crate::library::types::{SnapshotMeta, StoredMembership};
 use crate::library::wire::{self, MAY_BE_NEWER};
 
 const FILE: &str = "snapshot";
@@ -140,38 +140,65 @@ pub(crate) enum LoadError {
     Bad(#[from] BadSnapshot),
     #[error(transparent)]
     OtherCluster(#[from] OtherCluster),
+    #[error("the file {FILE} has disappeared ({ADVICE})")]
+    Missing,
+}
+
+/// The contents of a snapshot, as the consensus library passes them around.
+#[derive(Debug)]
+pub(crate) enum SnapshotData {
+    /// The bytes that a leader has sent.
+    Received(Bytes),
+    /// The file is read only for a transfer, because the library mostly needs just the metadata.
+    Stored(SnapshotFile),
+}
+
+impl SnapshotData {
+    /// Returns the snapshot decoded, and as bytes. The file may have a newer snapshot by now.
+    pub(crate) fn read(self) -> Result<(Document, Bytes), LoadError> {
+        match self {
+            Self::Received(bytes) => Ok((Document::open(bytes.clone())?, bytes)),
+            Self::Stored(file) => file.load()?.ok_or(LoadError::Missing),
+        }
+    }
 }
 
 /// The snapshot file, shared by several tasks. An older snapshot never replaces a newer one.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
-    disk: Arc<dyn Disk>,
-    newest: Arc<Mutex<Option<LogId>>>,
+    /// Locked for a whole read or write.
+    disk: Arc<Mutex<Arc<dyn Disk>>>,
+    newest: Arc<Mutex<Option<SnapshotMeta>>>,
 }
 
 impl SnapshotFile {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, newest: Arc::default() }
+        Self { disk: Arc::new(Mutex::new(disk)), newest: Arc::default() }
+    }
+
+    /// The metadata of the snapshot that was last loaded or stored. Does not wait for the disk.
+    pub(crate) fn meta(&self) -> Option<SnapshotMeta> {
+        self.newest.lock().clone()
     }
 
     /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.
     pub(crate) fn load(&self) -> Result<Option<(Document, Bytes)>, LoadError> {
-        let mut newest = self.newest.lock();
-        let Some(bytes) = read_checked(&*self.disk, FILE)? else { return Ok(None) };
+        let disk = self.disk.lock();
+        let Some(bytes) = read_checked(&**disk, FILE)? else { return Ok(None) };
         let bytes = Bytes::from(bytes);
         let document = Document::open(bytes.clone())?;
-        *newest = document.meta.last_log_id;
+        *self.newest.lock() = Some(document.meta.clone());
         Ok(Some((document, bytes)))
     }
 
     /// Durably replaces the snapshot on disk by `document`, unless the one on disk is newer.
-    pub(crate) fn store(&self, covers: Option<LogId>, document: &[u8]) -> Result<(), DiskFault> {
-        let mut newest = self.newest.lock();
-        if newest.is_some() && covers <= *newest {
+    pub(crate) fn store(&self, meta: &SnapshotMeta, document: &[u8]) -> Result<(), DiskFault> {
+        let disk = self.disk.lock();
+        if self.meta().is_some_and(|newest| meta.last_log_id <= newest.last_log_id) {
             return Ok(());
         }
-        replace_atomically(&*self.disk, FILE, document)?;
-        *newest = covers;
+        replace_atomically(&**disk, FILE, document)?;
+        *self.newest.lock() = Some(meta.clone());
         Ok(())
     }
 }
@@ -185,7 +212,7 @@ mod tests {
     use leasehold_types::NodeId;
 
     use super::*;
-    use crate::library::types::{Leadership, MemberRecord, Membership};
+    use crate::library::types::{Leadership, LogId, MemberRecord, Membership};
 
     fn log_id(index: u64) -> LogId {
         LogId::new(Leadership::new(2), index)
@@ -231,12 +258,12 @@ mod tests {
         let disk = FakeDisk::new(1);
         let file = SnapshotFile::new(disk.mount());
         for index in [5, 9, 7] {
-            file.store(Some(log_id(index)), &document(index)).expect("the disk works");
+            file.store(&meta(index), &document(index)).expect("the disk works");
         }
         let again = SnapshotFile::new(disk.mount());
         let (loaded, _) = again.load().expect("as written").expect("there is one");
         assert_eq!(loaded.meta.last_log_id, Some(log_id(9)));
-        again.store(Some(log_id(8)), &document(8)).expect("the disk works");
+        again.store(&meta(8), &document(8)).expect("the disk works");
         let (loaded, _) = again.load().expect("as written").expect("there is one");
         assert_eq!(loaded.meta.last_log_id, Some(log_id(9)));
     }

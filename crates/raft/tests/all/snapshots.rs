@@ -61,6 +61,21 @@ async fn a_follower_far_behind_is_sent_a_snapshot_and_its_listeners_are_told() {
 }
 
 #[tokio::test]
+async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
+    let (cluster, ..) = one_far_behind().await;
+    let leader = cluster.leader().await;
+    let node = cluster.node(leader);
+    // A read would now stop the leader. It retries the transfer while it writes these stamps.
+    cluster.disks[&leader].lose("snapshot").expect("the leader has one");
+    let index = node.status().applied_index.map(|index| index + 10);
+    tokio::select! {
+        failure = node.failed() => panic!("{failure}"),
+        _ = until(node, "ten stamps", |status| status.applied_index >= index) => {}
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
 async fn one_node_serves_again_after_the_entry_that_opened_its_leadership_was_purged() {
     let snapshots = SnapshotPolicy { entries: 5, keep: 0, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
