@@ -3,7 +3,8 @@
 //!
 //! The row `acquire` shows the latency of acquiring the leases. The row `renew` counts each renewed
 //! lease once, and its latency starts when the renewal was due. The row `lease` shows how many
-//! leases are still held at the end and how many are `lost`.
+//! leases are still held at the end and how many are `lost`. The row `renew_before` counts the
+//! renewals while the clients still acquire.
 
 use std::sync::Arc;
 
@@ -47,6 +48,5 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         keeping.count("lease", if outcome == LOST { "lost" } else { outcome }, count);
     }
     release_all(holders).await;
-    let acquires = taking.read().into_iter().filter(|row| row.measure == "acquire");
-    Ok(acquires.chain(keeping.read()).collect())
+    Ok(taking.read().into_iter().chain(keeping.read()).collect())
 }

@@ -5,10 +5,12 @@
 //! lease whose renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and
 //! releasing them afterwards is not measured.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::RENEW_ITEMS_MAX;
+use tokio::sync::Barrier;
 
 use crate::error::Error;
 use crate::figures::{Figures, OK, Row};
@@ -57,7 +59,12 @@ pub(super) async fn hold_shares<L: Locks>(
     figures: &Arc<Figures>,
 ) -> Result<Vec<Holder<L>>, Error> {
     let clients = run.clients(links).enumerate();
-    let holders = clients.map(|(at, client)| hold(client, run.share(at), Arc::clone(figures)));
+    let barrier = Arc::new(Barrier::new(run.settings.clients));
+    let holders = clients.map(|(at, client)| {
+        // The renewals are spread evenly, because a node refuses too many at once.
+        let offset = run.settings.ttl / 3 * (at + 1) as u32 / run.settings.clients as u32;
+        hold(client, run.share(at), run.clock.now() + offset, figures.clone(), barrier.clone())
+    });
     let holders = in_parallel(holders).await;
     if holders.iter().any(|holder| holder.held.is_empty()) {
         let why = format!("{}: a client could not acquire any lease", run.workload);
@@ -66,15 +73,23 @@ pub(super) async fn hold_shares<L: Locks>(
     Ok(holders)
 }
 
-/// Acquires the leases one by one, and meanwhile renews those that the client already has.
-async fn hold<L: Locks>(client: Client<L>, share: Vec<String>, figures: Arc<Figures>) -> Holder<L> {
-    let mut renewed = client.clock.now();
+/// Acquires the leases one by one, and then waits for the other clients. Meanwhile, it renews the
+/// leases that it has, because the slowest client can need longer than a ttl. The first renewal is
+/// at `due`.
+async fn hold<L: Locks>(
+    client: Client<L>,
+    share: Vec<String>,
+    mut due: Duration,
+    figures: Arc<Figures>,
+    barrier: Arc<Barrier>,
+) -> Holder<L> {
+    let interval = client.requests.ttl / 3;
     let mut holder = Holder { client, resources: Vec::new(), held: Vec::new() };
     for resource in share {
         let sent = holder.client.clock.now();
-        if sent > renewed + holder.client.requests.ttl / 3 {
-            holder.renew("renew", sent, &figures).await;
-            renewed = sent;
+        if sent > due {
+            holder.renew("renew_before", sent, &figures).await;
+            due = sent + interval;
         }
         let acquired = holder.client.acquire(&resource, Duration::ZERO).await;
         holder.client.record(&figures, "acquire", sent, &acquired);
@@ -82,6 +97,16 @@ async fn hold<L: Locks>(client: Client<L>, share: Vec<String>, figures: Arc<Figu
             holder.resources.push(resource);
             holder.held.push(held);
         }
+    }
+    let mut others = pin!(barrier.wait());
+    loop {
+        tokio::select! {
+            biased;
+            _ = &mut others => break,
+            () = holder.client.clock.until(due) => {}
+        }
+        holder.renew("renew_before", due, &figures).await;
+        due += interval;
     }
     holder
 }

@@ -7,12 +7,15 @@ use std::time::Duration;
 use leasehold_bench::locks::{Failed, LockRequest, Renewed};
 use leasehold_bench::{Error, Locks, Over, Report, Settings, Workload, run_over};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// A lock in memory, with a queue.
 #[derive(Clone, Default)]
 struct InMemory {
     line: Arc<Mutex<Line>>,
+    renewed: Arc<Notify>,
+    /// Each acquire waits for a renewal.
+    is_slow: bool,
 }
 
 #[derive(Default)]
@@ -26,6 +29,9 @@ impl Locks for InMemory {
 
     async fn acquire(&self, ask: LockRequest) -> Result<(), Failed> {
         tokio::task::yield_now().await;
+        if self.is_slow {
+            self.renewed.notified().await;
+        }
         if ask.wait.is_zero() {
             return Ok(());
         }
@@ -44,6 +50,9 @@ impl Locks for InMemory {
 
     async fn renew(&self, held: &[()]) -> Result<Renewed, Failed> {
         tokio::task::yield_now().await;
+        if !held.is_empty() {
+            self.renewed.notify_one();
+        }
         Ok(Renewed { ok: held.len() as u64, lost: 0, valid_for: Duration::MAX })
     }
 
@@ -94,6 +103,17 @@ async fn pairs_and_renewals_of_another_system_are_counted_under_its_name() {
     let pairs = run(Workload::Pair, "pair").await;
     assert_eq!(pairs.setup.over, Some("memory"));
     run(Workload::Renew, "renew").await;
+}
+
+#[tokio::test]
+async fn a_client_renews_its_leases_while_a_slower_one_still_acquires() {
+    let quick = InMemory::default();
+    let links = [InMemory { is_slow: true, ..quick.clone() }, quick];
+    let settings =
+        Settings { clients: 2, resources: Some(2), ttl: Duration::from_secs(1), ..settings() };
+    let run = run_over(Workload::Renew, "memory", &settings, &links);
+    let report = tokio::time::timeout(Duration::from_secs(60), run).await.expect("a renewal");
+    assert!(!matches!(report, Err(Error::Setting { .. })), "{report:?}");
 }
 
 #[tokio::test]
