@@ -2,7 +2,7 @@
 
     target/python/bin/python tests/e2e/fenced-files             # both
     target/python/bin/python tests/e2e/fenced-files files       # or: objects
-    target/python/bin/python tests/e2e/fenced-files --long      # every pair of steps, and more random orders
+    target/python/bin/python tests/e2e/fenced-files --long      # every pair of steps, more random orders, and planted bugs
 
 Needs SeaweedFS in target/seaweedfs, and the packages of tests/conformance/requirements.txt.
 """
@@ -142,6 +142,8 @@ def files(folder, long):
     play("two writers are held", interleaved(new_story, stride=1 if long else 17), "refused", "unknown")
     play("random orders", shuffled(new_story, range(100 if long else 10)), "refused")
 
+    if not long:
+        return
     before_the_link = functools.partial(interleaved, only="ln", stride=4)
     notice(hosts, recipe, [
         ("the marker after the read", 'touch "$dir/$base"\nscan', 'scan\ntouch "$dir/$base"', one_pause(EARLY, "touch", FIRST), "a write is lost"),
@@ -284,6 +286,9 @@ def objects(folder, long):
             *overtaken(faulty, only="" if long else fault), *interleaved(faulty, stride=1 if long else 11),
             *shuffled(faulty, range(30 if long else 4))], "refused")
         expect(any(f"{fault} hides {hidden}" in call.steps for story in stories for call in story.calls), f"no {fault} was injected")
+
+    if not long:
+        return
 
     def with_lost_answers(new_story):
         return overtaken(functools.partial(new_story, fault="503"))

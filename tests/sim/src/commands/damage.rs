@@ -48,9 +48,9 @@ pub(crate) struct DamageArgs {
     #[arg(long, default_value_t = 2)]
     threads: usize,
 
-    /// Run only a few cases of each kind, and require no minimum
-    #[arg(long)]
-    few: bool,
+    /// How many cases to run
+    #[arg(long, value_enum, default_value_t = Depth::Full)]
+    depth: Depth,
 
     /// Fail if there are fewer corruptions than this
     #[arg(long, default_value_t = 2_000, value_name = "N")]
@@ -66,7 +66,7 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
     let started = Instant::now();
     let options = Options {
         seed: args.seed,
-        depth: if args.few { Depth::Few } else { Depth::Full },
+        depth: args.depth,
         threads: args.threads,
         case: args.case,
         mutation: args.mutation,
@@ -85,7 +85,7 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
         args.threads,
         args.seed
     );
-    let is_whole = !args.few && args.case.is_none() && args.mutation.is_none();
+    let is_whole = args.depth != Depth::Few && args.case.is_none() && args.mutation.is_none();
     let lacks = match is_whole {
         true => report.lacks(args.corruptions, args.power_cuts),
         false => Vec::new(),

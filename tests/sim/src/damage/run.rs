@@ -17,11 +17,13 @@ use super::trial::Verdict;
 use crate::simulation::{panics, process};
 
 /// How many cases to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Depth {
-    /// All cases that CI runs.
+    /// All cases.
     Full,
-    /// A few cases of each kind, for builds with debug assertions.
+    /// Every seventh bit and length, and all other cases.
+    Sample,
+    /// A few cases of each kind, without a minimum. For builds with debug assertions.
     Few,
 }
 
@@ -42,14 +44,11 @@ pub struct Options {
 
 impl Options {
     fn sampling(&self) -> Sampling {
+        let full =
+            Sampling { small_every: 1, flips: 150, cuts: 20, tail_every: 1, photographs_every: 1 };
         match self.depth {
-            Depth::Full => Sampling {
-                small_every: 1,
-                flips: 150,
-                cuts: 20,
-                tail_every: 1,
-                photographs_every: 1,
-            },
+            Depth::Full => full,
+            Depth::Sample => Sampling { small_every: 7, tail_every: 7, ..full },
             Depth::Few => Sampling {
                 small_every: 61,
                 flips: 6,
@@ -217,9 +216,9 @@ impl World<'_> {
 
     fn again(&self, number: usize) -> String {
         let Options { seed, depth, mutation, .. } = self.options;
-        let few = if *depth == Depth::Few { " --few" } else { "" };
+        let depth = format!("{depth:?}").to_lowercase();
         let mutation =
             mutation.map(|mutation| format!(" --mutation {mutation}")).unwrap_or_default();
-        format!("leasehold-sim damage --seed {seed}{few}{mutation} --case {number}")
+        format!("leasehold-sim damage --seed {seed} --depth {depth}{mutation} --case {number}")
     }
 }
