@@ -83,4 +83,8 @@ fn a_crashed_leader_is_replaced_before_any_timeout() {
 #[test]
 fn a_follower_that_gets_refusals_deposes_no_leader() {
     holds("refused-follower", "drops by firewalls");
+    // Only some seeds send the pre-vote before a restarted follower gets its first heartbeat.
+    for seed in 1..12 {
+        sim(0, &format!("run --seed {seed} --slow refused-follower"));
+    }
 }
