@@ -262,7 +262,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         let read = || snapshot.snapshot.read().map_err(broken);
         let read = shared.peers.execution.run::<RT, _, _>(read).await.flatten();
         let (document, bytes) =
-            read.map_err(|error| StorageError::read_snapshot(None, AnyError::new(&error)))?;
+            read.map_err(|error| StorageError::read_snapshot(None, AnyError::error(error)))?;
         // The file may be newer than the library thinks. That is harmless within one leadership,
         // because the leader then only underestimates the follower's log.
         if document.meta.last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {

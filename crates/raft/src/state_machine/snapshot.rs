@@ -142,6 +142,8 @@ pub(crate) enum LoadError {
     OtherCluster(#[from] OtherCluster),
     #[error("the file {FILE} has disappeared ({ADVICE})")]
     Missing,
+    #[error("the file {FILE} was replaced by an older copy ({ADVICE})")]
+    Outdated,
 }
 
 /// The contents of a snapshot, as the consensus library passes them around.
@@ -187,6 +189,9 @@ impl SnapshotFile {
         let Some(bytes) = read_checked(&**disk, FILE)? else { return Ok(None) };
         let bytes = Bytes::from(bytes);
         let document = Document::open(bytes.clone())?;
+        if self.meta().is_some_and(|newest| document.meta.last_log_id < newest.last_log_id) {
+            return Err(LoadError::Outdated);
+        }
         *self.newest.lock() = Some(document.meta.clone());
         Ok(Some((document, bytes)))
     }
@@ -251,6 +256,15 @@ mod tests {
         for len in 0..whole.len() {
             assert!(Document::open(whole.slice(..len)).is_err(), "cut to {len}");
         }
+    }
+
+    #[test]
+    fn an_old_copy_of_the_file_is_refused_while_the_node_runs() {
+        let disk = FakeDisk::new(1).mount();
+        let file = SnapshotFile::new(disk.clone());
+        file.store(&meta(9), &document(9)).expect("the disk works");
+        replace_atomically(&*disk, FILE, &document(5)).expect("the disk works");
+        assert!(matches!(file.load(), Err(LoadError::Outdated)));
     }
 
     #[test]
