@@ -48,8 +48,13 @@ const JOB: &str = r#"
     finish() { echo exit; exit $STATUS; }
     for signal in $TRAPPED; do trap "echo SIG$signal; trapped=1" $signal; done
     for signal in $EXITS_AFTER; do trap "echo SIG$signal; finish" $signal; done
-    $DAEMON && exec launch new-session sh -c '$STUBBORN && trap "" TERM; echo daemon $$; exec sleep 600' &
-    $STUBBORN && exec sh -c 'trap "" HUP INT QUIT TERM USR1; echo stubborn $$; exec sleep 600' &
+    # `false && ... &` would also fork. On a busy machine, that child can outlive the job.
+    if $DAEMON; then
+        launch new-session sh -c '$STUBBORN && trap "" TERM; echo daemon $$; exec sleep 600' &
+    fi
+    if $STUBBORN; then
+        sh -c 'trap "" HUP INT QUIT TERM USR1; echo stubborn $$; exec sleep 600' &
+    fi
     echo watchdog $PPID; echo job $$
     while trapped=; read line || [ "$trapped" ]; do [ "$line" != exit ] || finish; done"#;
 
