@@ -3,8 +3,8 @@
 //! A trial starts a cluster of real processes on loopback, and an honest load: holders that renew
 //! in time, `leasehold lock` commands, and short jobs whose latencies are measured. Then one
 //! attacker starts. The attack is harmless if no holder lost its lease, the leader stayed, no
-//! process ended or took too much memory, the latencies stayed near those without the attack, and
-//! the history of the load breaks no promise.
+//! process ended or took too much memory, and the history of the load breaks no promise. In the
+//! long profile, the latencies must also stay near those without the attack.
 //!
 //! An attack proves nothing if it can do no harm. So most attacks must harm a build without the
 //! defences (`--expect-harm`).
@@ -27,12 +27,12 @@ mod wire;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 
 use catalogue::{Attack, Http};
 use target::Over;
+use trial::Profile;
 
 pub(crate) use leasehold_testkit::Outcome;
 
@@ -63,24 +63,6 @@ enum Command {
     List,
     /// Runs every attack, each on a cluster of its own
     Run(RunArgs),
-}
-
-/// How long each attack lasts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Profile {
-    /// 10 s for each attack, without variants of others
-    Ci,
-    /// 30 s for each attack, all of them
-    Long,
-}
-
-impl Profile {
-    fn duration(self) -> Duration {
-        match self {
-            Self::Ci => Duration::from_secs(10),
-            Self::Long => Duration::from_secs(30),
-        }
-    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -136,7 +118,7 @@ fn run(args: &RunArgs) -> Outcome<bool> {
         let name = attack.name_over(over);
         let below = directory.path().join(&name);
         eprintln!("--- {name}: {}", attack.does);
-        let trial = trial::run_until_sure((attack, over), args.profile.duration(), &binary, &below);
+        let trial = trial::run_until_sure((attack, over), args.profile, &binary, &below);
         match runtime.block_on(trial) {
             Ok(evidence) => summary.add((attack, over), &evidence),
             Err(error) => summary.add_without_verdict(&name, &*error),

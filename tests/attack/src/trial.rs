@@ -41,30 +41,47 @@ const SLOW: &str = "slow";
 /// How many times an attack runs if slow answers are the only harm.
 const RUNS_MAX: usize = 5;
 
-/// Runs one attack for `duration`. If slow answers are the only harm, the attack runs again,
-/// because the machine itself is slow now and then. A harmful attack slows the cluster down every
-/// time.
+/// How long each attack lasts, and what counts as harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Profile {
+    /// 10 s for each attack, without variants of others; latencies are printed, but not judged
+    Ci,
+    /// 30 s for each attack, all of them
+    Long,
+}
+
+impl Profile {
+    fn duration(self) -> Duration {
+        match self {
+            Self::Ci => Duration::from_secs(10),
+            Self::Long => Duration::from_secs(30),
+        }
+    }
+}
+
+/// Runs one attack. If slow answers are the only harm, the attack runs again, because the machine
+/// itself is slow now and then. A harmful attack slows the cluster down every time.
 pub(crate) async fn run_until_sure(
     (attack, over): (&Attack, Over),
-    duration: Duration,
+    profile: Profile,
     binary: &Path,
     directory: &Path,
 ) -> Outcome<Evidence> {
     let directory_of = |number: usize| directory.join(format!("run-{number}"));
     for number in 1..RUNS_MAX {
-        let evidence = run((attack, over), duration, binary, &directory_of(number)).await?;
+        let evidence = run((attack, over), profile, binary, &directory_of(number)).await?;
         if !evidence.only_harm_is(SLOW) {
             return Ok(evidence);
         }
         note("only slow: once more, to tell the attack from the machine");
     }
-    run((attack, over), duration, binary, &directory_of(RUNS_MAX)).await
+    run((attack, over), profile, binary, &directory_of(RUNS_MAX)).await
 }
 
 /// Runs one attack once.
 async fn run(
     (attack, over): (&Attack, Over),
-    duration: Duration,
+    profile: Profile,
     binary: &Path,
     directory: &Path,
 ) -> Outcome<Evidence> {
@@ -94,7 +111,7 @@ async fn run(
         leader: before.node,
         from: attack.from,
         over,
-        until: began + duration,
+        until: began + profile.duration(),
         evidence: evidence.clone(),
     };
     let attacker = attack_in_thread(attack, target);
@@ -116,8 +133,9 @@ async fn run(
             after => evidence.harm("leader changed", &format!("from {before:?} to {after:?}")),
         }
     }
+    let is_judged = is_strict && profile == Profile::Long;
     for (what, latencies) in [("acquire", &acquires), ("store write", &writes)] {
-        compare(what, latencies, idle_began..began, began..ended, is_strict, &evidence);
+        compare(what, latencies, idle_began..began, began..ended, is_judged, &evidence);
     }
     grant_through_every_node(&cluster, &evidence).await?;
     load.finish(directory, &evidence).await?;
@@ -179,14 +197,14 @@ fn compare(
     latencies: &Latencies,
     idle: Range<Instant>,
     attacked: Range<Instant>,
-    is_strict: bool,
+    is_judged: bool,
     evidence: &Evidence,
 ) {
     let (idle, attacked) = (latencies.p99(idle), latencies.p99(attacked));
     let allowed = idle.max(LATENCY_FLOOR) * SLOWDOWN_MAX;
     let figures = format!("{what} p99 {attacked:.1?} under attack, {idle:.1?} without");
     note(&figures);
-    if is_strict && attacked > allowed {
+    if is_judged && attacked > allowed {
         evidence.harm(SLOW, &format!("{figures}; at most {allowed:.1?} is allowed"));
     }
 }
