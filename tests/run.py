@@ -84,7 +84,15 @@ def computing_suites(seed):
         Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}),
         Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all"),
         Suite("publish", None, "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/lints"),
-        Suite("fuzz", None, "tests/fuzz/run --seconds 60", {"fuzz_cpu_seconds": 600}),
+        # libFuzzer writes new inputs to its first directory, so the tracked corpus stays unchanged.
+        Suite("fuzz", None, """set -e; PATH=$PWD/target/tools/bin:$PATH
+              targets=$(cargo fuzz list --fuzz-dir tests/fuzz); test -n "$targets"
+              for name in $targets; do
+                mkdir -p target/fuzz/$name
+                CARGO_PROFILE_RELEASE_LTO=off cargo fuzz run --fuzz-dir tests/fuzz --features fuzzer --sanitizer none \
+                  $name target/fuzz/$name tests/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
+                  $(find tests/fuzz/dictionaries -name $name.dict -printf -dict=%p)
+              done""", needs="cargo install --locked --debug --root target/tools cargo-fuzz --version 0.13.2"),
     ]
 
 
