@@ -1,12 +1,13 @@
-//! Tests of every call of the store service, with a real process and the generated client.
+//! Smoke and crash tests of the store, with a real process and the generated client. The detailed
+//! tests are in `crates/store/tests`.
 
 use crate::harness::Cluster;
-use crate::harness::wire::{bad_field, read, reason, write};
+use crate::harness::wire::{read, reason, write};
 use leasehold_api::pb::store::v1 as pb;
 use tonic::Code;
 
 #[tokio::test]
-async fn every_call_of_the_store_does_what_it_says() {
+async fn the_store_applies_current_writes_and_refuses_stale_ones() {
     let cluster = Cluster::start(1).await;
     let mut store = cluster.store_client();
 
@@ -77,29 +78,6 @@ async fn every_call_of_the_store_does_what_it_says() {
 }
 
 #[tokio::test]
-async fn a_write_stream_answers_in_order_and_outlives_a_refusal() {
-    let cluster = Cluster::start(1).await;
-    let mut store = cluster.store_client();
-    let writes: Vec<_> = (1..=100u64)
-        .map(|attempt| {
-            let token = if attempt == 50 { 1 } else { 2 };
-            let write = write("stream", token, attempt, "k", &attempt.to_string());
-            pb::WriteStreamRequest { attempt, write: Some(write) }
-        })
-        .collect();
-    let mut answers = store.write_stream(tokio_stream::iter(writes)).await.unwrap();
-    let mut seen = Vec::new();
-    while let Some(answer) = answers.message().await.unwrap() {
-        let written = matches!(answer.result, Some(pb::write_stream_response::Result::Written(_)));
-        assert_eq!(written, answer.attempt != 50);
-        seen.push(answer.attempt);
-    }
-    assert_eq!(seen, (1..=100).collect::<Vec<_>>());
-    let entry = store.get(read("stream", "k")).await.unwrap().into_inner().entry.unwrap();
-    assert_eq!(&entry.value[..], b"100");
-}
-
-#[tokio::test]
 async fn marks_and_data_survive_sigkill() {
     let mut cluster = Cluster::start(1).await;
     let mut store = cluster.store_client();
@@ -114,58 +92,4 @@ async fn marks_and_data_survive_sigkill() {
     assert_eq!(again, written, "the last answer is remembered over a crash");
     let entry = store.get(read("r", "k")).await.unwrap().into_inner().entry.unwrap();
     assert_eq!(&entry.value[..], b"kept");
-}
-
-#[tokio::test]
-async fn bad_input_is_named_changes_nothing_and_harms_nobody() {
-    let cluster = Cluster::start(1).await;
-    let mut store = cluster.store_client();
-    let good = || write("r", 1, 1, "k", "v");
-    let key =
-        |key: &str| pb::WriteRequest { mutations: write("r", 1, 1, key, "v").mutations, ..good() };
-    let cases = [
-        (pb::WriteRequest { resource: String::new(), ..good() }, "resource"),
-        (pb::WriteRequest { resource: "x".repeat(257), ..good() }, "resource"),
-        (pb::WriteRequest { resource: "a\r".into(), ..good() }, "resource"),
-        (pb::WriteRequest { token: 0, ..good() }, "token"),
-        (key(""), "mutations[0].key"),
-        (key(&"k".repeat(1_025)), "mutations[0].key"),
-        (key("a\tb"), "mutations[0].key"),
-        (write("r", 1, 1, "k", &"v".repeat((1 << 20) + 1)), "mutations[0].value"),
-        (
-            pb::WriteRequest { mutations: vec![pb::Mutation::default()], ..good() },
-            "mutations[0].operation",
-        ),
-        (
-            pb::WriteRequest { mutations: vec![good().mutations.remove(0); 1_001], ..good() },
-            "mutations",
-        ),
-        (pb::WriteRequest { cluster_id: "x".repeat(257), ..good() }, "cluster_id"),
-    ];
-    for (request, field) in cases {
-        assert_eq!(bad_field(&store.write(request).await.unwrap_err()), field);
-    }
-    let gets = [
-        (read("", "k"), "resource"),
-        (read("r", ""), "key"),
-        (pb::GetRequest { token: Some(0), ..read("r", "k") }, "token"),
-    ];
-    for (request, field) in gets {
-        assert_eq!(bad_field(&store.get(request).await.unwrap_err()), field);
-    }
-    let list = pb::ListRequest { resource: "r".into(), ..Default::default() };
-    let lists = [
-        (pb::ListRequest { resource: String::new(), ..list.clone() }, "resource"),
-        (pb::ListRequest { prefix: "x".repeat(1_025), ..list.clone() }, "prefix"),
-        (pb::ListRequest { page_size: 1_001, ..list.clone() }, "page_size"),
-        (pb::ListRequest { page_token: "\n".into(), ..list.clone() }, "page_token"),
-        (pb::ListRequest { token: Some(0), ..list }, "token"),
-    ];
-    for (request, field) in lists {
-        assert_eq!(bad_field(&store.list(request).await.unwrap_err()), field);
-    }
-    let status = store.status(pb::StatusRequest::default()).await.unwrap().into_inner();
-    assert_eq!((status.revision, status.resources, status.keys), (0, 0, 0));
-    let extremes = write("r", u64::MAX, u64::MAX, "k", "v");
-    store.write(extremes).await.expect("the ends of the range are allowed, and the store is alive");
 }

@@ -94,18 +94,6 @@ pub fn reason(status: &Status) -> String {
     Failure::from_status(status).map(|failure| failure.reason).unwrap_or_default()
 }
 
-/// The field that a BAD_FIELD error names.
-pub fn bad_field(status: &Status) -> String {
-    let failure = Failure::from_status(status).unwrap_or_else(|| panic!("not ours: {status:?}"));
-    assert_eq!(
-        (status.code(), failure.reason.as_str()),
-        (Code::InvalidArgument, "BAD_FIELD"),
-        "{status:?}"
-    );
-    assert!(status.message().contains(&failure.metadata["field"]), "{status:?}");
-    failure.metadata["field"].clone()
-}
-
 pub fn write(
     resource: &str,
     token: u64,

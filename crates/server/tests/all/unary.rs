@@ -82,11 +82,13 @@ async fn the_ttl_in_effect_is_the_clusters_where_the_wish_is_outside() {
 async fn a_lease_that_is_not_renewed_ends_by_itself() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
+    let sent = Instant::now();
     let lease = granted(&mut client, acquire("r")).await;
     eventually("the resource is free", async || {
         get(&mut client.clone(), "r").await.lease.is_none().then_some(())
     })
     .await;
+    assert!(sent.elapsed() >= TTL, "expired early, after {:?}", sent.elapsed());
     assert!(!release(&mut client, &lease).await.was_held);
 }
 
@@ -171,6 +173,7 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
     // `valid_for` counts from before the call was sent. So it is longer than one ttl, but ends at
     // most one ttl from now.
     assert!(valid_for > std(lease.ttl), "{valid_for:?} says the renewals did not count");
+    assert!(valid_for > answered, "{valid_for:?} had passed when the response arrived");
     assert!(valid_for <= answered + std(lease.ttl), "{valid_for:?} after {answered:?} is too long");
 }
 
@@ -341,6 +344,7 @@ fn refused_field(field: &str, answer: Result<(), tonic::Status>) {
     assert_eq!(status.code(), tonic::Code::InvalidArgument, "{field}: {status:?}");
     let Problem::BadField(bad) = problem(&status) else { panic!("{field}: {status:?}") };
     assert_eq!(bad.field, field);
+    assert!(status.message().contains(field), "{status:?}");
 }
 
 #[tokio::test]
