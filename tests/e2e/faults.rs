@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::patient::{LONG_TTL as TTL, status, steady_cluster, until};
+use crate::harness::patient::{LONG_TTL as TTL, eventually, status, steady_cluster, until};
 use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
 use crate::harness::{Cluster, Options, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
@@ -44,6 +44,8 @@ async fn a_killed_leader_costs_no_lease_and_tokens_still_grow() {
         cluster.start_node(leader);
         cluster.wait_for_leader().await;
     }
+    let has_all = async || (cluster.watcher.check().counts.events == 3).then_some(());
+    eventually("the watcher to see each grant", has_all).await;
 }
 
 #[tokio::test]

@@ -114,13 +114,6 @@ fn envelope(message: &str) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message.as_bytes()].concat()
 }
 
-/// The harness does not record HTTP, so its history must allow other clients.
-async fn cluster(options: Options) -> Cluster {
-    let cluster = Cluster::start_with(1, options).await;
-    drop(cluster.command(&[]));
-    cluster
-}
-
 async fn until_queue(http: &mut Http, resource: &str, length: Value) {
     let get = json!({ "resource": resource });
     let has_length = async || {
@@ -131,7 +124,7 @@ async fn until_queue(http: &mut Http, resource: &str, length: Value) {
 
 #[tokio::test]
 async fn every_method_shows_a_good_request_for_a_misspelled_one() {
-    let cluster = cluster(Options::default()).await;
+    let cluster = Cluster::start_with(1, Options::default()).await;
     let (id, mut token) = (BASE64_STANDARD.encode(wire::request_id()), String::new());
     let mut methods = 0;
     for address in [cluster.address(0), cluster.store_address()] {
@@ -166,7 +159,7 @@ async fn every_method_shows_a_good_request_for_a_misspelled_one() {
 
 #[tokio::test]
 async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
-    let cluster = cluster(Options::default()).await;
+    let cluster = Cluster::start_with(1, Options::default()).await;
     let (path, good) = (format!("{LEASE}/Acquire"), acquire("a").to_string());
     let with = |field: &str, value: Value| {
         let mut request = acquire("a");
@@ -224,7 +217,6 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
 #[tokio::test]
 async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
     let cluster = steady_cluster(3).await;
-    drop(cluster.command(&[]));
     let follower = (cluster.wait_for_leader().await + 1) % 3;
     let (mut http, path) = (Http::to(cluster.address(follower)).await, format!("{LEASE}/Acquire"));
     let (request, rival) = (acquire("a"), wire::acquire("a", "rival", TIMEOUT));
@@ -273,7 +265,7 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
 
 #[tokio::test]
 async fn a_watch_streams_its_events_and_ends_with_its_error() {
-    let mut cluster = cluster(Options::default()).await;
+    let mut cluster = Cluster::start_with(1, Options::default()).await;
     let (mut watch, path) = (Http::to(cluster.address(0)).await, format!("{LEASE}/Watch"));
     for (body, reason) in [
         (b"{}".to_vec(), "BAD_FIELD"),
@@ -296,7 +288,7 @@ async fn a_watch_streams_its_events_and_ends_with_its_error() {
 
 #[tokio::test]
 async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_not() {
-    let cluster = cluster(Options::default()).await;
+    let cluster = Cluster::start_with(1, Options::default()).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
     let (mut idle, mut waiter, held) =
         (Http::to(address).await, Http::to(address).await, acquire("a"));
@@ -334,7 +326,7 @@ async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_
 #[tokio::test]
 async fn a_full_port_closes_a_connection_whose_next_request_has_already_arrived() {
     let node_config = "[limits]\nconnections_max = 16\n".to_owned();
-    let cluster = cluster(Options { node_config, ..Options::default() }).await;
+    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Watch"));
     let mut watches = Vec::new();
     for _ in 0..24 {
@@ -355,7 +347,7 @@ async fn tls_rights_limits_audit_and_metrics_are_those_of_grpc() {
     options.node_config +=
         "[http]\nlisten = '127.0.0.1:0'\n[limits]\nrequests_per_client_max = 5\n";
     options.store_config += "[http]\nlisten = '127.0.0.1:0'\n";
-    let cluster = cluster(options).await;
+    let cluster = Cluster::start_with(1, options).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
     let mut bob = Http::with(&files.connector("bob"), address).await;
     let lease = &bob.lease("Acquire", acquire("jobs/a")).await["lease"];

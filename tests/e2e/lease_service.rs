@@ -69,7 +69,7 @@ async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
     let waiter = acquire_waiting("smoke/a", "bob", TTL, TTL);
     let command = Some(pb::session_request::Command::Acquire(Box::new(waiter.clone())));
     let requests = stream::iter([pb::SessionRequest { attempt: 1, command }]);
-    let mut session = client.session(requests.chain(stream::pending())).await.unwrap();
+    let mut session = client.session(requests.chain(stream::pending())).await.unwrap().into_inner();
     let mut next = async || {
         let response = tokio::time::timeout(TIMEOUT, session.message()).await.unwrap();
         response.unwrap().expect("the session stays open").message.unwrap()

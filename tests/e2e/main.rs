@@ -12,7 +12,6 @@ mod faults;
 mod files;
 mod handbook;
 mod harness;
-mod history;
 mod http;
 mod jobs;
 mod kinds;

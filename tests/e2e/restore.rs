@@ -23,7 +23,7 @@ waiters_per_client_max = 405
 waiters_per_resource_max = 506
 "#;
 
-/// The node that is lost. The first node stays, because the history follows its events.
+/// The node that is lost. The first node stays, because the watcher records its events.
 const NODE: usize = 1;
 
 /// Runs a command that must end with this code. Returns its JSON.

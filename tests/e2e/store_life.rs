@@ -69,7 +69,7 @@ async fn a_cluster_with_a_grace_period_binds_a_store_only_in_the_run_that_makes_
 #[tokio::test(flavor = "multi_thread")]
 async fn status_fails_for_a_cluster_that_went_back_to_a_snapshot() {
     let mut cluster = Cluster::start(1).await;
-    // The history follows the first node, and would notice the second grant.
+    // The watcher follows the first node, and would notice the second grant.
     let node = cluster.start_new_node();
     let at = format!("--endpoints {}", cluster.address(node));
     empty_the_store(&mut cluster).await;

@@ -1,29 +1,30 @@
 //! A cluster of real processes on loopback, for black-box tests.
 //!
-//! Tests reach the cluster as users do, by gRPC or with the command. Dropping a cluster ends its
-//! processes, and no others. When a cluster is dropped, the requests and answers of all its clients
-//! are checked: see [`history`].
+//! Tests reach the cluster as users do, by gRPC or with the CLI. Dropping a cluster kills its
+//! processes and checks its events: see [`watcher`].
 #![allow(unreachable_pub, reason = "one test program of several files")]
 
-pub mod history;
 pub mod patient;
+mod watcher;
 pub mod wire;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use leasehold_api::pb::lease::v1::{AcquireRequest, Lease};
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_testkit::os::process_state;
 use leasehold_testkit::{self as testkit, Daemon, Setup, free_address};
 use rustix::process::{Pid, Signal};
 use tonic::Status;
+use tonic::transport::Channel;
 
-use history::{Checked, History, LeaseClient, StoreClient, Watcher};
+use watcher::Watcher;
+use wire::LeaseClient;
 
 /// The timeout for a state that must be reached. It is long because it only ends failed tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,9 +38,7 @@ pub struct Cluster {
     client_addresses: Vec<String>,
     store_address: String,
     directory: tempfile::TempDir,
-    history: Arc<History>,
-    watcher: Option<Watcher>,
-    runs_commands: AtomicBool,
+    pub watcher: Watcher,
 }
 
 impl std::ops::Deref for Cluster {
@@ -81,26 +80,22 @@ impl Cluster {
         };
         let processes = testkit::Cluster::on_loopback(setup, nodes).unwrap();
         processes.start().await.unwrap_or_else(|error| panic!("{error}"));
-        let (client_addresses, history) = (processes.endpoints(), History::begin());
+        let client_addresses = processes.endpoints();
         Self {
             store_address: processes.stores[0].address.to_string(),
-            watcher: Some(Watcher::start(client_addresses.clone(), &history)),
+            watcher: Watcher::start(client_addresses.clone()),
             processes,
             client_addresses,
             directory,
-            history,
-            runs_commands: AtomicBool::new(false),
         }
     }
 
-    /// A client of a node. Its requests and answers are checked at the end.
     pub fn lease_client(&self, node: usize) -> LeaseClient {
-        LeaseClient::new(wire::channel(self.address(node)), &self.history)
+        LeaseClient::new(wire::channel(self.address(node)))
     }
 
-    /// A client of the store. Its requests and answers are checked at the end.
-    pub fn store_client(&self) -> StoreClient {
-        StoreClient::new(wire::channel(&self.store_address), &self.history)
+    pub fn store_client(&self) -> StoreServiceClient<Channel> {
+        StoreServiceClient::new(wire::channel(&self.store_address))
     }
 
     /// Sends an acquire to one node after another until an answer is definite. Each retry has the
@@ -251,7 +246,6 @@ impl Cluster {
     /// Prepares a program that may run `leasehold` and `launch`. Its PATH begins with the
     /// folder `bin` of [`Self::directory`], where a test can put its own programs.
     pub fn program(&self, program: impl AsRef<OsStr>) -> Command {
-        self.runs_commands.store(true, Ordering::Relaxed);
         let own = self.directory().join("bin");
         let [built, tools] = [binary(), launch()].map(|it| it.parent().unwrap().display());
         let path = std::env::var("PATH").unwrap();
@@ -263,32 +257,16 @@ impl Cluster {
             .stdin(Stdio::null());
         command
     }
-
-    /// Ends the history and returns its counts. Panics if the history is wrong or incomplete.
-    pub fn finish(mut self) -> Checked {
-        // Waits for all events, because the test counts them and a busy machine delivers them late.
-        self.watcher.iter().for_each(|watcher| watcher.catch_up(Duration::from_secs(30)));
-        let checked = self.check().expect("it was not finished before");
-        checked.unwrap_or_else(|broken| panic!("{broken}"))
-    }
-
-    fn check(&mut self) -> Option<Result<Checked, String>> {
-        drop(self.watcher.take()?);
-        Some(self.history.finish(!self.runs_commands.load(Ordering::Relaxed)))
-    }
 }
 
 impl Drop for Cluster {
-    /// Checks the history. If the test has already failed, prints the result and the logs instead
-    /// of panicking.
+    /// Checks the events. If the test has already failed, prints the report and the logs instead.
     fn drop(&mut self) {
+        let report = self.watcher.check();
         if std::thread::panicking() {
-            eprintln!("{}", self.logs());
-        }
-        match self.check() {
-            None | Some(Ok(_)) => {}
-            Some(Err(broken)) if std::thread::panicking() => eprintln!("{broken}"),
-            Some(Err(broken)) => panic!("{broken}"),
+            eprintln!("{}\n{report}", self.logs());
+        } else {
+            assert!(report.is_clean(), "{report}");
         }
     }
 }

@@ -3,15 +3,16 @@
 
 use std::time::Duration;
 
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::{AcquireRequest, Lease, StatusResponse};
 use leasehold_api::pb::store::v1 as store;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::{Failure, duration_from_std};
 use tonic::{Code, Status};
 
-use super::history::LeaseClient;
-
 pub use leasehold_testkit::channel;
+
+pub type LeaseClient = LeaseServiceClient<tonic::transport::Channel>;
 
 /// The status of a node. `None` if the node does not answer within five seconds.
 pub async fn status(address: &str) -> Option<StatusResponse> {
