@@ -149,6 +149,8 @@ async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
     for sequence in 1..=20_000 {
         assert_eq!(pipeline.answer().await, (sequence, Ok(sequence)));
     }
+    let end = timeout(BOUND, pipeline.responses.next()).await.expect("ends in time");
+    assert!(end.is_none(), "the stream ends without an error: {end:?}");
     drop(pipeline);
     store.stop().await.expect("stops");
 }
