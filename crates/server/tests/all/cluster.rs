@@ -107,19 +107,22 @@ async fn a_broken_call_leaves_its_claim_to_the_same_id_through_another_node() {
     let cluster = Cluster::start(3).await;
     let mut holder = cluster.lease(0);
     let held = granted(&mut holder, acquire_long("r")).await;
-    let request = acquire_waiting("r");
+    let request = acquire_waiting_short("r");
 
     let (mut through_b, mut through_c) = (cluster.lease(1), cluster.lease(2));
     let (first, second) = (request.clone(), request.clone());
     let broken = tokio::spawn(async move { through_b.acquire(first).await });
     queue_is(&holder, "r", 1).await;
+    // Connects first, because node B withdraws the claim unless the retry arrives within 2 s.
+    get(&mut through_c, "r").await;
     let kept = tokio::spawn(async move { granted(&mut through_c, second).await });
     broken.abort();
     assert!(broken.await.expect_err("aborted").is_cancelled());
     // Waits longer than the ttl. The second call keeps the claim alive, and node B has not ended
     // the claim.
     let since = tokio::time::Instant::now();
-    while since.elapsed() < TTL * 3 / 2 {
+    while since.elapsed() < RENEWED_TTL * 5 / 4 {
+        tokio::time::sleep(RENEWED_TTL / 100).await;
         assert_eq!(get(&mut holder, "r").await.queue_length, 1);
     }
     release(&mut holder, &held).await;

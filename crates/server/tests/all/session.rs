@@ -120,11 +120,7 @@ async fn a_session_starts_with_a_welcome_that_names_leader_and_memory() {
 async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_that_connection() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
-    let named = |holder: &str| pb::AcquireRequest {
-        holder: holder.into(),
-        ttl: acquire_long("r").ttl,
-        ..acquire_waiting("r")
-    };
+    let named = |holder: &str| pb::AcquireRequest { holder: holder.into(), ..acquire_waiting("r") };
     let claims = ["holds", "dead", "renewed", "repeated"].map(named);
     let (mut old, _) = Session::open(&mut cluster.lease(0)).await;
     for claim in &claims {
@@ -176,7 +172,7 @@ async fn a_waiting_claim_is_answered_at_once_and_its_grant_and_its_end_are_pushe
     let mut client = cluster.lease(0);
     let held = granted(&mut client, acquire_long("r")).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let request = acquire_waiting("r");
+    let request = acquire_waiting_short("r");
     assert_eq!(place_of(session.ask(Command::Acquire(Box::new(request.clone()))).await), 1);
     release(&mut client, &held).await;
     let event = session.pushed().await;
@@ -321,7 +317,7 @@ async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earli
     let large = Some(Command::Acquire(Box::new(acquire(&"x".repeat(5 << 20)))));
     for (attempt, command, why) in [(0, None, "attempt"), (2, large, "message_bytes_max")] {
         let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-        let earlier = session.send(Command::Acquire(Box::new(acquire(why)))).await;
+        let earlier = session.send(Command::Acquire(Box::new(acquire_long(why)))).await;
         session.send_raw(pb::SessionRequest { attempt, command }).await;
         lease_of(session.answer(earlier).await);
         let end = session.next().await.expect_err("the stream ends");
@@ -380,7 +376,7 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let request = acquire_waiting("r");
+    let request = acquire_waiting_short("r");
     let lease = lease_of(session.ask(Command::Acquire(Box::new(request))).await);
     // From here on the test reads no answers. Each of these answers is larger than half a megabyte.
     let unknown = |tokens| Command::Renew(pb::RenewRequest { tokens, request_ids: vec![] });
@@ -391,7 +387,7 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     }
     // If the unread answers delayed the renewals, the lease would expire in this time.
     let started = tokio::time::Instant::now();
-    while started.elapsed() < TTL * 2 {
+    while started.elapsed() < RENEWED_TTL * 5 / 4 {
         session.send(own()).await;
         tokio::time::sleep(TTL / 8).await;
         let state = get(&mut client, "r").await;

@@ -156,11 +156,11 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
 
     let mut client = cluster.lease(0);
     let sent = Instant::now();
-    let waiting = tokio::spawn(async move { client.acquire(acquire_waiting("r")).await });
+    let waiting = tokio::spawn(async move { client.acquire(acquire_waiting_short("r")).await });
     queue_is(&holder, "r", 1).await;
-    // Waits for more than two ttls. The claim survives only because the node renews it.
+    // Waits longer than the ttl. The claim survives only because the node renews it.
     let queued = Instant::now();
-    while queued.elapsed() < TTL * 5 / 2 {
+    while queued.elapsed() < RENEWED_TTL * 3 / 2 {
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert_eq!(get(&mut holder, "r").await.queue_length, 1);
     }
@@ -183,7 +183,7 @@ async fn a_call_that_waited_for_a_long_lease_gets_its_whole_ttl() {
     let mut holder = cluster.lease(0);
     let held = granted(&mut holder, acquire_long("r")).await;
     let mut client = cluster.lease(0);
-    let long = pb::AcquireRequest { ttl: acquire_long("r").ttl, ..acquire_waiting("r") };
+    let long = acquire_waiting("r");
     let waiting = tokio::spawn(async move { client.acquire(long).await });
     queue_is(&holder, "r", 1).await;
     release(&mut holder, &held).await;

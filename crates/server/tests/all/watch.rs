@@ -53,7 +53,8 @@ async fn a_watch_from_now_sees_everything_that_happens_to_its_prefix_in_order() 
     granted(&mut client, acquire_long("b")).await;
     let held = granted(&mut client, acquire_long("a/1")).await;
     let mut other = cluster.lease(0);
-    let waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("a/1")).await });
+    let waiting =
+        tokio::spawn(async move { granted(&mut other, acquire_waiting_short("a/1")).await });
     queue_is(&client, "a/1", 1).await;
     release(&mut client, &held).await;
     let next = within(waiting).await.expect("granted");

@@ -23,10 +23,13 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 
 /// The timeout of every wait in these tests. Only a bug takes this long.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest ttl that these clusters allow.
 pub(crate) const TTL: Duration = Duration::from_millis(2_400);
+
+/// The ttl of a claim that must survive a stall, but whose test waits for a renewal or an expiry.
+pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(9);
 
 pub(crate) type Lease = LeaseServiceClient<Channel>;
 
@@ -292,9 +295,14 @@ pub(crate) fn acquire_long(resource: &str) -> pb::AcquireRequest {
     pb::AcquireRequest { ttl: Some(wire(Duration::from_secs(600))), ..acquire(resource) }
 }
 
-/// An acquire with the shortest ttl that waits for up to [`TIMEOUT`].
+/// An acquire with a ttl of ten minutes that waits for up to [`TIMEOUT`].
 pub(crate) fn acquire_waiting(resource: &str) -> pb::AcquireRequest {
-    pb::AcquireRequest { wait: Some(wire(TIMEOUT)), ..acquire(resource) }
+    pb::AcquireRequest { wait: Some(wire(TIMEOUT)), ..acquire_long(resource) }
+}
+
+/// As [`acquire_waiting`], but with [`RENEWED_TTL`].
+pub(crate) fn acquire_waiting_short(resource: &str) -> pb::AcquireRequest {
+    pb::AcquireRequest { ttl: Some(wire(RENEWED_TTL)), ..acquire_waiting(resource) }
 }
 
 pub(crate) fn problem(status: &tonic::Status) -> Problem {
