@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
-use crate::harness::patient::{eventually, steady_cluster};
+use crate::harness::patient::{steady_cluster, steady_cluster_with, wait_for_exit_code};
 use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for};
 
 fn code(output: &Output) -> i32 {
@@ -47,10 +47,9 @@ async fn every_command_prints_what_a_script_wants_and_exits_as_documented() {
     let next = text(&run(&["acquire", "jobs/nightly"]).await);
     assert!(next.parse::<u64>().unwrap() > token.parse::<u64>().unwrap());
 
-    let status = run(&["status"]).await;
-    assert_eq!(code(&status), 0, "{status:?}");
+    let status = wait_for_exit_code(&cluster, &["status"], 0).await;
     assert!(text(&status).contains("leader"), "{status:?}");
-    assert_eq!(code(&run(&["--output", "json", "status"]).await), 0);
+    wait_for_exit_code(&cluster, &["--output", "json", "status"], 0).await;
     let completions = run(&["completions", "bash"]).await;
     assert!(code(&completions) == 0 && text(&completions).contains("leasehold"));
 }
@@ -127,25 +126,21 @@ async fn watch_prints_events_as_they_come() {
 
 #[tokio::test]
 async fn status_tells_a_missing_member_from_a_lost_majority() {
-    let mut cluster = Cluster::start(3).await;
-    let status = async |cluster: &Cluster, arguments: &[&str]| {
-        let output = cluster.cli(&[&["status"], arguments].concat()).await;
-        (code(&output), text(&output), String::from_utf8(output.stderr).unwrap())
-    };
-    let healthy = async || Some(status(&cluster, &[]).await).filter(|(code, ..)| *code == 0);
-    let (_, table, _) = eventually("a healthy cluster", healthy).await;
+    let mut cluster = steady_cluster(3).await;
+    let table = text(&wait_for_exit_code(&cluster, &["status"], 0).await);
     assert!(table.contains("leader"), "{table}");
 
     let leader = cluster.wait_for_leader().await;
     let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.kill(first);
-    let (one_missing, _, said) = status(&cluster, &[]).await;
+    let said =
+        String::from_utf8(wait_for_exit_code(&cluster, &["status"], 1).await.stderr).unwrap();
     let refused = format!("{} (connection refused)", cluster.address(first));
-    assert_eq!(one_missing, 1, "{said}");
     assert!(said.contains("1 of 3 nodes does not answer") && said.contains(&refused), "{said}");
     // One address is enough, because the command learns the other addresses from that node.
-    let (one_missing, _, said) = status(&cluster, &["--endpoints", cluster.address(leader)]).await;
-    assert!(one_missing == 1 && said.contains(&refused), "{said}");
+    let status = ["status", "--endpoints", cluster.address(leader)];
+    let said = String::from_utf8(wait_for_exit_code(&cluster, &status, 1).await.stderr).unwrap();
+    assert!(said.contains(&refused), "{said}");
 
     cluster.kill(second);
     let mut last = String::new();
@@ -188,7 +183,7 @@ async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
     let node_keys = "client_address = \"127.0.0.1:9\"".to_owned();
-    let cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
+    let cluster = steady_cluster_with(3, Options { node_keys, ..Options::default() }).await;
     let nodes =
         |first: usize| (first..first + 3).map(|at| cluster.address(at % 3).to_owned()).collect();
     let slow = balancer(nodes(0), std::time::Duration::from_millis(2_500)).await;
@@ -204,10 +199,11 @@ async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
     let quick = balancer(nodes(hung), std::time::Duration::ZERO).await;
     cluster.pause(hung);
     // The timeout is so long that a command that waited for the hung node would never end.
-    let status = cluster.cli(&["status", "--endpoints", &quick, "--timeout=1h"]).await;
+    let status =
+        wait_for_exit_code(&cluster, &["status", "--endpoints", &quick, "--timeout=1h"], 1).await;
     cluster.resume(hung);
     let said = String::from_utf8_lossy(&status.stderr);
-    assert!(code(&status) == 1 && said.contains("1 of 3 nodes does not answer"), "{status:?}");
+    assert!(said.contains("1 of 3 nodes does not answer"), "{status:?}");
     let settings = cluster.cli(&["cluster", "set", "--endpoints", &quick, "--timeout=30s"]).await;
     assert_eq!(code(&settings), 0, "{settings:?}");
 }
@@ -222,15 +218,15 @@ async fn the_wait_for_a_first_leader_ends_with_the_timeout() {
 
 #[tokio::test]
 async fn health_asks_one_server_and_nobody_else() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = steady_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
     let store = cluster.store_address().to_owned();
     for address in [cluster.address(leader), &store] {
-        assert_eq!(code(&cluster.cli(&["health", address]).await), 0);
+        wait_for_exit_code(&cluster, &["health", address], 0).await;
     }
     let dead = (leader + 1) % 3;
     cluster.kill(dead);
-    assert_eq!(code(&cluster.cli(&["health", cluster.address(leader)]).await), 0);
+    wait_for_exit_code(&cluster, &["health", cluster.address(leader)], 0).await;
     let output = cluster.cli(&["health", cluster.address(dead)]).await;
     assert_eq!(code(&output), 69);
     assert!(String::from_utf8_lossy(&output.stderr).contains("connection refused"), "{output:?}");

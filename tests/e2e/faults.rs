@@ -99,7 +99,7 @@ async fn a_single_node_started_again_serves_and_remembers() {
 #[tokio::test]
 async fn a_stopped_leader_is_replaced_and_believes_nothing_old_when_it_wakes() {
     let cluster = Cluster::start(3).await;
-    let ttl = Duration::from_secs(2);
+    let ttl = Duration::from_secs(5);
     let first = cluster.acquire(acquire("stopped", "ann", ttl)).await.unwrap();
     let stopped = cluster.wait_for_leader().await;
     cluster.pause(stopped);
@@ -196,8 +196,7 @@ async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
         last = Some(cluster.acquire_through(&[leader], request).await.unwrap());
     }
     let last = last.unwrap();
-    let leader_status = status(&cluster, leader).await;
-    assert!(leader_status.snapshot_index > index_before, "the log it needs is gone");
+    until(&cluster, leader, |it| it.snapshot_index > index_before).await;
     cluster.start_node(away);
     until(&cluster, away, |it| it.snapshot_index > index_before && it.last_token >= last.token)
         .await;

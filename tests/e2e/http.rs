@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use crate::harness::patient::{eventually, steady_cluster};
-use crate::harness::{Cluster, Options, TIMEOUT, wait_for, wire};
+use crate::harness::patient::{eventually, steady_cluster, steady_cluster_with};
+use crate::harness::{Options, TIMEOUT, wait_for, wire};
 use crate::security::Files;
 
 const LEASE: &str = "/leasehold.lease.v1.LeaseService";
@@ -124,7 +124,7 @@ async fn until_queue(http: &mut Http, resource: &str, length: Value) {
 
 #[tokio::test]
 async fn every_method_shows_a_good_request_for_a_misspelled_one() {
-    let cluster = Cluster::start_with(1, Options::default()).await;
+    let cluster = steady_cluster(1).await;
     let (id, mut token) = (BASE64_STANDARD.encode(wire::request_id()), String::new());
     let mut methods = 0;
     for address in [cluster.address(0), cluster.store_address()] {
@@ -159,7 +159,7 @@ async fn every_method_shows_a_good_request_for_a_misspelled_one() {
 
 #[tokio::test]
 async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
-    let cluster = Cluster::start_with(1, Options::default()).await;
+    let cluster = steady_cluster(1).await;
     let (path, good) = (format!("{LEASE}/Acquire"), acquire("a").to_string());
     let with = |field: &str, value: Value| {
         let mut request = acquire("a");
@@ -265,7 +265,7 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
 
 #[tokio::test]
 async fn a_watch_streams_its_events_and_ends_with_its_error() {
-    let mut cluster = Cluster::start_with(1, Options::default()).await;
+    let mut cluster = steady_cluster(1).await;
     let (mut watch, path) = (Http::to(cluster.address(0)).await, format!("{LEASE}/Watch"));
     for (body, reason) in [
         (b"{}".to_vec(), "BAD_FIELD"),
@@ -288,7 +288,7 @@ async fn a_watch_streams_its_events_and_ends_with_its_error() {
 
 #[tokio::test]
 async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_not() {
-    let cluster = Cluster::start_with(1, Options::default()).await;
+    let cluster = steady_cluster(1).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
     let (mut idle, mut waiter, held) =
         (Http::to(address).await, Http::to(address).await, acquire("a"));
@@ -326,7 +326,7 @@ async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_
 #[tokio::test]
 async fn a_full_port_closes_a_connection_whose_next_request_has_already_arrived() {
     let node_config = "[limits]\nconnections_max = 16\n".to_owned();
-    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    let cluster = steady_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Watch"));
     let mut watches = Vec::new();
     for _ in 0..24 {
@@ -347,7 +347,7 @@ async fn tls_rights_limits_audit_and_metrics_are_those_of_grpc() {
     options.node_config +=
         "[http]\nlisten = '127.0.0.1:0'\n[limits]\nrequests_per_client_max = 5\n";
     options.store_config += "[http]\nlisten = '127.0.0.1:0'\n";
-    let cluster = Cluster::start_with(1, options).await;
+    let cluster = steady_cluster_with(1, options).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
     let mut bob = Http::with(&files.connector("bob"), address).await;
     let lease = &bob.lease("Acquire", acquire("jobs/a")).await["lease"];

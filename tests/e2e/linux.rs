@@ -14,7 +14,7 @@ async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted
     let script = r#"
         for change in 'echo > new; mv new leasehold' 'rm leasehold'; do
             rm -f leasehold; cp "$0" leasehold
-            token=$("$0" acquire web --ttl 60s)
+            token=$("$0" acquire web --ttl 1h)
             ./leasehold elect web -- sh -c 'cat /proc/$PPID/comm' &
             until "$0" get web | grep -q waits; do sleep 0.05; done
             eval "$change"
@@ -31,12 +31,12 @@ async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted
 async fn a_command_that_cannot_start_leaves_its_resource_free() {
     let cluster = Cluster::start(1).await;
     let is_free = async || cluster.cli(&["lock", "r", "true"]).await.status.success();
-    let lock = ["lock", "r", "--ttl", "60s", "--lock-delay", "1h", "--wait", "60s", "/no/program"];
+    let lock = ["lock", "r", "--ttl", "1h", "--lock-delay", "1h", "--wait", "60s", "/no/program"];
     assert_eq!(cluster.cli(&lock).await.status.code(), Some(127));
     assert!(is_free().await);
 
     // The watchdog cannot start, because `lock` may open no more files.
-    let token = text(&cluster.cli(&["acquire", "r", "--ttl", "60s"]).await);
+    let token = text(&cluster.cli(&["acquire", "r", "--ttl", "1h"]).await);
     let waiting = cluster.command(&lock).stderr(Stdio::piped()).spawn().unwrap();
     let get = || text(&cluster.command(&["get", "r"]).output().unwrap());
     wait_for("the claim", || get().find("waits"));

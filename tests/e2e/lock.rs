@@ -97,7 +97,7 @@ async fn two_contenders_never_run_at_once() {
 #[tokio::test]
 async fn a_resource_held_by_another_exits_75_without_running_the_command() {
     let cluster = Cluster::start(1).await;
-    let family = start_family(&cluster, "held", "30s");
+    let family = start_family(&cluster, "held", "1h");
     let refused = cluster.cli(&["lock", "held", "--wait", "300ms", "--", "echo", "ran"]).await;
     assert_eq!((refused.status.code(), text(&refused).as_str()), (Some(75), ""), "{refused:?}");
     drop(family);
@@ -108,7 +108,7 @@ async fn a_command_needs_no_dashes_and_a_taken_resource_may_have_a_status_of_its
     let cluster = Cluster::start(1).await;
     let output = cluster.cli(&["lock", "r", "--wait", "forever", "echo", "--", "-E", "hi"]).await;
     assert_eq!((output.status.code(), text(&output).as_str()), (Some(0), "-- -E hi"), "{output:?}");
-    let family = start_family(&cluster, "held", "30s");
+    let family = start_family(&cluster, "held", "1h");
     let refused = cluster.cli(&["lock", "held", "-E", "200", "--", "sh", "-c", "exit 75"]).await;
     assert_eq!(refused.status.code(), Some(200), "{refused:?}");
     drop(family);

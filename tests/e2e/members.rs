@@ -22,7 +22,9 @@ struct Kept {
 impl Kept {
     async fn hold(cluster: &Cluster) -> Self {
         let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
-        let client = Client::new(ClientConfig { endpoints, ..ClientConfig::default() }).unwrap();
+        let config =
+            ClientConfig { endpoints, request_timeout: TIMEOUT, ..ClientConfig::default() };
+        let client = Client::new(config).unwrap();
         let mut leases = Vec::new();
         for number in 0..20 {
             leases.push(client.acquire(&format!("kept/{number}")).ttl(TTL).await.unwrap());

@@ -21,7 +21,7 @@ use leasehold_client::internal::Channel;
 use leasehold_client::{Client, ClientConfig, Connector, TlsConnector, TlsFiles};
 use tonic::transport::Endpoint;
 
-use crate::harness::{Cluster, Options, binary};
+use crate::harness::{Cluster, Options, TIMEOUT, binary};
 
 /// A folder with certificates, an access file and keys for proofs.
 pub(crate) struct Files(tempfile::TempDir);
@@ -97,7 +97,14 @@ impl Files {
         let endpoints =
             cluster.endpoints().split(',').map(|one| format!("https://{one}")).collect();
         let connector: Arc<dyn Connector> = Arc::new(self.connector(client));
-        Client::new(ClientConfig { endpoints, connector, ..ClientConfig::default() }).unwrap()
+        let request_timeout = TIMEOUT;
+        Client::new(ClientConfig {
+            endpoints,
+            connector,
+            request_timeout,
+            ..ClientConfig::default()
+        })
+        .unwrap()
     }
 
     /// Runs `leasehold` as this client.

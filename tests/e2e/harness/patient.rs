@@ -4,7 +4,7 @@
 //! `wait_for` and `Cluster::terminate` block the thread of the test.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use leasehold_api::pb::lease::v1::StatusResponse;
@@ -21,8 +21,25 @@ pub const KEPT_TTL: Duration = Duration::from_secs(45);
 
 /// Starts a cluster whose leader survives a stall, for a test that repeats no call.
 pub async fn steady_cluster(nodes: usize) -> Cluster {
-    let node_config = "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n".to_owned();
-    Cluster::start_with(nodes, Options { node_config, ..Options::default() }).await
+    steady_cluster_with(nodes, Options::default()).await
+}
+
+/// As [`steady_cluster`]. The election timeouts also determine a node's request deadlines, so they
+/// matter for a single node too.
+pub async fn steady_cluster_with(nodes: usize, mut options: Options) -> Cluster {
+    options.node_config += "\n[timing]\nelection_min = '5s'\nelection_max = '6s'\n";
+    Cluster::start_with(nodes, options).await
+}
+
+/// Polls a read-only subcommand such as `status` until it exits with `code`. A single run proves
+/// nothing, because a stalled server is reported as missing.
+pub async fn wait_for_exit_code(cluster: &Cluster, arguments: &[&str], code: i32) -> Output {
+    let poll = async || {
+        let output = cluster.cli(arguments).await;
+        eprintln!("{output:?}");
+        (output.status.code() == Some(code)).then_some(output)
+    };
+    eventually(&format!("{arguments:?} to exit with {code}"), poll).await
 }
 
 /// Polls until `poll` returns a value, without blocking the thread. Panics after [`TIMEOUT`].

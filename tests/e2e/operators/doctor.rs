@@ -16,7 +16,7 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, date_
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Endpoint;
 
-use super::{json, move_store_to_small_disk, run, until_missed};
+use super::{json, move_store_to_small_disk, run};
 use crate::harness::patient::{eventually, until, until_rejoined};
 use crate::harness::{Cluster, binary, text, wait_for};
 use crate::security::Files;
@@ -33,18 +33,17 @@ fn findings(output: &Output) -> String {
     json(&text(output))["findings"].as_array().unwrap().iter().map(line).collect()
 }
 
-/// Runs `doctor` until it finds all that is expected, or nothing if nothing is. It gets three runs,
-/// because a server that answers late on a busy machine counts as silent.
+/// Runs `doctor` until it finds all that is expected, or nothing if nothing is. One run is not
+/// enough, because a stalled server is reported as missing.
 async fn assert_finds(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Output {
-    let mut found = String::new();
-    for _ in 0..3 {
+    let poll = async || {
         let output = doctor().await;
-        found = findings(&output);
-        if expected.iter().all(|it| found.contains(it)) && expected.is_empty() == found.is_empty() {
-            return output;
-        }
-    }
-    panic!("expected {expected:#?}, but found:\n{found}");
+        let found = findings(&output);
+        eprintln!("doctor found:\n{found}");
+        let has_all = expected.iter().all(|it| found.contains(it));
+        (has_all && expected.is_empty() == found.is_empty()).then_some(output)
+    };
+    eventually(&format!("the findings {expected:#?}"), poll).await
 }
 
 /// Replaces a certificate by one for `host`, which is valid from the year 1975 to `until`.
@@ -67,7 +66,7 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
     let files = Files::new();
     let mut options = files.options();
     // The limits of the checks follow from these values, and this machine can be busy.
-    options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '8s'\nelection_max = '9s'";
+    options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '15s'\nelection_max = '16s'";
     let mut cluster = Cluster::start_with(3, options).await;
     let is_ready = async || {
         let mut ready = true;
@@ -127,7 +126,8 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     }
     wait_for("the broken file", || cluster.log(1).contains("access.toml").then_some(()));
     cluster.pause(2);
-    until_missed(&cluster, 2).await;
+    // To show in the p99, the pause must exceed 1 % of the two minutes that a node samples.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.resume(2);
     until_rejoined(&cluster, 2).await;
 

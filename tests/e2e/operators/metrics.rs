@@ -35,8 +35,12 @@ fn ask(daemon: &Daemon, path: &str) -> (u16, String) {
 
 /// Each series, summed over the daemons that run.
 pub(crate) fn scrape(cluster: &Cluster) -> BTreeMap<String, f64> {
+    scrape_daemons(cluster.daemons())
+}
+
+fn scrape_daemons<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> BTreeMap<String, f64> {
     let mut sums = BTreeMap::new();
-    for daemon in cluster.daemons().filter(|it| it.is_up() && !it.is_paused()) {
+    for daemon in daemons.filter(|it| it.is_up() && !it.is_paused()) {
         for line in ask(daemon, "/metrics").1.lines().filter(|line| !line.starts_with('#')) {
             let (series, value) = line.trim_start_matches("leasehold_").rsplit_once(' ').unwrap();
             *sums.entry(series.replace('"', "")).or_default() += value.parse::<f64>().unwrap();
@@ -56,10 +60,7 @@ impl Observer {
     /// name without labels stands for the sum of its series.
     async fn sees(&mut self, cluster: &Cluster, changes: &[&str]) {
         for (name, expected) in changes.iter().map(|it| it.split_once(' ').unwrap()) {
-            let sum = |all: &BTreeMap<String, f64>| {
-                let is_meant = |series: &str| series == name || family(series) == name;
-                all.iter().filter(|it| is_meant(it.0)).map(|it| it.1).sum::<f64>()
-            };
+            let sum = |all: &_| sum(all, name);
             let has_moved = |change: f64| match expected {
                 "+" => change > 0.0,
                 "-" => change < 0.0,
@@ -71,6 +72,19 @@ impl Observer {
         }
         self.last = scrape(cluster);
     }
+}
+
+/// Returns a scrape in which all four servers are ready, and each node reaches both of its peers.
+async fn wait_for_all_links(cluster: &Cluster) -> BTreeMap<String, f64> {
+    let is_healthy = |all: &_| {
+        ["ready", "peer_reachable", "spare_voters"].map(|name| sum(all, name)) == [4.0, 6.0, 1.0]
+    };
+    eventually("a healthy cluster", async || Some(scrape(cluster)).filter(is_healthy)).await
+}
+
+/// The value of a series, or the sum of all series of a metric.
+fn sum(all: &BTreeMap<String, f64>, name: &str) -> f64 {
+    all.iter().filter(|it| it.0 == name || family(it.0) == name).map(|it| it.1).sum()
 }
 
 fn family(series: &str) -> &str {
@@ -100,7 +114,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let files = Files::new();
     let Options { node_keys, node_config, store_config, .. } = files.options();
     let settings =
-        "[timing]\nelection_min = '4s'\nelection_max = '5s'\n[cluster]\nclaims_max = 6\n";
+        "[timing]\nelection_min = '8s'\nelection_max = '9s'\n[cluster]\nclaims_max = 6\n";
     let options = Options {
         node_keys: format!("{PREFIXES}{node_keys}"),
         node_config: format!("{node_config}{settings}{HTTP}"),
@@ -108,8 +122,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
         stderr: None,
     };
     let mut cluster = Cluster::start_with(3, options).await;
-    let is_settled = async || Some(scrape(&cluster)).filter(|all| all["ready"] == 4.0);
-    let first = eventually("four ready servers", is_settled).await;
+    let first = wait_for_all_links(&cluster).await;
     let mut observer = Observer { last: first.clone(), moved: BTreeSet::new() };
 
     let old = done(&cluster, "acquire jobs/nightly/a --ttl 1h").await;
@@ -130,7 +143,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
         ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
     observer.sees(&cluster, &changes).await;
     // Only an increase is certain for a command, because it repeats a request that is slow.
-    assert_eq!(run(&cluster, "acquire jobs/nightly/a").await.0, 75);
+    assert_eq!(run(&cluster, "--timeout=1m acquire jobs/nightly/a").await.0, 75);
     observer.sees(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
     done(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
     observer.sees(&cluster, &["renewals_total{late=false} +"]).await;
@@ -173,6 +186,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let changes = ["certificate_end_timestamp_seconds +", "certificate_left_ratio -"];
     observer.sees(&cluster, &changes).await;
 
+    observer.last = wait_for_all_links(&cluster).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
     cluster.pause(follower);
@@ -186,6 +200,12 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     eventually("the pause", async || pauses(scrape(&cluster))).await;
     observer.sees(&cluster, &["pause_seconds_count +", "clock_raw_seconds +"]).await;
 
+    // The baseline omits the leader, because its counters disappear with it.
+    wait_for_all_links(&cluster).await;
+    let leader = cluster.wait_for_leader().await;
+    let follower = (leader + 1) % 3;
+    observer.last =
+        scrape_daemons(cluster.daemons().filter(|it| it.name != cluster.nodes[leader].name));
     assert!(cluster.terminate(leader).success());
     observer.sees(&cluster, &["leader_changes_total +"]).await;
     cluster.kill(follower);
@@ -193,8 +213,9 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let mut survivor = cluster.lease_client(3 - leader - follower);
     survivor.acquire(acquire("jobs/c", "h", Duration::from_secs(9))).await.unwrap_err();
     observer.sees(&cluster, &["leaderless_seconds_total +"]).await;
-    let last = &observer.last;
-    assert_eq!((last["is_leader"], last["ready"]), (0.0, 1.0), "only the store is ready");
+    let is_down = |all: &BTreeMap<String, f64>| (all["is_leader"], all["ready"]) == (0.0, 1.0);
+    let poll = async || Some(scrape(&cluster)).filter(is_down);
+    let last = eventually("only the store to be ready", poll).await;
     assert!(last["requests_total{method=Acquire,outcome=fault}"] > 0.0);
 
     // The other tests move the first five, and the rest are no events.

@@ -21,6 +21,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status, Streaming};
 
 use super::{EVERYTHING, Files, channel};
+use crate::harness::patient::steady_cluster_with;
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, TIMEOUT};
 
@@ -347,7 +348,7 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
     let files = Files::new();
     let names: Vec<String> = (0..rules().len()).map(|number| format!("v{number}")).collect();
     files.make_certificates("certs", &names.iter().map(String::as_str).collect::<Vec<_>>());
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let mut ann = LeaseServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
     let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let first = ann.acquire(acquire("t/owned", "ann", TTL)).await.unwrap().into_inner();

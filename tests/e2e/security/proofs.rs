@@ -9,8 +9,8 @@ use leasehold_client::{Connector, StoreClient, StoreConfig};
 use leasehold_types::FencingToken;
 
 use super::{EVERYTHING, Files, channel};
-use crate::harness::patient::RENEWED_TTL;
-use crate::harness::{Cluster, TIMEOUT, wait_for};
+use crate::harness::patient::{RENEWED_TTL, steady_cluster_with};
+use crate::harness::{TIMEOUT, wait_for};
 
 #[tokio::test]
 async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write() {
@@ -21,7 +21,7 @@ async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write()
          may = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
     );
     files.write("access.toml", &rules);
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let bob = files.client(&cluster, "bob");
     let endpoints = vec![format!("https://{}", cluster.store_address())];
     let connector = Arc::new(files.connector("bob"));
@@ -79,7 +79,7 @@ async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_are_exchanged() {
     let files = Files::new();
-    let cluster = Cluster::start_with(3, files.options()).await;
+    let cluster = steady_cluster_with(3, files.options()).await;
     let ann = files.client(&cluster, "ann");
     let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
     let store = |cluster_id: &str| {

@@ -14,14 +14,14 @@ use leasehold_types::FencingToken;
 use tonic::{Code, Request};
 
 use super::{EVERYTHING, Files, channel, sha256};
-use crate::harness::patient::{LONG_TTL as TTL, RENEWED_TTL};
+use crate::harness::patient::{LONG_TTL as TTL, RENEWED_TTL, steady_cluster_with};
 use crate::harness::wire::{self, acquire, reason};
-use crate::harness::{Cluster, TIMEOUT, binary, text, wait_for};
+use crate::harness::{TIMEOUT, binary, text, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     let files = Files::new();
-    let cluster = Cluster::start_with(3, files.options()).await;
+    let cluster = steady_cluster_with(3, files.options()).await;
     let bob = files.client(&cluster, "bob");
     let lease = bob.acquire("jobs/a").ttl(RENEWED_TTL).await.unwrap();
     let refused = bob.acquire("other/a").ttl(TTL).await.unwrap_err();
@@ -86,7 +86,7 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
 #[tokio::test]
 async fn a_token_is_public_and_a_request_id_is_the_key() {
     let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
     let mut events = bob
@@ -160,7 +160,7 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     };
     (options.node_keys, options.store_config) =
         (without(&options.node_keys), without(&options.store_config));
-    let cluster = Cluster::start_with(3, options).await;
+    let cluster = steady_cluster_with(3, options).await;
     let run = async |client: &str, arguments: &[&str]| files.cli(&cluster, client, arguments).await;
     let old = text(&run("bob", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let force =
@@ -183,9 +183,10 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     let ended = run("ann", &arguments).await;
     assert!(ended.status.success(), "{ended:?}");
     assert_eq!(run("ann", &arguments).await.status.code(), Some(76), "it has ended before");
-    let logs: String = (0..3).map(|node| cluster.log(node)).collect();
-    let audited = logs.lines().find(|line| line.contains("audit: forced release"));
-    let audited = audited.unwrap_or_else(|| panic!("{logs}"));
+    let audited = wait_for("the audit line", || {
+        let logs: String = (0..3).map(|node| cluster.log(node)).collect();
+        logs.lines().find(|line| line.contains("audit: forced release")).map(str::to_owned)
+    });
     assert!(
         ["cn:ann", "jobs/a", "he is gone"].iter().all(|part| audited.contains(part)),
         "{audited}"
@@ -227,7 +228,7 @@ async fn a_backup_of_the_store_leaves_its_beginning_and_its_outcome_in_the_audit
     let files = Files::new();
     let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{EVERYTHING}");
     files.write("access.toml", &everything);
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let ann = channel(&files.connector("ann"), cluster.store_address());
     let _parts = StoreAdminServiceClient::new(ann).backup(BackupRequest {}).await.unwrap();
     for what in ["audit: begins a backup", "audit: ends a backup"] {
@@ -257,7 +258,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     let keys = "certificate_needed = false\nallowed = [\"cn:ann\", \"anonymous\"]\n[peer_tls]";
     options.node_config = options.node_config.replacen("[peer_tls]", keys, 1);
     options.store_config += "certificate_needed = false\n";
-    let cluster = Cluster::start_with(1, options).await;
+    let cluster = steady_cluster_with(1, options).await;
     let ca = Some(files.path("certs").join("ca.pem"));
     let ask = async |bearer: Option<&str>, resource: &str| {
         let bearer = bearer.map(|token| {
@@ -352,7 +353,7 @@ async fn each_client_has_limits_of_its_own() {
     options.node_config += "[limits]\nstreams_per_client_max = 1\nrequests_per_client_max = 20\n\
                             [cluster]\nclaims_per_client_max = 2\nwaiters_per_client_max = 1\n";
     options.store_config = format!("bytes_per_client_max = 10\n{}", options.store_config);
-    let cluster = Cluster::start_with(1, options).await;
+    let cluster = steady_cluster_with(1, options).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
 

@@ -11,8 +11,9 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_client::internal::Channel;
 
 use super::{EVERYTHING, Files, channel};
+use crate::harness::patient::steady_cluster_with;
 use crate::harness::wire::{self, acquire, definite, reason};
-use crate::harness::{Cluster, Options, text, wait_for};
+use crate::harness::{Options, text, wait_for};
 
 const TTL: Duration = Duration::from_secs(3_600);
 
@@ -41,7 +42,7 @@ async fn on_session(
 #[tokio::test]
 async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_more() {
     let files = Files::new();
-    let cluster = Cluster::start_with(3, files.options()).await;
+    let cluster = steady_cluster_with(3, files.options()).await;
     let connect = |name, node| {
         LeaseServiceClient::new(channel(&files.connector(name), cluster.address(node)))
     };
@@ -130,7 +131,7 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
 async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_token() {
     let files = Files::new();
     let_bob(&files, "jobs/", &["hold", "force"]);
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let mut owner = LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let lease = owner.acquire(acquire("secret/a", "secret", TTL)).await.unwrap().into_inner();
     let pb::Lease { token, request_id, .. } = lease.lease.unwrap();
@@ -160,7 +161,7 @@ async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_tok
 #[tokio::test]
 async fn a_backup_of_the_cluster_leaves_an_audit_line() {
     let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let mut ann = AdminServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
     ann.backup(admin::BackupRequest::default()).await.unwrap();
     let is_it = |line: &str| line.contains("audit: takes a backup") && line.contains("cn:ann");
@@ -170,7 +171,7 @@ async fn a_backup_of_the_cluster_leaves_an_audit_line() {
 #[tokio::test]
 async fn a_neighbour_on_the_same_address_makes_no_ended_request_id_forgotten() {
     let node_config = "[cluster]\nended_memory = '1h'\nended_memory_max = 4\n".to_owned();
-    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    let cluster = steady_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let connect = || LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let claims = Vec::from_iter((0..10).map(|_| acquire("a", "", TTL)));
     for claim in &claims {

@@ -9,7 +9,9 @@ use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, ClientConfig, TlsConnector, TlsFiles};
 
 use super::{Files, channel, connector};
-use crate::harness::patient::{KEPT_TTL, LONG_TTL as TTL, assert_held, status, until_rejoined};
+use crate::harness::patient::{
+    KEPT_TTL, LONG_TTL as TTL, assert_held, status, steady_cluster_with, until_rejoined,
+};
 use crate::harness::wire::acquire;
 use crate::harness::{Cluster, TIMEOUT, binary, text, wait_for};
 
@@ -18,7 +20,8 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
     let files = Files::new();
     let mut cluster = Cluster::start(3).await;
     let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
-    let client = Client::new(ClientConfig { endpoints, ..ClientConfig::default() }).unwrap();
+    let config = ClientConfig { endpoints, request_timeout: TIMEOUT, ..ClientConfig::default() };
+    let client = Client::new(config).unwrap();
     let mut leases = Vec::new();
     for number in 0..20 {
         leases.push(client.acquire(&format!("kept/{number}")).ttl(KEPT_TTL).await.unwrap());
@@ -50,7 +53,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
 #[tokio::test]
 async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
     let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let old = files.path("old");
     let copy = |from: &Path, to: &Path| {
         std::fs::create_dir_all(to).unwrap();
@@ -88,7 +91,7 @@ async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
 async fn strangers_are_refused_in_the_handshake() {
     use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
     let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let certs = files.path("certs");
     files.make_certificates("foreign", &["ann"]);
     let copy = |from: &Path, name: &str| {
@@ -160,7 +163,7 @@ async fn strangers_are_refused_in_the_handshake() {
 async fn unfinished_handshakes_end_soon_and_delay_nobody() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
+    let cluster = steady_cluster_with(1, files.options()).await;
     let mut strangers = tokio::task::JoinSet::new();
     // The header of a handshake message of 16 MiB, in records of 16 KiB.
     let record =
