@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the picture of the README from a run of the demo.
 
-    leasehold --output json demo | docs/draw-demo > docs/late-write.svg
+    leasehold --output json demo | docs/draw_demo.py > docs/late-write.svg
 
 Tokens, values and times are those of the run. The picture's description quotes the run, and `tests/e2e/demo.rs` compares
 it with a new one.

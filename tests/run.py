@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Builds and runs the slow suites. tests/README.md says what each of them proves.
 
-    tests/run                       what .ci/run runs
-    tests/run simulation model      only these suites
-    tests/run --build               only makes the release build that they share
-    tests/run --long                with new seeds and longer runs, for a machine that is left alone
+    tests/run.py                       what .ci/run runs
+    tests/run.py simulation model      only these suites
+    tests/run.py --build               only makes the release build that they share
+    tests/run.py --long                with new seeds and longer runs, for a machine that is left alone
 
 Each suite is a command that fails by itself. Most also write figures, and this script fails if these are
 too small, because a run in which nothing happened is always clean. The logs are in target/suites.
@@ -36,7 +36,7 @@ PORTABLE = ("cargo test --locked --package=leasehold --test all --features=test-
 # They are built before the first suite, because a build at idle priority would keep cargo's lock from other suites for minutes.
 UNITS = "cargo test --locked --workspace --lib --bins --no-run"
 TURMOIL = "cargo test --locked --workspace --test turmoil"
-os.environ["PATH"] = f"{ROOT / 'target' / 'go' / 'bin'}:{os.environ['PATH']}"
+os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ['PATH']}"
 
 
 @dataclasses.dataclass
@@ -104,7 +104,7 @@ def measuring_suites():
               {"attacks": 17, "honest_grants": 20_000}),
         # At idle priority, its node could miss the timeout for its start.
         Suite("cost", "target/release/leasehold-cost check", None),
-        Suite("memory", "tests/e2e/memory", None),
+        Suite("memory", "pytest tests/e2e/test_memory.py", None),
         Suite("log-burst", None, "tests/e2e/log-burst"),
         Suite("benchmarks", None, "tests/comparison/brief", needs=WHEEL),
     ]
@@ -115,11 +115,11 @@ def timed_suites(seed):
     chaos = "target/release/leasehold-chaos"
 
     def conformance(name, driver, needs):
-        return Suite(f"conformance-{name}", f"tests/conformance/run JSON -- {driver}", None,
+        return Suite(f"conformance-{name}", f"tests/conformance/run.py JSON -- {driver}", None,
                      {"scenarios": 46, "leases": 11_000, "rival_attempts": 200}, needs)
 
     drivers = "target/python-client/bin/python clients/python/tests/drivers"
-    shards = ("tests/conformance/shards target/debug/examples/conformance-driver target/go-driver "
+    shards = ("tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver "
               f"'{drivers}/blocking.py' '{drivers}/asynchronous.py'")
     return [
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
@@ -128,7 +128,7 @@ def timed_suites(seed):
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
         Suite("shards", f"TMPDIR=/dev/shm {shards} --work count", f"{shards} --shards 1024 --workers 20 --ttl 10000", {"moves": 50},
               (RUST_DRIVER, GO_DRIVER, WHEEL)),
-        Suite("conformance-mutations", None, "tests/conformance/mutations", {"planted_bugs_noticed": 43}, GO_DRIVER),
+        Suite("conformance-mutations", None, "tests/conformance/mutations.py", {"planted_bugs_noticed": 43}, GO_DRIVER),
         # As on a Mac, `sh` is bash. `grep` fails if the filters have lost their tests.
         Suite("portable", f'PATH="$PWD/target/portable:$PATH" {PORTABLE} -- lock:: watchdog:: signals:: jobs:: kinds:: recipes:: '
               "daemons:: demo:: command::dev | tee -a /dev/stderr | grep -E 'ok. [1-9][0-9]+ passed'", None,
@@ -137,7 +137,7 @@ def timed_suites(seed):
               {"sigkills": 100, "pauses": 30, "partitions": 20, "acknowledged_increments": 500,
                "shared_leases": 30, "slots": 30, "lock_delays": 10}),
         Suite("failed-syncs", f"{chaos} eio", None, {"failed_syncs": 10}),
-        Suite("kubernetes", "tests/e2e/kubernetes/run", "tests/e2e/kubernetes/run --long", needs="deploy/build-image.sh"),
+        Suite("kubernetes", "tests/e2e/kubernetes/run.py", "tests/e2e/kubernetes/run.py --long", needs="deploy/build-image.sh"),
         Suite("increments", None, f"{chaos} run --profile increments --minutes 10",
               {"acknowledged_increments": 200_000, "sigkills": 80}),
         Suite("mutations", None, "cargo run --locked --package=leasehold-mutations -- run --all",
@@ -150,19 +150,20 @@ def waiting_suites(seed):
     chaos = "target/release/leasehold-chaos"
     return [
         Suite("privileged", "cargo test --locked --workspace --tests -- --ignored", None),
-        Suite("guides", "tests/e2e/guides", None),
+        Suite("guides", "pytest tests/e2e/test_guides.py", None),
         Suite("python", "clients/python/test target/release/leasehold", None, needs=WHEEL),
         Suite("go", "clients/go/test target/release/leasehold", None, needs=GO_DRIVER),
-        Suite("monitoring", "tests/e2e/monitoring/run", None),
+        Suite("monitoring", "pytest tests/e2e/monitoring", None),
         Suite("power-cuts", f"{chaos} power", f"{chaos} power --seed {seed}",
               {"power_cuts": 100, "controls_that_lost_something": 2}),
-        Suite("compose", "tests/e2e/compose", None, needs="deploy/build-image.sh"),
-        Suite("packages", "tests/e2e/packages/run", None, needs="deploy/release"),
-        Suite("page", "tests/e2e/page/run", None),
-        Suite("postgresql", f"{PYTHON} tests/e2e/postgresql", None),
-        Suite("files", f"{PYTHON} tests/e2e/fenced-files", f"{PYTHON} tests/e2e/fenced-files --long"),
-        Suite("databases", f"{PYTHON} tests/e2e/databases", None),
-        Suite("upgrade", "tests/e2e/upgrade", None),
+        Suite("compose", "pytest tests/e2e/test_compose.py", None, needs="deploy/build-image.sh"),
+        Suite("packages", "pytest tests/e2e/packages", None, needs="deploy/release"),
+        Suite("web-ui", "pytest tests/e2e/web_ui", None),
+        # In parallel, because many of its tests wait for a timeout of the store.
+        Suite("postgresql", "pytest tests/e2e/postgresql -n 8", None),
+        Suite("files", "pytest tests/e2e/fenced_files -n 2 --dist loadscope", "pytest tests/e2e/fenced_files -n 2 --dist loadscope --long"),
+        Suite("databases", "pytest tests/e2e/test_databases.py", None),
+        Suite("upgrade", "pytest tests/e2e/test_upgrade.py", None),
     ]
 
 
@@ -171,11 +172,11 @@ def build(suites):
     for command in [
         f"cargo build --locked --release --features=leasehold/postgres --package=leasehold {TOOLS}",
         f"test -x {PYTHON} || python3 -m venv target/python",
-        f"{PYTHON} -m pip install --quiet --disable-pip-version-check -r tests/conformance/requirements.txt",
+        f"{PYTHON} -m pip install --quiet --disable-pip-version-check --editable tests",
         *sorted({it for suite in suites for it in ([suite.needs] if isinstance(suite.needs, str) else suite.needs)}),
     ]:
         if subprocess.run(command, shell=True, cwd=ROOT, check=False).returncode != 0:
-            sys.exit(f"tests/run: this has failed: {command}")
+            sys.exit(f"tests/run.py: this has failed: {command}")
 
 
 def run(suite, command, prefix):
@@ -222,10 +223,10 @@ def main():
     readme = (ROOT / "tests" / "README.md").read_text()
     for name in names:
         if f"\n| {name} |" not in readme:
-            sys.exit(f"tests/run: the suite {name} needs a row in tests/README.md")
+            sys.exit(f"tests/run.py: the suite {name} needs a row in tests/README.md")
     for name in options.suites:
         if name not in names:
-            sys.exit(f"tests/run: there is no suite {name!r}; there are {', '.join(names)}")
+            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}")
 
     def chosen(suites):
         for suite in suites:
@@ -238,7 +239,7 @@ def main():
     build(suite for suite, _ in chosen(suites))
     LOGS.mkdir(parents=True, exist_ok=True)
     if options.long:
-        print(f"to repeat this run: tests/run --long --seed {options.seed}", flush=True)
+        print(f"to repeat this run: tests/run.py --long --seed {options.seed}", flush=True)
     first, second, idle = [concurrent.futures.ThreadPoolExecutor(workers) for workers in (1, 1, 2)]
     runs = [first.submit(run, *one, []) for one in chosen(measuring)]
     second.submit(concurrent.futures.wait, list(runs))

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Packs the built CLI into the wheel leasehold_cli, which installs it beside `python`. It compiles nothing.
 
-    deploy/packages/wheel STAGE VERSION PLATFORM FOLDER
+    deploy/packages/wheel.py STAGE VERSION PLATFORM FOLDER
 
 STAGE has the file `leasehold`, and its licences in `doc`. PLATFORM is one platform tag, or several joined by dots.
 """

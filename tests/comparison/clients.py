@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long one client needs for a pair, which is an acquire and its release, in each library.
 
-usage: tests/comparison/clients [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
+usage: tests/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 The libraries take turns, so that a change of the machine's load hits all of them. Each has a program in `pairs`. It
 reads a count from each line of its input, does so many pairs, and prints their nanoseconds in one line.
@@ -15,11 +15,8 @@ import argparse
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
 
 from clusters import Redis, ZooKeeper, durable_folder, leasehold_command, say
 from testkit import ROOT, Cluster, Failure, run, run_script, temporary_folder

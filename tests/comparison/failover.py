@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPException
 
-import page
+import report
 from clusters import say
 from testkit import wait_for
 
@@ -58,4 +58,4 @@ def measure(start, systems, faults):
                 times = [round(failover_ms(cluster, fault)) for _ in range(faults)]
                 say(f"{system}, {name}: {times} ms")
                 rows[-1].append(f"{statistics.median(times):,.0f} ms ({min(times):,} to {max(times):,})")
-    return f"{page.markdown(['', *FAULTS], rows)}\n\nEach figure is the median of {faults} faults, with the range."
+    return f"{report.markdown(['', *FAULTS], rows)}\n\nEach figure is the median of {faults} faults, with the range."

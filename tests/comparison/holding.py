@@ -2,7 +2,7 @@
 
 import time
 
-import page
+import report
 from clusters import PEERS, cpu_of, memory_of, say, wait_for_locks
 from testkit import Process, expect
 
@@ -34,4 +34,4 @@ def measure(start, systems, is_brief):
             expect(left >= 0.99 * locks, f"{system} has kept only {left:,} of {locks:,} locks alive")
             rows.append([cluster.version(), unit, f"{idle} MiB", f"{memory} MiB", f"{cpu * 1e3:.0f} ms"])
             say(", ".join(rows[-1]))
-    return page.markdown(["", "a ttl for each", "memory, idle", f"with {locks:,} locks", "CPU time per second"], rows) + "\n"
+    return report.markdown(["", "a ttl for each", "memory, idle", f"with {locks:,} locks", "CPU time per second"], rows) + "\n"

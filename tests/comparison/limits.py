@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what needs a cluster of its own, many leases or minutes: how Leasehold bears its limits.
 
-usage: tests/comparison/limits [--only PART,...] [--brief] [--data-dir DIR] [--leasehold COMMAND]
+usage: tests/comparison/limits.py [--only PART,...] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 Parts, each on three new nodes with the shipped defaults, on loopback, with every commit synced:
 
@@ -24,15 +24,12 @@ import json
 import math
 import os
 import signal
-import sys
 import tempfile
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
-
-import page
+import report
 import testkit
 from clusters import Leasehold, cpu_of, describe_machine, durable_folder, leasehold_command, memory_of, say
 from testkit import ROOT, Failure, expect, json_rows, run_script, temporary_folder, wait_for
@@ -239,7 +236,7 @@ def measure_size(cluster, leases, clients, ttl):
     return {"Leases": f"{leases:,}", "Clients": f"{clients:,}", "ttl": f"{ttl} s",
             "Renewals only: memory": f"{memory:,} MiB", "Renewals only: CPU": f"{cores:.2f} cores",
             "Renewals only: log entries": f"{entries:,.0f}/s", "Renewals only: disk writes": f"{written:.1f} MiB/s",
-            "Burst: pairs": f"{page.digits(rate, 2)}/s", "Burst: CPU": f"{burst_cores:.2f} cores",
+            "Burst: pairs": f"{report.digits(rate, 2)}/s", "Burst: CPU": f"{burst_cores:.2f} cores",
             "Burst: disk writes": f"{burst_written:.1f} MiB/s", "Burst: disk space": f"{space:,} MiB",
             "Burst and rolling restart: peak memory": f"{peak:,} MiB",
             "**Memory limit of the container**": f"**{math.ceil(HEADROOM * peak / 128) * 128:,} MiB**"}
@@ -253,8 +250,8 @@ def sizing():
             columns.append(measure_size(cluster, size(leases), size(clients), ttl))
         say(columns[-1])
     header, *rows = [[name, *[column[name] for column in columns]] for name in columns[0]]
-    text = f"{page.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {describe_machine(options.data_dir)}"
-    document = page.with_section(SCALE, "sizing", text)
+    text = f"{report.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {describe_machine(options.data_dir)}"
+    document = report.with_section(SCALE, "sizing", text)
     if not options.brief:
         SCALE.write_text(document)
     return text.splitlines()

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Leasehold, etcd, ZooKeeper, Redlock and PostgreSQL side by side, and writes the page.
 
-usage: tests/comparison/run [--parts PART,...] [--rounds N] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
+usage: tests/comparison/run.py [--parts PART,...] [--rounds N] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
 
 Installs what is missing from Debian's packages, and starts three nodes of each system on loopback, with every commit synced.
 
@@ -26,20 +26,31 @@ import resource
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
-
 import failover
 import holding
-import page
-import slow_world
+import latency
+import report
 import testkit
-from clusters import (PEERS, TICKS, Etcd, Leasehold, Postgres, Redis, ZooKeeper, cpu_of, describe_machine, durable_folder, etcd_version,
-                      leasehold_command, postgres_programs, say)
+from clusters import (
+    PEERS,
+    TICKS,
+    Etcd,
+    Leasehold,
+    Postgres,
+    Redis,
+    ZooKeeper,
+    cpu_of,
+    describe_machine,
+    durable_folder,
+    etcd_version,
+    leasehold_command,
+    postgres_programs,
+    say,
+)
 from testkit import ROOT, Failure, json_rows, run_script, temporary_folder
 
 HERE = Path(__file__).resolve().parent
@@ -214,7 +225,7 @@ class Bench:
 
 def plan_of(world, options):
     """The steps of one round: name on the page, cluster, way, workload and clients."""
-    lines = page.LINES[world]
+    lines = report.LINES[world]
     cells = dict.fromkeys(line[:2] for line in lines)
     if options.cells:
         cells = [(cell.partition(":")[0], cell.partition(":")[2]) for cell in options.cells.split(",")]
@@ -255,7 +266,7 @@ def measure_rates(options, world, plan, folder):
         say(f"other processes used {busy:.2f} cores meanwhile, so these figures say little")
     sync, round_trip = (statistics.median(floor[name] for floor in floors) / 1e3 for name in ("fdatasync", "round_trip"))
     failed = sum(row["failed"] for row in rows)
-    return rows, (f"{page.table(rows, world)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
+    return rows, (f"{report.table(rows, world)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
                   f"Medians of {options.rounds} rounds of {options.seconds:g} s. A sync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
                   f"{f'{failed:,} operations' if failed else 'No operation'} failed.")
 
@@ -313,7 +324,7 @@ def arguments():
 
 
 def run(options):
-    plans = {part: plan_of(part, options) for part in options.parts if part in page.LINES}
+    plans = {part: plan_of(part, options) for part in options.parts if part in report.LINES}
     if "slow" in plans and os.geteuid() != 0:
         raise Failure("the slow world needs root; run as root, or omit slow from --parts")
     writes_page = len(options.only) == len(KINDS) and not (options.cells or options.no_page)
@@ -338,15 +349,15 @@ def run(options):
             text = holding.measure(start_alone, with_leader, options.brief)
         else:
             if part == "slow":
-                slow_world.enter()
+                latency.enter()
             with temporary_folder(data_dir) as folder:
                 rows, text = measure_rates(options, part, plans[part], folder)
-            plot = page.plot(save_rows(RESULTS if writes_page else HERE / "target" / RESULTS.name, part, rows))
+            plot = report.plot(save_rows(RESULTS if writes_page else HERE / "target" / RESULTS.name, part, rows))
             if writes_page:
                 PAGE.with_suffix(".svg").write_text(plot)
         text += f"\n{describe_machine(data_dir)}"
         print(f"\n{text}\n", flush=True)
-        document = page.with_section(PAGE, part, text)
+        document = report.with_section(PAGE, part, text)
         if writes_page:
             PAGE.write_text(document)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Shows how much of the slowest pairs of a lone client is the machine's.
 
-usage: tests/comparison/tail [--brief]        # as root, after `cargo build --release`
+usage: tests/comparison/tail.py [--brief]        # as root, after `cargo build --release`
 
 The data is first on the disk, and then in memory. Beside the load, a real-time process on each core sleeps for 2 ms
 again and again. No other program can delay it. So if it wakes up late, the core itself has stood still, for example because the host
@@ -12,12 +12,8 @@ import argparse
 import collections
 import os
 import statistics
-import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
 
 from testkit import Cluster, Failure, run_script, temporary_folder
 

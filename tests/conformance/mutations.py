@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Shows that the suite can fail: it plants bugs in the Go library, and one scenario must notice each.
 
-    tests/conformance/mutations
-    tests/conformance/mutations no-margin drops-slow-attempt
+    tests/conformance/mutations.py
+    tests/conformance/mutations.py no-margin drops-slow-attempt
 
 A bug counts only if the driver builds with it, and its scenario fails with the expected words. It needs Go and a C
 compiler. The sources are not changed.
@@ -17,12 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent / "testkit" / "python"))
-
 import testkit
 from testkit import Failure
 
+HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
 # With the race detector, the builds share the compiled standard library with clients/go/test.
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": "-race", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
@@ -136,7 +134,7 @@ def build(bug, folder):
 
 
 def is_noticed(bug, folder, leasehold):
-    done = testkit.attempt(HERE / "run", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, folder))
+    done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, folder))
     noticed = done.returncode != 0 and bug.complaint in done.stdout
     line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  scenario {bug.scenario:2}  {bug.name}\n"
     print(line if noticed else f"{line}expected {bug.complaint!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)

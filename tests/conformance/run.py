@@ -1,29 +1,26 @@
 #!/usr/bin/env python3
 """Tests a client library against real clusters with real faults. README.md says how to write its driver.
 
-    tests/conformance/run -- target/debug/examples/conformance-driver
-    tests/conformance/run --only 3,7 -- python3 my_driver.py
+    tests/conformance/run.py -- target/debug/examples/conformance-driver
+    tests/conformance/run.py --only 3,7 -- python3 my_driver.py
 """
 
 import argparse
 import json
 import os
 import shutil
-import sys
 import threading
 import time
 import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
-
 import shard_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
 from driver import expect
 from scenarios import SCENARIOS
+from testbed import World, in_background
 from testkit import Failure
-from world import World, in_background
 
 # A sync costs nothing there.
 MEMORY = Path("/dev/shm")

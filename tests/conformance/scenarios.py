@@ -5,7 +5,8 @@ A fault is proven by its effect: the scenario waits until the cluster or a relay
 
 import signal
 import time
-from typing import Callable, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 import testkit
 from cluster import BEARER_TOKEN, PATIENCE, wait_for

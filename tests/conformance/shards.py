@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Plays joins, departures and faults in one group of workers on three nodes, and prints the moves and their times.
 
-    tests/conformance/shards --work count target/go-driver "python3 my_driver.py"
-    tests/conformance/shards --shards 1024 --workers 20 target/go-driver
+    tests/conformance/shards.py --work count target/go-driver "python3 my_driver.py"
+    tests/conformance/shards.py --shards 1024 --workers 20 target/go-driver
 
 Each worker is a process, and the workers use the drivers in turn. The counts are checked, but the times are not.
 """
@@ -15,20 +15,17 @@ import os
 import shlex
 import signal
 import statistics
-import sys
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
 
 import testkit
 from cluster import PATIENCE, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
 from scenarios import kill_leader
-from world import World
+from testbed import World
 
 ROW = "{:<32}{:>6}{:>8}{:>22}{:>19}{:>17}"
 

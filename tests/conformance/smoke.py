@@ -15,8 +15,8 @@ import tempfile
 import threading
 
 import grpc
-from google.rpc import error_details_pb2
 from google.protobuf.duration_pb2 import Duration
+from google.rpc import error_details_pb2
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from grpc_status import rpc_status
 from grpc_tools import protoc

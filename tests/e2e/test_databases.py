@@ -1,8 +1,6 @@
-"""Runs the fences for SQLite, MySQL and Redis, exactly as docs/databases.md has them, and shows each trap that it names.
+"""Runs the fences for SQLite, MySQL and Redis from docs/databases.md, and reproduces each pitfall that it names.
 
-    target/python/bin/python tests/e2e/databases
-
-Needs MySQL and Redis in target/databases, and the packages of tests/conformance/requirements.txt.
+Needs MySQL and Redis in target/databases.
 """
 
 import concurrent.futures
@@ -15,14 +13,13 @@ import types
 from pathlib import Path
 
 import pymysql
+import pytest
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
+from testkit import LEASEHOLD, ROOT, TIMEOUT, Process, attempt, block, run, wait_for
 
-from testkit import LEASEHOLD, ROOT, TIMEOUT, Process, attempt, block, expect, run, run_script, temporary_folder, wait_for
-
-PAGE = "databases.md"
+DOCUMENT = "databases.md"
 SERVERS = ROOT / "target" / "databases" / "bin"
-TABLE = block(PAGE, "create table")
+TABLE = block(DOCUMENT, "create table")
 ROWS = itertools.count(100)
 
 
@@ -30,13 +27,13 @@ class Database:
     """A subclass has the `options` for `connect`, and the replacements that turn its module into the fence `without_stamp`."""
 
     def source(self):
-        return block(PAGE, f"# fenced_{type(self).__name__.lower()}.py")
+        return block(DOCUMENT, f"# fenced_{type(self).__name__.lower()}.py")
 
     def connect(self, bug=()):
         """The functions of the document's module, with a new connection. `bug` lists replacements in the module's text."""
         source, module = self.source(), {}
         for old, new in bug:
-            expect(source.count(old) == 1, f"cannot plant a bug, because the module does not have {old!r} exactly once")
+            assert source.count(old) == 1, f"cannot plant a bug, because the module does not have {old!r} exactly once"
             source = source.replace(old, new)
         exec(source, module)
         connection = module["connect"](**self.options)
@@ -110,9 +107,33 @@ class Redis(Database):
         self.connect().connection.delete(f"account:{row}")
 
 
-def real_tokens(folder, sqlite):
+@pytest.fixture(scope="module")
+def sqlite(module_folder):
+    return SQLite(module_folder)
+
+
+@pytest.fixture(scope="module")
+def mysql(module_folder):
+    return MySQL(module_folder)
+
+
+@pytest.fixture(scope="module")
+def redis(module_folder):
+    return Redis(module_folder)
+
+
+@pytest.fixture(params=["sqlite", "mysql", "redis"])
+def database(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(scope="module")
+def tokens(module_folder):
     """Runs the document's program under `leasehold dev`. Returns two tokens that are equal if they are rounded to 14 digits."""
-    program = block(PAGE, "# deposit.py")
+    folder = module_folder / "deposit"
+    folder.mkdir()
+    sqlite = SQLite(folder)
+    program = block(DOCUMENT, "# deposit.py")
     (folder / "deposit.py").write_text(program)
     (folder / "fenced_sqlite.py").write_text(sqlite.source())
     (folder / "leasehold").symlink_to(LEASEHOLD)
@@ -120,14 +141,14 @@ def real_tokens(folder, sqlite):
     script = "leasehold lock account/7 --wait 1m -- printenv LEASEHOLD_TOKEN >>tokens\n" * 3 + program.splitlines()[0].split(": ")[1]
     run(LEASEHOLD, "dev", "--nodes", 1, "--", "sh", "-ec", script, cwd=folder, env=environment, timeout=TIMEOUT)
     tokens = (folder / "tokens").read_text().split()
-    expect([len(token) for token in tokens] == [16] * 3, f"the tokens {tokens} must have 16 digits")
+    assert [len(token) for token in tokens] == [16] * 3, f"the tokens {tokens} must have 16 digits"
     late = attempt(sys.executable, "deposit.py", cwd=folder, env=environment | {"LEASEHOLD_TOKEN": tokens[-1]})
-    expect("a later holder" in late.stderr, f"deposit.py has not refused an old token: {late}")
-    expect(sql(sqlite.connect(), "select balance from accounts") == [1], "deposit.py must have added 1")
+    assert "a later holder" in late.stderr, f"deposit.py has not refused an old token: {late}"
+    assert sql(sqlite.connect(), "select balance from accounts") == [1], "deposit.py must have added 1"
     return next((old, new) for old, new in itertools.pairwise(map(int, tokens)) if f"{old:.14g}" == f"{new:.14g}")
 
 
-def play(database, row, order):
+def run_interleaved(database, row, order):
     """Each token in `order` lets its holder send one statement of an increment. Returns the tokens whose write was acknowledged."""
     turns, paused = {token: queue.Queue() for token in order}, {token: queue.Queue() for token in order}
 
@@ -152,7 +173,7 @@ def play(database, row, order):
             if running[token]:
                 turns[token].put(None)
                 running[token] = paused[token].get(timeout=TIMEOUT)
-        expect(not any(running.values()), f"an increment has more than {database.statements} statements")
+        assert not any(running.values()), f"an increment has more than {database.statements} statements"
         return [token for token, result in results.items() if result.result()]
 
 
@@ -160,26 +181,29 @@ def overlap(fence, old, new):
     """A reads, B reads, A writes, B writes. Returns whether A's and B's increments were acknowledged, and the balance."""
     row = next(ROWS)
     a, b = fence.read(row, old), fence.read(row, new)
-    expect(a == b == 0, f"both holders must read 0, but have read {a} and {b}")
+    assert a == b == 0, f"both holders must read 0, but have read {a} and {b}"
     return fence.write(row, old, a + 1), fence.write(row, new, b + 1), fence.read(row, new)
 
 
-def an_update_is_lost_only_without_the_stamp(database, old, new):
+def test_an_update_is_lost_only_without_the_stamp(database, tokens):
+    old, new = tokens
     assert overlap(database.connect(), old, new) == (False, True, 1)
     assert overlap(database.connect(database.without_stamp), old, new) == (True, True, 1)
 
 
-def no_order_of_statements_loses_an_update(database, old, new):
+def test_no_order_of_statements_loses_an_update(database, tokens):
+    old, new = tokens
     fence, balances = database.connect(), set()
     for order in sorted(set(itertools.permutations([old, new] * database.statements))):
         row = next(ROWS)
-        acknowledged, balance = play(database, row, order), fence.read(row, new)
-        expect(new in acknowledged and balance == len(acknowledged), f"{order}: {acknowledged} have added 1, but the sum is {balance}")
+        acknowledged, balance = run_interleaved(database, row, order), fence.read(row, new)
+        assert new in acknowledged and balance == len(acknowledged), f"{order}: {acknowledged} have added 1, but the sum is {balance}"
         balances.add(balance)
-    expect(balances == {1, 2}, "the old holder must be refused in some orders, and accepted in others")
+    assert balances == {1, 2}, "the old holder must be refused in some orders, and accepted in others"
 
 
-def tokens_of_any_length_are_ordered(database, old, new):
+def test_tokens_of_any_length_are_ordered(database, tokens):
+    old, new = tokens
     fence = database.connect()
     for smaller, larger in itertools.combinations([9, 10, old, new, 10**16 - 1, 10**16, 2**63 - 2, 2**63 - 1], 2):
         row = next(ROWS)
@@ -187,14 +211,16 @@ def tokens_of_any_length_are_ordered(database, old, new):
         assert not fence.write(row, smaller, 1), (smaller, larger)
 
 
-def only_a_new_lease_stops_a_delayed_write(database, old, new):
+def test_only_a_new_lease_stops_a_delayed_write(database, tokens):
+    old, new = tokens
     fence, row = database.connect(), next(ROWS)
     fence.read(row, old)
     assert all(fence.write(row, old, balance) for balance in (1, 2, 1))
     assert fence.read(row, new) == 1 and not fence.write(row, old, 2)
 
 
-def a_mark_protects_one_row_until_it_is_deleted(database, old, new):
+def test_a_mark_protects_one_row_until_it_is_deleted(database, tokens):
+    old, new = tokens
     fence, row, other = database.connect(), next(ROWS), next(ROWS)
     assert fence.read(other, old) == fence.read(row, new) == 0 and fence.read(row, old) is None
     assert fence.write(other, old, 1) and fence.read(row, new) == 0
@@ -202,38 +228,40 @@ def a_mark_protects_one_row_until_it_is_deleted(database, old, new):
     assert fence.read(row, old) == 0 and fence.write(row, old, 1)
 
 
-def the_module_has_the_statements_of_the_rule(sqlite, *_):
-    for line in block(PAGE, "-- stamp").splitlines():
+def test_the_module_has_the_statements_of_the_rule(sqlite):
+    for line in block(DOCUMENT, "-- stamp").splitlines():
         assert f'"{line.split(";")[0]}"' in sqlite.source(), line
 
 
-def an_int_column_cannot_keep_a_token(mysql, old, _):
+def test_an_int_column_cannot_keep_a_token(mysql, tokens):
+    old, _ = tokens
     fence = mysql.connect()
     sql(fence, "set sql_mode = ''")
     sql(fence, TABLE.replace("table", "temporary table").replace("fence bigint", "fence int"))
     assert fence.read(1, old) is None and sql(fence, "select fence from accounts") == [2147483647]
 
 
-def a_write_of_an_equal_value_needs_matched_rows(mysql, old, _):
+def test_a_write_of_an_equal_value_needs_matched_rows(mysql, tokens):
+    old, _ = tokens
     fence, row = mysql.connect(), next(ROWS)
     assert fence.write(row, old, fence.read(row, old))
     assert not mysql.connect([("CLIENT.FOUND_ROWS", "0")]).write(row, old, 0)
 
 
-def an_error_does_not_abort_a_transaction(mysql, old, _):
-    fence, row, error = mysql.connect(), next(ROWS), None
+def test_an_error_does_not_abort_a_transaction(mysql, tokens):
+    old, _ = tokens
+    fence, row = mysql.connect(), next(ROWS)
     sql(fence, "begin")
     fence.read(row, old)
-    try:
+    with pytest.raises(pymysql.Error, match="stale token"):
         sql(fence, "signal sqlstate '45000' set message_text = 'stale token'")
-    except pymysql.Error as raised:
-        error = raised
     fence.write(row, old, 1)
     sql(fence, "commit")
-    assert "stale token" in str(error) and mysql.connect().read(row, old) == 1
+    assert mysql.connect().read(row, old) == 1
 
 
-def a_snapshot_has_old_data_in_all_but_the_stamped_row(mysql, old, new):
+def test_a_snapshot_has_old_data_in_all_but_the_stamped_row(mysql, tokens):
+    old, new = tokens
     a, b, row, other = mysql.connect(), mysql.connect(), next(ROWS), next(ROWS)
     assert a.read(row, old) == a.read(other, old) == 0
     for statement in ["create table unrelated (id int)", "begin", "select * from unrelated"]:
@@ -243,7 +271,8 @@ def a_snapshot_has_old_data_in_all_but_the_stamped_row(mysql, old, new):
     sql(b, "commit")
 
 
-def numbers_in_lua_lose_an_update_only_with_real_tokens(redis, old, new):
+def test_numbers_in_lua_lose_an_update_only_with_real_tokens(redis, tokens):
+    old, new = tokens
     for function in "tostring", "cjson.encode":
         rounded = f"{function}(tonumber(ARGV[1]))"
         fence = redis.connect([("fence = ARGV[1]", f"fence = {rounded}"), ("~= ARGV[1]", f"~= {rounded}")])
@@ -251,26 +280,7 @@ def numbers_in_lua_lose_an_update_only_with_real_tokens(redis, old, new):
         assert overlap(fence, old, new) == (True, True, 1)
 
 
-def strings_without_their_lengths_let_a_shorter_token_write(redis, _, new):
+def test_strings_without_their_lengths_let_a_shorter_token_write(redis, tokens):
+    _, new = tokens
     fence, row = redis.connect([("#token < #fence or (#token == #fence and token < fence)", "token < fence")]), next(ROWS)
     assert fence.read(row, new) == fence.read(row, 9) == 0 and fence.write(row, 9, 1)
-
-
-def main():
-    common = [an_update_is_lost_only_without_the_stamp, no_order_of_statements_loses_an_update, tokens_of_any_length_are_ordered,
-              only_a_new_lease_stops_a_delayed_write, a_mark_protects_one_row_until_it_is_deleted]
-    with temporary_folder() as folder:
-        sqlite = SQLite(folder)
-        tokens = real_tokens(folder, sqlite)
-        for database, *tests in [
-            (sqlite, the_module_has_the_statements_of_the_rule),
-            (MySQL(folder), an_int_column_cannot_keep_a_token, a_write_of_an_equal_value_needs_matched_rows,
-             an_error_does_not_abort_a_transaction, a_snapshot_has_old_data_in_all_but_the_stamped_row),
-            (Redis(folder), numbers_in_lua_lose_an_update_only_with_real_tokens, strings_without_their_lengths_let_a_shorter_token_write),
-        ]:
-            for test in common + tests:
-                test(database, *tokens)
-                print(f"ok: {type(database).__name__}: {test.__name__.replace('_', ' ')}", flush=True)
-
-
-run_script(main)

@@ -1,30 +1,17 @@
-#!/usr/bin/env python3
-"""Upgrades a cluster to another version, one node after another, while clients hold leases.
+"""Rolling upgrades, while clients hold leases.
 
-    cargo build --release
-    tests/e2e/upgrade
-
-The other version is made from a copy of these sources. It knows a newer version of the log's data, in which applying an
-entry has another outcome. The members are restarted with it one by one, one of them goes back to the old version and
-forth again, and then all have the new one. Meanwhile no lease and no request of the client library may be lost, and nodes
-that have applied the same entries must be in the same state.
-
-While these sources have only one version of the data, no quick test can see the version gate. So more clusters check its other
-rules: a member that is down holds the log back, a new cluster starts with the newest version, and an old node cannot join it.
-
-In the end, the test shows that it can fail: a second cluster has a node that applies the new rule at once, without waiting
-for the others. Its state must differ.
+The next version is built from a patched copy of these sources. It has a newer data version, in which applying an entry has a
+different outcome. The real sources have only one data version, so no quick test can exercise the version gate.
 """
 
 import shutil
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "testkit" / "python"))
+import pytest
 
-from testkit import LEASEHOLD as OLD, ROOT, Cluster, Failure, run, run_script, temporary_folder, wait_for
+from testkit import LEASEHOLD as OLD
+from testkit import ROOT, Cluster, run, wait_for
 
 NEW = ROOT / "target" / "debug" / "leasehold-next"
 LEASES = 20
@@ -44,7 +31,8 @@ CHANGES = [
 ]
 
 
-def build(sources):
+@pytest.fixture(scope="module", autouse=True)
+def build_next_version(module_folder):
     """Builds the next version in the target folder of these sources, where the quick tests have built most libraries.
 
     The build replaces nothing there. Its binary has another name, and cargo keeps a library of another optimisation level in
@@ -52,20 +40,24 @@ def build(sources):
     """
     for name in run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT).split("\0"):
         if (ROOT / name).is_file():
-            (sources / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, sources / name)
+            (module_folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(ROOT / name, module_folder / name)
     for name, old, new in CHANGES:
-        text = (sources / name).read_text()
-        if text.count(old) != 1:
-            raise Failure(f"{name}: this text must stand there once, to make the next version from it: {old}")
-        (sources / name).write_text(text.replace(old, new))
-    with open(sources / "crates" / "cli" / "Cargo.toml", "a") as manifest:
+        text = (module_folder / name).read_text()
+        assert text.count(old) == 1, f"cannot patch {name}: this text must occur exactly once: {old}"
+        (module_folder / name).write_text(text.replace(old, new))
+    with open(module_folder / "crates" / "cli" / "Cargo.toml", "a") as manifest:
         manifest.write(f'[[bin]]\nname = "{NEW.name}"\npath = "src/main.rs"\n')
     run("cargo", "build", "--quiet", "--features=test-build", f"--bin={NEW.name}", f"--target-dir={ROOT / 'target'}",
-        "--config=profile.dev.package.leasehold-core.opt-level=0", cwd=sources)
+        "--config=profile.dev.package.leasehold-core.opt-level=0", cwd=module_folder)
 
 
-def difference(cluster):
+@pytest.fixture
+def cluster(folder):
+    return Cluster(folder, OLD)
+
+
+def diverging_revisions(cluster):
     """Waits until all nodes have applied the same entries. Returns their revisions if these differ."""
     def settled():
         nodes = cluster.status()
@@ -76,16 +68,15 @@ def difference(cluster):
     return revisions if len(set(revisions.values())) > 1 else None
 
 
-def check(cluster, when):
-    if found := difference(cluster):
-        raise Failure(f"{when}: the nodes have applied the same entries, but their revisions differ: {found}")
+def assert_same_state(cluster, when):
+    assert not diverging_revisions(cluster), f"{when}: the nodes have applied the same entries, but their revisions differ"
 
 
 def uses_new_data(cluster):
     return any("the log uses it now" in node.process.log.read_text() for node in cluster.nodes)
 
 
-def check_no_way_back(node):
+def assert_downgrade_fails(node):
     node.stop()
     old = node.start(OLD).process
     wait_for(lambda: old.poll() is not None, "the old version to end")
@@ -101,9 +92,9 @@ class Load:
         lock = lambda name: cluster.spawn(name, "lock", name, "--ttl", "6s", "--", "sh", "-c", "echo holding; cat", stdin=subprocess.PIPE)
         self.holders = [lock(f"kept-{number}") for number in range(LEASES)]
         wait_for(lambda: all("holding" in holder.output() for holder in self.holders), "all leases", *self.holders)
-        self.asking = ThreadPoolExecutor().submit(self.ask)
+        self.sender = ThreadPoolExecutor().submit(self.send_requests)
 
-    def ask(self):
+    def send_requests(self):
         last = 0
         while not self.is_over:
             token = int(self.cluster.run("acquire", "asked", "--ttl", "5s", "--wait", "10s"))
@@ -114,17 +105,17 @@ class Load:
 
     def wait_for_requests(self):
         before = self.requests
-        wait_for(lambda: self.requests > before + 10 or self.asking.done() and self.asking.result(), "more requests", *self.holders)
+        wait_for(lambda: self.requests > before + 10 or self.sender.done() and self.sender.result(), "more requests", *self.holders)
 
     def finish(self):
         self.is_over = True
-        self.asking.result()
+        self.sender.result()
         for holder in self.holders:
             holder.stdin.close()
             holder.finish()
 
 
-def upgrade(cluster):
+def test_a_rolling_upgrade_with_one_rollback_loses_no_lease_and_no_request(cluster):
     load = Load(cluster)
     load.wait_for_requests()
     first, second, third = cluster.nodes
@@ -132,16 +123,15 @@ def upgrade(cluster):
         assert not uses_new_data(cluster), "the log has new data although a node has the old version"
         node.stop()
         node.start(binary)
-        check(cluster, f"{node.name} was restarted with {binary.name}")
+        assert_same_state(cluster, f"{node.name} was restarted with {binary.name}")
         load.wait_for_requests()
     wait_for(lambda: uses_new_data(cluster), "the log to use the new data")
-    check(cluster, "all nodes have the new version")
+    assert_same_state(cluster, "all nodes have the new version")
     load.finish()
-    check_no_way_back(first)
-    print(f"upgraded 3 nodes; {LEASES} leases and {load.requests} requests, none lost")
+    assert_downgrade_fails(first)
 
 
-def member_down(cluster):
+def test_a_member_that_is_down_keeps_the_log_at_the_old_version(cluster):
     """The new nodes have never heard the version of the third one."""
     first, second, third = cluster.nodes
     for node in cluster.nodes:
@@ -151,34 +141,21 @@ def member_down(cluster):
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "20s")
     assert not uses_new_data(cluster), "the log has new data although a member that is down may have the old version"
     third.start(OLD)
-    check(cluster, "the old member is back")
-    print("a member that is down holds the log at the old version")
+    assert_same_state(cluster, "the old member is back")
 
 
-def new_cluster(cluster):
+def test_a_new_cluster_starts_with_the_newest_version_and_refuses_an_old_node(folder):
+    cluster = Cluster(folder, NEW)
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "10s")
     assert not uses_new_data(cluster), "the cluster was initialised with the old version, and has changed to the new one"
     old = cluster.new_node("node-4").start(OLD)
     is_refused = lambda: "an older version of leasehold runs" in cluster.attempt("cluster", "--timeout", "3s", "add", old.address).stderr
     wait_for(is_refused, "the refusal of the old node", old.process, timeout=60)
-    check_no_way_back(cluster.nodes[0])
-    print("a new cluster starts with the newest version, and refuses an old node")
+    assert_downgrade_fails(cluster.nodes[0])
 
 
-def control(cluster):
+def test_a_node_that_applies_the_new_rule_too_early_is_detected(cluster):
     cluster.nodes[0].stop()
     cluster.nodes[0].start(NEW, LEASEHOLD_APPLIES_AT_ONCE="1")
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "10s")
-    assert difference(cluster), "this test does not notice a node that applies the new rule too early"
-    print("a node that applies the new rule too early is noticed")
-
-
-def main():
-    with temporary_folder() as folder:
-        build(folder)
-    for test, binary in [(upgrade, OLD), (member_down, OLD), (new_cluster, NEW), (control, OLD)]:
-        with temporary_folder() as folder:
-            test(Cluster(folder, binary))
-
-
-run_script(main)
+    assert diverging_revisions(cluster), "this test does not notice a node that applies the new rule too early"

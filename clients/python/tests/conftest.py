@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from leasehold_client import Client
+
 from testkit import Cluster, Process, temporary_folder, wait_for
 
 PRELUDE = """\

@@ -6,6 +6,7 @@ import math
 
 import pytest
 from leasehold_client import AsyncClient, AsyncStore, Held, Holder, LeaseLost
+
 from testkit import wait_for
 
 

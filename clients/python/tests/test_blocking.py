@@ -1,6 +1,5 @@
 """The blocking API. `tests/conformance` tests the protocol below it."""
 
-import asyncio
 import itertools
 import math
 import os
@@ -13,6 +12,7 @@ from subprocess import TimeoutExpired
 
 import pytest
 from leasehold_client import Client, Error, Held, Holder, LeaseLost, Refused, StaleToken, Store, Unavailable
+
 from testkit import free_port
 
 
@@ -38,7 +38,7 @@ def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
 
 def test_an_exception_abandons_the_lease_and_passes(client, resource):
     with pytest.raises(ZeroDivisionError), client.acquire(resource, lock_delay=600):
-        1 / 0
+        raise ZeroDivisionError
     with pytest.raises(Held, check=lambda refusal: refusal.reason == "IN_LOCK_DELAY"):
         client.acquire(resource)
 
@@ -187,7 +187,7 @@ def test_an_interrupt_after_any_step_of_an_acquire_leaves_no_lease(client, resou
         if event in ("call", "c_return") and next(steps) == step:
             raise KeyboardInterrupt
 
-    for step in itertools.count():
+    for step in itertools.count():  # noqa: B007 (`interrupt` reads it)
         steps = itertools.count()
         try:
             sys.setprofile(interrupt)

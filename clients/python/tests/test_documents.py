@@ -6,26 +6,24 @@ import textwrap
 
 import pytest
 from leasehold_client import Mutation, Store
-from servers import start_primary
-from testkit import ROOT, Process, attempt, run, wait_for
 
-RECIPES = (ROOT / "docs/recipes.md").read_text()
-GUIDE = (ROOT / "clients/python/README.md").read_text()
-SHARDS = (ROOT / "docs/shards.md").read_text()
+from servers import recipe_statements, start_primary
+from testkit import Process, attempt, blocks, run, wait_for
+
+GUIDE = "../clients/python/README.md"
 
 
-def blocks(document):
-    return [rest.split("```")[0] for rest in document.split("```python\n")[1:]]
+def python_blocks(*documents):
+    return [code for document in documents for code in blocks(document, "python")]
 
 
 def copy_recipe(folder, file):
-    [recipe] = [block for block in blocks(RECIPES + GUIDE + SHARDS) if block.startswith(f"# {file}")]
+    [recipe] = [block for block in python_blocks("recipes.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
     (folder / file).write_text(recipe)
 
 
 def test_the_examples_run_and_have_strict_types(folder):
-    documents = [(ROOT / path).read_text() for path in ("README.md", "docs/clients.md", "clients/python/README.md")]
-    examples = {block for document in documents for block in blocks(document) if "leasehold_client" in block}
+    examples = {block for block in python_blocks("../README.md", "clients.md", GUIDE) if "leasehold_client" in block}
     # A block that begins with the name of its file has a test of its own.
     examples = {block for block in examples if not block.startswith("# ")}
     assert len(examples) >= 2
@@ -117,7 +115,7 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, folder, cli
         "create role app login",
         "create table accounts (id int primary key, balance int); insert into accounts values (7, 0)",
         "create table visits (id int); grant all on accounts, visits to app",
-        *[line.removeprefix("orders=# ") for line in RECIPES.splitlines() if line.startswith("orders=# ")],
+        *recipe_statements(),
     )
     copy_recipe(folder, "payments.py")
     (folder / "bank").mkdir()

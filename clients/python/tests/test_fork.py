@@ -1,6 +1,5 @@
 """A forked child never releases or uses the leases of its parent, and can have its own."""
 
-import os
 import signal
 import sys
 import textwrap
@@ -8,6 +7,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+
 from testkit import Process, free_port, run, wait_for
 
 

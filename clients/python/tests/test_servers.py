@@ -10,6 +10,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 from leasehold_client import AsyncClient, Client, Store, Unavailable
+
 from testkit import LEASEHOLD, Daemon, free_port, run, temporary_folder, wait_for
 
 

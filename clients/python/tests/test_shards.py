@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 from leasehold_client import AsyncClient, Error, Store
+
 from testkit import wait_for
 
 # After notice, the work waits for the file "save".

@@ -5,8 +5,7 @@ import json
 import sys
 
 import pytest
-from leasehold_client import AsyncStore, Entry, Grant, Mutation, StaleToken, Store, VersionMismatch
-from leasehold_client import grant_from_environment
+from leasehold_client import AsyncStore, Entry, Grant, Mutation, StaleToken, Store, VersionMismatch, grant_from_environment
 
 
 @pytest.fixture(params=["blocking", "asyncio"])

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from leasehold_client.testing import Cluster
+
 from testkit import wait_for
 
 

@@ -1,4 +1,4 @@
-// Times pairs of the Go library, as `tests/comparison/clients` describes.
+// Times pairs of the Go library, as `tests/comparison/clients.py` describes.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Times pairs of a Python library, as `tests/comparison/clients` describes: `python pairs.py LIBRARY [ADDRESS]`."""
+"""Times pairs of a Python library, as `tests/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
 
 import asyncio
 import sys

@@ -18,10 +18,10 @@ STEPS = Path(__file__).with_name("steps.bash")
 APPEND = 'cat; printf "%s " "$LEASEHOLD_TOKEN"; [ -z "$2" ] || { echo "step change" >&9; read -r _ <&8; }; echo "$1"'
 
 
-def call_file(recipe, place, token, name, held):
-    action = ["update", "sh", "-c", APPEND, "sh", name, "held" if held else ""] if token else ["read"]
-    variables = {"LEASEHOLD_TOKEN": str(token)} | ({"BASH_ENV": str(STEPS)} if held else {})
-    done = subprocess.run([recipe, place, *action], env=os.environ | variables, pass_fds=(8, 9), stdin=subprocess.DEVNULL,
+def call_file(recipe, location, token, name, paused):
+    action = ["update", "sh", "-c", APPEND, "sh", name, "paused" if paused else ""] if token else ["read"]
+    variables = {"LEASEHOLD_TOKEN": str(token)} | ({"BASH_ENV": str(STEPS)} if paused else {})
+    done = subprocess.run([recipe, location, *action], env=os.environ | variables, pass_fds=(8, 9), stdin=subprocess.DEVNULL,
                           capture_output=True, text=True)
     outcome = {0: "done", 73: "refused", 69: "unknown"}.get(done.returncode, f"status {done.returncode}: {done.stderr}")
     return {"outcome": outcome, "content": done.stdout}
@@ -42,7 +42,7 @@ def client():
     return boto3.client("s3")
 
 
-def call_object(recipe, place, token, name, held, fault=None):
+def call_object(recipe, location, token, name, paused, fault=None):
     """The fault hits the first attempt of the first three PUTs. A 409 comes in the place of the write, the other faults after it."""
     from botocore.awsrequest import AWSResponse
     from botocore.exceptions import BotoCoreError
@@ -52,7 +52,7 @@ def call_object(recipe, place, token, name, held, fault=None):
     exec(Path(recipe).read_text(), module)
 
     def step(text):
-        if held:
+        if paused:
             print("step", text, flush=True)
             sys.stdin.readline()
 
@@ -72,7 +72,7 @@ def call_object(recipe, place, token, name, held, fault=None):
         step("change")
         return f"{old or ''}{token} {name}\n"
 
-    fenced = module["FencedObject"](s3, os.environ["BUCKET"], place)
+    fenced = module["FencedObject"](s3, os.environ["BUCKET"], location)
     s3.meta.events.register("before-send", before_request)
     try:
         return {"outcome": "done", "content": (fenced.update(token, change) if token else fenced.read()) or ""}
@@ -88,6 +88,6 @@ os.dup2(0, 8)
 os.dup2(1, 9)
 print("ready", os.getpid(), os.environ.get("LEASEHOLD_TOKEN"), flush=True)
 for line in sys.stdin:
-    order = json.loads(line)
-    call = call_object if order["recipe"].endswith(".py") else call_file
-    print("end", json.dumps(call(**order)), flush=True)
+    request = json.loads(line)
+    call = call_object if request["recipe"].endswith(".py") else call_file
+    print("end", json.dumps(call(**request)), flush=True)

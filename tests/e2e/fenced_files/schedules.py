@@ -22,7 +22,7 @@ class Violation(Failure):
     """A recipe has broken a promise of the document."""
 
 
-def promise(condition, what):
+def require(condition, what):
     if not condition:
         raise Violation(what)
 
@@ -46,15 +46,15 @@ class Host(Process):
 
 
 class Call:
-    """A read or an update. `steps` ends with the step before which the call is held."""
+    """A read or an update. `steps` ends with the step before which the call is paused."""
 
-    def __init__(self, story, host, token, held, **options):
-        self.story, self.host, self.token, self.name = story, host, token, f"call-{len(story.calls)}"
+    def __init__(self, schedule, host, token, paused, **options):
+        self.schedule, self.host, self.token, self.name = schedule, host, token, f"call-{len(schedule.calls)}"
         self.line, self.steps, self.outcome, self.content = f"{token} {self.name}", [], None, None
-        self.start, self.changed, self.end = next(story.clock), math.inf, math.inf
+        self.start, self.changed, self.end = next(schedule.clock), math.inf, math.inf
         host.call = self
-        order = {"recipe": str(story.recipe), "place": story.place, "token": token, "name": self.name, "held": held}
-        host.send(json.dumps(order | options))
+        request = {"recipe": str(schedule.recipe), "location": schedule.location, "token": token, "name": self.name, "paused": paused}
+        host.send(json.dumps(request | options))
 
     def wait(self):
         kind, _, text = self.host.receive().partition(" ")
@@ -62,13 +62,13 @@ class Call:
             self.steps.append(text)
             expect(len(self.steps) < 1000, f"a call does not end: {self.steps[-20:]}")
             if text == "change":
-                self.changed = min(self.changed, next(self.story.clock))
+                self.changed = min(self.changed, next(self.schedule.clock))
         else:
-            vars(self).update(json.loads(text), end=next(self.story.clock))
+            vars(self).update(json.loads(text), end=next(self.schedule.clock))
             self.host.call = None
         return self
 
-    def go(self, steps=math.inf, until=None):
+    def resume(self, steps=math.inf, until=None):
         while steps > 0 and not self.outcome and not (until and self.steps[-1].startswith(until)):
             self.host.send()
             self.wait()
@@ -79,23 +79,23 @@ class Call:
         return f"\n  {self.line} from {self.start} to {self.end}, {len(self.steps)} steps: {self.outcome} {self.content or ''!r}"
 
 
-class Story:
+class Schedule:
     """The calls on one new directory or object. At the end of its block, it finishes them and checks all promises."""
 
     def __init__(self, hosts, recipe, **options):
         self.hosts, self.recipe, self.options, self.calls, self.clock = hosts, recipe, options, [], itertools.count()
-        self.is_file, self.place = recipe.suffix != ".py", uuid.uuid4().hex
+        self.is_file, self.location = recipe.suffix != ".py", uuid.uuid4().hex
         if self.is_file:
-            self.place = str(recipe.with_name(self.place))
-            os.mkdir(self.place)
+            self.location = str(recipe.with_name(self.location))
+            os.mkdir(self.location)
 
-    def start(self, token, held, host=None, **options):
+    def start(self, token, paused, host=None, **options):
         host = host or next(host for host in self.hosts if not host.call)
-        self.calls.append(Call(self, host, token, held, **options))
+        self.calls.append(Call(self, host, token, paused, **options))
         return self.calls[-1]
 
-    def hold(self, token, host=None):
-        """Starts a call, and holds it before its first step."""
+    def start_paused(self, token, host=None):
+        """Starts a call, and pauses it before its first step."""
         return self.start(token, True, host, **self.options).wait()
 
     def run(self, token, host=None):
@@ -107,88 +107,88 @@ class Story:
     def __exit__(self, failure, *_):
         if not failure:
             for call in self.calls:
-                call.go()
+                call.resume()
             self.run(READER)
             self.check()
 
     def check(self):
         updates = [call for call in self.calls if call.token]
         for call in self.calls:
-            promise(call.outcome in (["done", "refused", "unknown"] if call.token else ["done"]), f"a call failed: {self.calls}")
+            require(call.outcome in (["done", "refused", "unknown"] if call.token else ["done"]), f"a call failed: {self.calls}")
         for read in (call for call in self.calls if not call.token):
             lines = read.content.splitlines()
-            promise(set(lines) <= {update.line for update in updates}, f"a read got a part of a draft: {self.calls}")
-            promise(len(set(lines)) == len(lines), f"a change took effect twice: {self.calls}")
+            require(set(lines) <= {update.line for update in updates}, f"a read got a part of a draft: {self.calls}")
+            require(len(set(lines)) == len(lines), f"a change took effect twice: {self.calls}")
             tokens = [int(line.split()[0]) for line in lines]
-            promise(tokens == sorted(tokens), f"a late write won: {self.calls}")
+            require(tokens == sorted(tokens), f"a late write won: {self.calls}")
             for update in updates:
-                promise(update.outcome != "refused" or update.line not in lines, f"a refused write is visible: {self.calls}")
-                promise(update.outcome != "done" or update.end > read.start or update.line in lines, f"a write is lost: {self.calls}")
+                require(update.outcome != "refused" or update.line not in lines, f"a refused write is visible: {self.calls}")
+                require(update.outcome != "done" or update.end > read.start or update.line in lines, f"a write is lost: {self.calls}")
         for update in updates:
             rivals = [other for other in updates if other is not update and other.start < update.end
                       and (other.token > update.token or other.token == update.token and other.end > update.start)]
-            promise(rivals or update.outcome == "done", f"the holder could not write: {self.calls}")
-            promise(self.is_file or update.outcome != "unknown" or len(rivals) >= 20, f"an outcome is unknown: {self.calls}")
-            promise(self.is_file or rivals or update.steps.count("change") <= 1, f"an earlier holder disturbed a change: {self.calls}")
+            require(rivals or update.outcome == "done", f"the holder could not write: {self.calls}")
+            require(self.is_file or update.outcome != "unknown" or len(rivals) >= 20, f"an outcome is unknown: {self.calls}")
+            require(self.is_file or rivals or update.steps.count("change") <= 1, f"an earlier holder disturbed a change: {self.calls}")
             if any(other.token > update.token and other.changed < update.start for other in updates):
-                promise(update.outcome == "refused", f"a late holder was not refused: {self.calls}")
+                require(update.outcome == "refused", f"a late holder was not refused: {self.calls}")
 
 
-def overtaken(new_story, only=""):
-    """Holds a call before each of its steps in turn, while two whole updates run. `only` selects steps by their beginning."""
+def overtaken(new_schedule, only=""):
+    """Pauses a call before each of its steps in turn, while two whole updates run. `only` selects steps by their beginning."""
     for token, later, earlier in [(EARLY, (NEXT, LAST), [FIRST]), (EARLY, (NEXT, LAST), []), (EARLY, (EARLY, EARLY), [FIRST]),
                                   (NEXT, (EARLY, EARLY), [FIRST]), (READER, (NEXT, LAST), [FIRST])]:
-        for index in indexes(new_story, token, earlier, only):
-            with new_story() as story:
+        for index in indexes(new_schedule, token, earlier, only):
+            with new_schedule() as schedule:
                 for other in earlier:
-                    story.run(other)
-                call = story.hold(token).go(index)
-                expect(not call.outcome, f"the call was not held: {call}")
-                story.run(READER)
+                    schedule.run(other)
+                call = schedule.start_paused(token).resume(index)
+                expect(not call.outcome, f"the call was not paused: {call}")
+                schedule.run(READER)
                 for other in later:
-                    story.run(other)
-                if story.is_file and later[-1] == LAST:
-                    promise(len(names := os.listdir(story.place)) == 2, f"cleaning left more than a file and the stamp: {names}")
-            yield story
+                    schedule.run(other)
+                if schedule.is_file and later[-1] == LAST:
+                    require(len(names := os.listdir(schedule.location)) == 2, f"cleaning left more than a file and the stamp: {names}")
+            yield schedule
 
 
-def interleaved(new_story, only="", stride=1):
-    """Holds a writer before each of its steps, and a second writer before each of its own. The first one goes on first."""
-    second_indexes = indexes(new_story, NEXT, [FIRST])
+def interleaved(new_schedule, only="", stride=1):
+    """Pauses a writer before each of its steps, and a second writer before each of its own. The first one goes on first."""
+    second_indexes = indexes(new_schedule, NEXT, [FIRST])
     for token in NEXT, EARLY:
-        for index in indexes(new_story, EARLY, [FIRST], only):
+        for index in indexes(new_schedule, EARLY, [FIRST], only):
             for second_index in second_indexes[index % stride::stride]:
-                with new_story() as story:
-                    story.run(FIRST)
-                    call = story.hold(EARLY).go(index)
-                    expect(not call.outcome, f"the call was not held: {call}")
-                    story.hold(token).go(second_index)
-                    call.go()
-                    story.run(READER)
-                yield story
+                with new_schedule() as schedule:
+                    schedule.run(FIRST)
+                    call = schedule.start_paused(EARLY).resume(index)
+                    expect(not call.outcome, f"the call was not paused: {call}")
+                    schedule.start_paused(token).resume(second_index)
+                    call.resume()
+                    schedule.run(READER)
+                yield schedule
 
 
-def shuffled(new_story, seeds):
-    """Three writers and a reader take their steps in a random order. Then they run at the same time, without being held."""
+def shuffled(new_schedule, seeds):
+    """Three writers and a reader take their steps in a random order. Then they run at the same time, without being paused."""
     for seed in seeds:
-        chance = random.Random(seed)
-        tokens = [READER, *chance.choices([EARLY, NEXT, LAST], k=3)]
-        with new_story() as story:
-            story.run(FIRST)
-            calls = [story.hold(token) for token in tokens]
+        rng = random.Random(seed)
+        tokens = [READER, *rng.choices([EARLY, NEXT, LAST], k=3)]
+        with new_schedule() as schedule:
+            schedule.run(FIRST)
+            calls = [schedule.start_paused(token) for token in tokens]
             while calls := [call for call in calls if not call.outcome]:
-                chance.choice(calls).go(chance.choice([1, 2, 4, 16]))
-        yield story
-        with new_story() as story:
-            for call in [story.start(token, held=False) for token in tokens]:
+                rng.choice(calls).resume(rng.choice([1, 2, 4, 16]))
+        yield schedule
+        with new_schedule() as schedule:
+            for call in [schedule.start(token, paused=False) for token in tokens]:
                 call.wait()
-        yield story
+        yield schedule
 
 
-def indexes(new_story, token, earlier, only=""):
+def indexes(new_schedule, token, earlier, only=""):
     """The positions of the steps that an undisturbed call takes."""
-    with new_story() as story:
+    with new_schedule() as schedule:
         for other in earlier:
-            story.run(other)
-        call = story.hold(token)
+            schedule.run(other)
+        call = schedule.start_paused(token)
     return [index for index, step in enumerate(call.steps) if step.startswith(only)]

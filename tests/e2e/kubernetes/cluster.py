@@ -29,7 +29,7 @@ CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "cronjob", "end
                "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle", "root-ca-cert-publisher"]
 
 
-def isolated():
+def enter_namespaces():
     """Runs this script again in new namespaces, and exits with its status. In there, returns a folder with the image."""
     if folder := os.environ.get("KUBERNETES_TEST_FOLDER"):
         return Path(folder)

@@ -4,31 +4,19 @@ import json
 import re
 import subprocess
 import threading
-from contextlib import contextmanager
 
 from cluster import kubectl
-from testkit import ROOT, Failure, Process, attempt, block, expect, json_rows, run, wait_for
+from testkit import ROOT, Process, attempt, block, expect, json_rows, run, wait_for
 
 CHART = ROOT / "deploy" / "helm" / "leasehold"
 HELD, UNAVAILABLE = 75, 69
 
 
-def refused(done, *words):
+def assert_fails(done, *words):
     """Checks that a command has failed with these words."""
     output = done.stdout + done.stderr
     expect(done.returncode and all(word in output for word in words), f"expected a failure with {words}, but got {done.returncode}:\n{output}")
     return output
-
-
-@contextmanager
-def noticed(words):
-    """A control: this block must fail with these words."""
-    try:
-        yield
-    except Failure as failure:
-        expect(words in str(failure), failure)
-    else:
-        raise Failure(f"the oracle has not said {words!r}")
 
 
 class Release:
@@ -36,7 +24,7 @@ class Release:
 
     def __init__(self, kubernetes, folder, namespace, name="leasehold"):
         self.kubernetes, self.folder, self.namespace, self.name = kubernetes, folder, namespace, name
-        self.endpoint, self.contests = self.address(name), []
+        self.endpoint, self.leases = self.address(name), []
 
     def address(self, service, port=7100):
         return f"{service}.{self.namespace}.svc:{port}"
@@ -48,7 +36,7 @@ class Release:
     def shell(self, script):
         return run("bash", "-ec", script, cwd=self.folder)
 
-    def follow(self, words):
+    def run_block(self, words):
         return self.shell(self.block(words))
 
     def try_helm(self, verb, *options):
@@ -85,7 +73,7 @@ class Release:
         return [name for name, pod in self.get("pods", component).items() if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
 
     def wait(self, condition, description):
-        return wait_for(condition, description, *self.kubernetes.processes, *self.contests, pause=1)
+        return wait_for(condition, description, *self.kubernetes.processes, *self.leases, pause=1)
 
     def wait_until_healthy(self, nodes=3):
         self.wait(lambda: len(self.ready()) == nodes and self.attempt("status").returncode == 0, f"{nodes} healthy nodes")
@@ -122,7 +110,7 @@ class Release:
         return ["leasehold", f"--endpoints={self.endpoint}", f"--store={self.address(f'{self.name}-store', 7300)}", *arguments]
 
 
-class Contest:
+class ContendedLease:
     """Within this block, the holder must keep its lease. A rival asks for the resource twice a second, each time as a new client."""
 
     def __init__(self, release, ttl, *options):
@@ -136,7 +124,7 @@ class Contest:
         wait_for(lambda: "holding" in self.holder.output(), "the holder's lease", self.holder)
         self.rival = threading.Thread(target=self.compete, daemon=True)
         self.rival.start()
-        self.release.contests.append(self)
+        self.release.leases.append(self)
         self.wait_for_rival()
         return self
 
@@ -159,7 +147,7 @@ class Contest:
         wait_for(lambda: self.statuses[first:][-2:] == [status] * 2, f"the rival to end with {status}", self)
 
     def __exit__(self, error, *_):
-        self.release.contests.remove(self)
+        self.release.leases.remove(self)
         self.is_over.set()
         self.rival.join()
         try:

@@ -13,9 +13,11 @@ from pathlib import Path
 from urllib.parse import quote
 from urllib.request import urlopen
 
+import pytest
+
 from cluster import IP, create, kubectl
-from release import CHART, Contest, noticed, refused
-from testkit import ROOT, TIMEOUT, Process, attempt, expect, run, wait_for
+from release import CHART, ContendedLease, assert_fails
+from testkit import ROOT, TIMEOUT, Failure, Process, attempt, run, wait_for
 
 BAD_VALUES = {
     "replicaCount=5": "Use one of these: accessSecret,",
@@ -43,20 +45,20 @@ BAD_VALUES = {
 }
 
 
-def a_bad_value_is_refused_with_its_remedy(release):
+def test_a_bad_value_is_refused_with_its_remedy(release):
     run("helm", "lint", "--strict", CHART, "--set=init=true")
     for value, remedy in BAD_VALUES.items():
-        refused(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
+        assert_fails(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
     for name in "a" * 33, "1st", "a.b":
-        refused(attempt("helm", "template", name, CHART), "Choose another name")
+        assert_fails(attempt("helm", "template", name, CHART), "Choose another name")
     (release.folder / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
     rendered = release.helm("template", "--set=store.enabled=false", "--values", release.folder / "values.yaml")
     variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.folder}"'))
     config = run("leasehold", "server", "--check", env=os.environ | {name: json.loads(value) for name, value in variables})
-    expect("claims_max = 5000000" in config and '"b/"' in config, config)
+    assert "claims_max = 5000000" in config and '"b/"' in config, config
 
 
-def the_notes_warn_of_missing_access_rules_and_backups(release):
+def test_the_notes_warn_of_missing_access_rules_and_backups(release):
     tls, everybody = "tls.serverSecret=a,tls.clientSecret=b", "every pod that can connect is an admin"
     notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
     for values, words in {
@@ -68,8 +70,8 @@ def the_notes_warn_of_missing_access_rules_and_backups(release):
         f"{tls},store.settings.tls.certificate_needed=false": everybody,
         tls: "every pod with a client certificate is an admin",
     }.items():
-        expect(words in notes(values), f"with {values}, the notes do not say {words!r}")
-    expect("WARNING" not in notes(f"{tls},accessSecret=c"), "the notes warn in spite of TLS and access rules")
+        assert words in notes(values), f"with {values}, the notes do not say {words!r}"
+    assert "WARNING" not in notes(f"{tls},accessSecret=c"), "the notes warn in spite of TLS and access rules"
 
 
 def fetch(url):
@@ -77,28 +79,28 @@ def fetch(url):
         return urlopen(url, timeout=5).read().decode()
 
 
-def check_page(release):
+def check_web_ui(release):
     forward = Process(release.folder, "port-forward", ["bash", "-c", "exec " + release.block("port-forward deployment")])
-    wait_for(lambda: "Leasehold" in (fetch("http://127.0.0.1:7600") or ""), "the page", forward, pause=0.5)
+    wait_for(lambda: "Leasehold" in (fetch("http://127.0.0.1:7600") or ""), "the web UI", forward, pause=0.5)
     forward.stop()
 
 
-def the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease(release):
+def test_the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease(release):
     started = time.monotonic()
-    notes = release.follow("--set init=true --wait\nkubectl exec")
-    print(f"the chart serves after {time.monotonic() - started:.0f} s", flush=True)
-    expect("WARNING: init=true" in notes and "gracePeriod" in notes, notes)
-    expect("refused with 73" in release.follow("status late"), "the late write was accepted")
-    expect(release.run("data", "get", "jobs/report", "status").strip() == "done", "the late write has changed the value")
-    check_page(release)
-    with Contest(release, "10s") as contest:
+    notes = release.run_block("--set init=true --wait\nkubectl exec")
+    print(f"the chart serves after {time.monotonic() - started:.0f} s")
+    assert "WARNING: init=true" in notes and "gracePeriod" in notes, notes
+    assert "refused with 73" in release.run_block("status late"), "the late write was accepted"
+    assert release.run("data", "get", "jobs/report", "status").strip() == "done", "the late write has changed the value"
+    check_web_ui(release)
+    with ContendedLease(release, "10s") as lease:
         old, started = release.uids(), time.monotonic()
-        release.follow("image.tag=next")
+        release.run_block("image.tag=next")
         images = [pod["spec"]["containers"][0]["image"] for pod in release.get("pods").values()]
-        expect(not old & release.uids() and images == ["leasehold:next"] * 3, f"not all nodes are new: {images}")
-        contest.wait_for_rival()
-        print(f"the upgrade took {time.monotonic() - started:.0f} s, with {len(contest.statuses)} attempts of the rival", flush=True)
-    expect(not release.get("jobs", "init"), "the upgrade has a Job")
+        assert not old & release.uids() and images == ["leasehold:next"] * 3, f"not all nodes are new: {images}"
+        lease.wait_for_rival()
+        print(f"the upgrade took {time.monotonic() - started:.0f} s, with {len(lease.statuses)} attempts of the rival")
+    assert not release.get("jobs", "init"), "the upgrade has a Job"
 
 
 def kill(pod):
@@ -109,24 +111,25 @@ def kill(pod):
     wait_for(lambda: container()["restartCount"] > before["restartCount"], f"the restart of {pod}", pause=1)
 
 
-def a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
+@pytest.mark.long
+def test_a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
     release.install()
-    with Contest(release, "10s") as contest:
+    with ContendedLease(release, "10s") as lease:
         [leader] = release.wait(lambda: [node for node in release.nodes() if node.get("role") == "leader"], "a leader")
         kill(leader["name"])
         release.wait_until_healthy()
-        expect(all(node["term"] > leader["term"] for node in release.nodes()), "there was no election")
-        contest.wait_for_rival()
-    with Contest(release, "30s") as contest:
+        assert all(node["term"] > leader["term"] for node in release.nodes()), "there was no election"
+        lease.wait_for_rival()
+    with ContendedLease(release, "30s") as lease:
         old, cached = release.uids(), socket.gethostbyname(f"leasehold-0.{release.namespace}.svc")
         kubectl("delete", "pods", "--all")
         release.wait_until_healthy()
-        expect(not old & release.uids(), "a pod is left")
-        expect(attempt("leasehold", "health", f"{cached}:7100").returncode == 0, "the address in a DNS cache no longer leads to the node")
-        contest.wait_for_rival()
-    with noticed("has lost its lease"), Contest(release, "10s") as contest:
+        assert not old & release.uids(), "a pod is left"
+        assert attempt("leasehold", "health", f"{cached}:7100").returncode == 0, "the address in a DNS cache no longer leads to the node"
+        lease.wait_for_rival()
+    with pytest.raises(Failure, match="has lost its lease"), ContendedLease(release, "10s") as lease:
         kubectl("scale", "statefulset", "leasehold", "--replicas=1")
-        contest.holder.wait(TIMEOUT)
+        lease.holder.wait(TIMEOUT)
 
 
 def check_disruption_budget(release):
@@ -137,44 +140,46 @@ def check_disruption_budget(release):
 
     kubectl("patch", "pod", "leasehold-2", '--patch={"metadata": {"finalizers": ["leasehold/test"]}}')
     release.wait(lambda: evict("leasehold-2").returncode == 0, "the first eviction")
-    refused(evict("leasehold-1"), "disruption budget")
+    assert_fails(evict("leasehold-1"), "disruption budget")
     kubectl("patch", "pod", "leasehold-2", '--patch={"metadata": {"finalizers": null}}')
     release.wait_until_healthy()
 
 
-def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens(release):
+@pytest.mark.long
+def test_a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens(release):
     release.install()
-    with Contest(release, "10s") as contest:
+    with ContendedLease(release, "10s") as lease:
         check_disruption_budget(release)
         release.lose_volumes(1)
         release.remedy("cluster replace leasehold-1")
-        release.follow("cluster replace")
+        release.run_block("cluster replace")
         release.wait_until_healthy()
-        contest.wait_for_rival()
+        lease.wait_for_rival()
         token = release.run("acquire", "old", "--ttl=1s").strip()
         release.lose_volumes("store-0")
         release.wait_for_status("unbound")
-        refused(release.attempt("data", "put", "old", "key", "late", "--token", token), "unbound")
-        release.follow("data adopt")
-        expect(release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the empty store accepts an old token")
+        assert_fails(release.attempt("data", "put", "old", "key", "late", "--token", token), "unbound")
+        release.run_block("data adopt")
+        assert release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the empty store accepts an old token"
 
 
-def a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
+@pytest.mark.long
+def test_a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
     release.install()
-    with Contest(release, "10s") as contest:
+    with ContendedLease(release, "10s") as lease:
         first = release.uids()
-        release.follow("nodes.replicas=5")
+        release.run_block("nodes.replicas=5")
         release.wait_until_healthy(5)
-        expect(len(release.nodes()) == 5, "the cluster has not five members")
+        assert len(release.nodes()) == 5, "the cluster has not five members"
         # This node is not among the endpoints of the pods.
         release.lose_volumes(4)
         release.shell(release.remedy("cluster replace"))
         release.wait_until_healthy(5)
-        refused(release.try_helm("upgrade", "--set=nodes.replicas=3"), "leasehold-3 is still a member", "cluster remove leasehold-3")
-        release.follow("nodes.replicas=3")
+        assert_fails(release.try_helm("upgrade", "--set=nodes.replicas=3"), "leasehold-3 is still a member", "cluster remove leasehold-3")
+        release.run_block("nodes.replicas=3")
         release.wait_until_healthy()
-        expect(len(release.nodes()) == 3 and release.uids() == first, "the first three pods are not the cluster")
-        contest.wait_for_rival()
+        assert len(release.nodes()) == 3 and release.uids() == first, "the first three pods are not the cluster"
+        lease.wait_for_rival()
 
 
 def tls_options(release):
@@ -185,62 +190,65 @@ def served_certificate(release, service, port):
     return ssl.get_server_certificate((release.address(service).partition(":")[0], port), timeout=10)
 
 
-def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself(release):
-    release.follow("leasehold certs")
-    release.follow("tls.serverSecret")
-    expect("without TLS" not in release.run("status"), "a port accepts plain text")
-    refused(release.try_helm("upgrade", "--set=image.tag=next"), "switch this protection off", "--reset-then-reuse-values")
-    refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")))
-    expect("peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the stranger")
-    release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the page's address")
-    check_page(release)
-    with Contest(release, "10s", *tls_options(release)) as contest:
+@pytest.mark.long
+def test_with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_automatically(release):
+    release.run_block("leasehold certs")
+    release.run_block("tls.serverSecret")
+    assert "without TLS" not in release.run("status"), "a port accepts plain text"
+    assert_fails(release.try_helm("upgrade", "--set=image.tag=next"), "switch this protection off", "--reset-then-reuse-values")
+    assert_fails(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "anonymous")))
+    assert "peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the unauthenticated client"
+    release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the web UI's address")
+    check_web_ui(release)
+    with ContendedLease(release, "10s", *tls_options(release)) as lease:
         release.lose_volumes(1)
         release.shell("rm certs/server.* certs/peer.*\n" + release.block("leasehold certs"))
         pods, new = release.uids(), (release.folder / "certs" / "server.pem").read_text()
         for service, port in ("leasehold-0", 7100), ("leasehold-store", 7300):
             release.wait(lambda: served_certificate(release, service, port) == new, f"the new certificate of {service}")
         release.wait_until_healthy()
-        expect(release.uids() == pods, "a pod was restarted")
-        contest.wait_for_rival()
+        assert release.uids() == pods, "a pod was restarted"
+        lease.wait_for_rival()
 
 
-def a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease(release):
+@pytest.mark.long
+def test_a_running_cluster_switches_on_tls_access_rules_and_proofs_and_keeps_its_lease(release):
     release.install()
-    release.follow("leasehold certs")
+    release.run_block("leasehold certs")
     sections = "nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls"
     plain = lambda value: [f"--set={section}.plain_text={value}" for section in sections]
     secrets = release.block("tls.serverSecret").split()[-1]
-    with Contest(release, "10s") as contest:
+    with ContendedLease(release, "10s") as lease:
         release.helm("upgrade", "--reuse-values", "--wait", "--set", secrets, *plain("true"))
-        contest.wait_for_rival()
+        lease.wait_for_rival()
     rules = '[[rule]]\nprincipals = ["cn:operator"]\nresources = [""]\nmay = ["admin", "inspect", "hold", "read", "write"]'
-    kubectl("create", "secret", "generic", "rights", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
-    with Contest(release, "10s", *tls_options(release)) as contest:
-        release.helm("upgrade", "--reuse-values", "--wait", *plain("false"), "--set=accessSecret=rights,grantKeysSecret=rights",
+    kubectl("create", "secret", "generic", "access", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
+    with ContendedLease(release, "10s", *tls_options(release)) as lease:
+        release.helm("upgrade", "--reuse-values", "--wait", *plain("false"), "--set=accessSecret=access,grantKeysSecret=access",
                      "--set=nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false")
-        contest.wait_for_rival()
+        lease.wait_for_rival()
     release.wait_until_healthy()
-    expect("without TLS" not in release.run("status"), "a port accepts plain text")
-    for command in ["acquire", "stranger"], ["data", "get", "job", "key"]:
-        expect(attempt(*release.client(tls_options(release)[0], *command)).returncode == 77, f"a stranger may {command}")
+    assert "without TLS" not in release.run("status"), "a port accepts plain text"
+    for command in ["acquire", "anonymous"], ["data", "get", "job", "key"]:
+        assert attempt(*release.client(tls_options(release)[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
-    refused(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
-    release.wait(lambda: fetch(f"http://{release.address('leasehold-page', 7600)}"), "the page behind its Service")
+    assert_fails(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
+    release.wait(lambda: fetch(f"http://{release.address('leasehold-page', 7600)}"), "the web UI behind its Service")
 
 
-def with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release(release):
+@pytest.mark.long
+def test_with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release(release):
     release.kubernetes.add_image("busybox:1", {f"bin/{name}": Path(shutil.which("busybox")).read_bytes() for name in ("sleep", "ls", "cat")})
-    release.follow("leasehold certs")
-    release.follow("tls.serverSecret")
+    release.run_block("leasehold certs")
+    release.run_block("tls.serverSecret")
     release.run("cluster", "set", "claims_max", "54321")
     release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
-    release.follow("backup.existingClaim")
+    release.run_block("backup.existingClaim")
     kubectl("patch", "cronjob", "leasehold-prune", '--patch={"spec": {"schedule": "* * * * *"}}')
     release.wait(lambda: release.get("cronjobs", "prune")["leasehold-prune"]["status"].get("lastSuccessfulTime"), "a scheduled pruning")
     release.shell("helm get values leasehold --output=yaml > values.yaml; helm uninstall leasehold --wait")
     kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
-    release.follow("image: busybox")
+    release.run_block("image: busybox")
     release.helm("install", "--values", release.folder / "values.yaml", "--set=init=false")
     release.wait_for_status("belong to no cluster")
     release.shell(release.block("cluster restore").replace("2m", "1s"))
@@ -250,18 +258,19 @@ def with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled
 def check_restore(release):
     """Restores the store. Then the setting and the value from before the backup must be back."""
     release.lose_volumes("store-0")
-    release.follow("data restore")
+    release.run_block("data restore")
     release.wait_until_healthy()
-    expect("54321" in release.run("cluster", "set"), "the setting is lost")
-    expect(release.run("data", "get", "jobs/report", "status").strip() == "done", "the value is lost")
+    assert "54321" in release.run("cluster", "set"), "the setting is lost"
+    assert release.run("data", "get", "jobs/report", "status").strip() == "done", "the value is lost"
 
 
-def the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store(release):
+@pytest.mark.long
+def test_the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store(release):
     release.install()
     release.helm("upgrade", "--wait", "--set=nodes.settings.cluster.claims_max=54321")
     release.shell(release.remedy("cluster set"))
     release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
-    release.follow("data backup")
+    release.run_block("data backup")
     release.lose_volumes(0, 1)
     backup, restore = release.remedy("cluster backup"), release.remedy("cluster restore")
     release.shell(backup)
@@ -289,28 +298,30 @@ def start_postgresql(folder):
     return f"ADMIN_URL={admin} STORE_URL=postgresql://store:{quote(password)}@{IP}/postgres\n"
 
 
-def two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart(release):
+@pytest.mark.long
+def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(release):
     release.shell(start_postgresql(release.folder) + release.block("install-sql").rstrip() + " --set store.settings.postgres.single=true")
     release.wait_until_healthy()
-    expect("refused with 73" in release.follow("status late"), "the late write was accepted")
+    assert "refused with 73" in release.run_block("status late"), "the late write was accepted"
     old = release.uids("pods", "store")
     kubectl("delete", "pods", release.selector("store"))
     release.wait(lambda: len(release.ready("store")) == 2, "two new stores")
-    expect(not old & release.uids("pods", "store") and not release.get("pvc", "store"), "a store has kept something")
+    assert not old & release.uids("pods", "store") and not release.get("pvc", "store"), "a store has kept something"
     for pod in release.get("pods", "store").values():
         late = attempt("leasehold", f"--store={pod['status']['podIP']}:7300", "data", "put", "jobs/report", "status", "late", "--token=1")
-        expect(late.returncode == 73, late.stderr)
-    refused(release.try_helm("upgrade", "--reset-values"), "another database")
+        assert late.returncode == 73, late.stderr
+    assert_fails(release.try_helm("upgrade", "--reset-values"), "another database")
 
 
-def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
+@pytest.mark.long
+def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     """The test turns the PodMonitor into targets itself, because it has no image of the operator."""
     group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     create(*({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"}, "spec": {
         "group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
         "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}]}} for kind in ("PodMonitor", "PrometheusRule")))
     release.install()
-    release.follow("monitoring.enabled")
+    release.run_block("monitoring.enabled")
     monitor, rules = (json.loads(kubectl("get", kind, "leasehold", "--output=jsonpath={.spec}")) for kind in ("podmonitor", "prometheusrule"))
     [endpoint] = monitor["podMetricsEndpoints"]
     selector = ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))
@@ -330,10 +341,11 @@ def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     for job, pod in [("node", "0"), ("node", "1"), ("node", "2"), ("store", "store-0")]:
         query = f'leasehold_ready{{job="leasehold-{job}", instance="leasehold-{pod}", cluster="{release.namespace}/leasehold"}}'
         wait_for(lambda: "leasehold_ready" in ask(f"query?query={quote(query)}"), query, prometheus, pause=1)
-    expect(ask("rules").count('"alerting"') == (ROOT / "deploy/monitoring/alerts.yml").read_text().count("- alert:"), "rules are missing")
+    assert ask("rules").count('"alerting"') == (ROOT / "deploy/monitoring/alerts.yml").read_text().count("- alert:"), "rules are missing"
 
 
-def the_pods_of_the_recipe_lead_one_after_another(release):
+@pytest.mark.long
+def test_the_pods_of_the_recipe_lead_one_after_another(release):
     """Each leader appends its name to a log in the store, again and again."""
     release.install()
     path = release.block("COPY --from", "recipes.md", "dockerfile").split()[-1]
@@ -347,26 +359,7 @@ def the_pods_of_the_recipe_lead_one_after_another(release):
     for end in (lambda pod: kubectl("delete", "pod", pod)), kill, (lambda _: None):
         leaders.append(release.wait(lambda: [name for name in log() if name not in leaders], "the next leader")[0])
         address = kubectl("get", "pod", leaders[-1], "--output=jsonpath={.status.podIP}")
-        expect(address in release.run("observe", "services/worker", "--first"), "the note is not the leader's address")
+        assert address in release.run("observe", "services/worker", "--first"), "the note is not the leader's address"
         end(leaders[-1])
     names = log()
-    expect(names == sorted(names, key=leaders.index), f"two pods have led at the same time: {names}")
-
-
-QUICK = [
-    a_bad_value_is_refused_with_its_remedy,
-    the_notes_warn_of_missing_access_rules_and_backups,
-    the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease,
-]
-LONG = [
-    a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods,
-    a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens,
-    a_lease_survives_scaling_to_five_and_back_without_a_restart,
-    with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself,
-    a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease,
-    with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release,
-    the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store,
-    two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart,
-    prometheus_finds_all_servers_with_the_labels_of_the_alerts,
-    the_pods_of_the_recipe_lead_one_after_another,
-]
+    assert names == sorted(names, key=leaders.index), f"two pods have led at the same time: {names}"

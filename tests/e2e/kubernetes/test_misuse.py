@@ -5,9 +5,13 @@ A holder with a ttl of an hour does not ask the cluster during a test. So it rel
 
 import re
 
+import pytest
+
 from cluster import kubectl
-from release import UNAVAILABLE, Contest, Release, noticed, refused
-from testkit import attempt, expect, run
+from release import UNAVAILABLE, ContendedLease, Release, assert_fails
+from testkit import Failure, attempt, run
+
+pytestmark = pytest.mark.long
 
 NO_CLUSTER = "the nodes belong to no cluster yet"
 
@@ -17,73 +21,73 @@ def advice(text, words):
     return re.search(f"kubectl .*{words}.*", text)[0]
 
 
-def an_install_without_init_or_with_wrong_values_says_how_to_go_on(release):
-    refused(release.try_helm("install", "--wait"), "--set init=true", "gracePeriod")
+def test_an_install_without_init_or_with_wrong_values_says_how_to_continue(release):
+    assert_fails(release.try_helm("install", "--wait"), "--set init=true", "gracePeriod")
     release.helm("install", "--set=init=true,image.tag=missing,store.enabled=false")
-    refused(release.try_helm("upgrade", "--install", "--set=init=true"), "helm uninstall")
+    assert_fails(release.try_helm("upgrade", "--install", "--set=init=true"), "helm uninstall")
     run("helm", "uninstall", release.name, "--wait")
     notes = release.helm("install", "--set=init=false,store.settings.queue_mx=5")
     release.wait_for_status(NO_CLUSTER)
     release.wait(lambda: "QUEUE_MX" in kubectl("describe", "pod", "leasehold-store-0"), "the store to name the wrong key")
-    command = advice(refused(release.try_helm("upgrade", "--set=init=true", "--wait"), "WARNING"), "cluster init")
-    expect(command == advice(notes, "cluster init"), notes)
+    command = advice(assert_fails(release.try_helm("upgrade", "--set=init=true", "--wait"), "WARNING"), "cluster init")
+    assert command == advice(notes, "cluster init"), notes
     release.helm("upgrade", "--reset-values")
     release.shell(command.replace("2m", "1s --timeout 2m"))
     release.wait_until_healthy()
-    command = advice(refused(release.try_helm("upgrade", "--set=store.volume.size=20Gi"), "Use the earlier value"), "orphan")
+    command = advice(assert_fails(release.try_helm("upgrade", "--set=store.volume.size=20Gi"), "Use the earlier value"), "orphan")
     release.shell(command)
     release.helm("upgrade", "--set=store.volume.size=20Gi", "--wait")
 
 
-def a_second_install_upgrade_or_release_changes_no_lease(release):
+def test_a_second_install_upgrade_or_release_changes_no_lease(release):
     release.helm("upgrade", "--install", "--set=init=true", "--wait")
-    with Contest(release, "1h") as contest:
+    with ContendedLease(release, "1h") as lease:
         pods = release.uids()
-        expect("initialises no cluster" in release.helm("upgrade", "--install", "--set=init=true", "--wait"), "the notes are silent")
-        expect(release.uids() == pods, "the nodes were restarted")
+        assert "initialises no cluster" in release.helm("upgrade", "--install", "--set=init=true", "--wait"), "the notes are silent"
+        assert release.uids() == pods, "the nodes were restarted"
         other = Release(release.kubernetes, release.folder, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
         other.install("--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
                       "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null")
         other.run("acquire", "held")
-        contest.wait_for_rival()
+        lease.wait_for_rival()
         run("helm", "uninstall", other.name)
         for options in [], ["--set=init=true,gracePeriod=0s"]:
             run("helm", "uninstall", release.name, "--wait")
             release.helm("install", "--wait", *options)
-            contest.wait_for_rival()
-        expect("initialised already" in release.wait_for_jobs() and not pods & release.uids(), "no Job has found the cluster")
+            lease.wait_for_rival()
+        assert "initialised already" in release.wait_for_jobs() and not pods & release.uids(), "no Job has found the cluster"
 
 
-def rendered_manifests_can_be_applied_again_and_again(release):
-    release.follow("helm template")
+def test_rendered_manifests_can_be_applied_repeatedly(release):
+    release.run_block("helm template")
     release.wait_until_healthy()
-    with Contest(release, "1h") as contest:
+    with ContendedLease(release, "1h") as lease:
         for values in "init=true", "init=true", "init=true,image.tag=next":
             kubectl("apply", "--filename=-", input=release.helm("template", f"--set={values}"))
-        expect(release.wait_for_jobs().count("initialised already") == 2, "a Job has not found the cluster")
+        assert release.wait_for_jobs().count("initialised already") == 2, "a Job has not found the cluster"
         kubectl("rollout", "status", "statefulset/leasehold")
-        contest.wait_for_rival()
+        lease.wait_for_rival()
         release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
         release.lose_volumes(0, 1, 2)
         for values in "init=true", "init=false":
             kubectl("apply", "--filename=-", input=release.helm("template", f"--set={values}"))
-        expect(release.wait_for_jobs().count("initialised already") == 2, "a Job has run again")
+        assert release.wait_for_jobs().count("initialised already") == 2, "a Job has run again"
         kubectl("rollout", "status", "statefulset/leasehold-store")
         kubectl("apply", "--filename=-", input=release.helm("template", "--set=init=true,nodes.resources.requests.memory=300Mi"))
-        expect("has seen the token" in release.wait_for_jobs(), "the new Job has not asked the store")
+        assert "has seen the token" in release.wait_for_jobs(), "the new Job has not asked the store"
         release.wait_for_status(NO_CLUSTER)
-        contest.wait_for_rival(UNAVAILABLE)
+        lease.wait_for_rival(UNAVAILABLE)
 
 
-def scaling_without_reading_loses_at_most_the_quorum_and_can_be_undone(release):
+def test_careless_scaling_loses_at_most_the_quorum_and_can_be_undone(release):
     scale = lambda name, replicas: kubectl("scale", "statefulset", name, f"--replicas={replicas}")
     release.install()
-    with Contest(release, "1h") as contest:
+    with ContendedLease(release, "1h") as lease:
         scale("leasehold", 2)
         release.wait_for_status("degraded: 1 of 3 nodes does not answer")
         scale("leasehold", 1)
         release.wait_for_status("down: 2 of 3 nodes do not answer")
-        contest.wait_for_rival(UNAVAILABLE)
+        lease.wait_for_rival(UNAVAILABLE)
         scale("leasehold", 4)
         release.wait_until_healthy()
         release.wait(lambda: "cluster add leasehold-3." in attempt("kubectl", "logs", "leasehold-3").stdout, "the advice of the new pod")
@@ -91,81 +95,70 @@ def scaling_without_reading_loses_at_most_the_quorum_and_can_be_undone(release):
         scale("leasehold-store", 2)
         release.wait(lambda: len(release.ready("store")) == 2, "a second store")
         served = kubectl("get", "endpointslices", "--selector=kubernetes.io/service-name=leasehold-store", "--output=jsonpath={..targetRef.name}")
-        expect(served == "leasehold-store-0", f"clients reach {served}")
+        assert served == "leasehold-store-0", f"clients reach {served}"
         scale("leasehold-store", 1)
         # This upgrade waits for the new pods, which wait to be added.
         pods = {release.get("pods")[f"leasehold-{number}"]["metadata"]["uid"] for number in range(3)}
-        release.shell(advice(refused(release.try_helm("upgrade", "--set=nodes.replicas=5"), "kubectl has scaled"), "--replicas=5"))
+        release.shell(advice(assert_fails(release.try_helm("upgrade", "--set=nodes.replicas=5"), "kubectl has scaled"), "--replicas=5"))
         notes = release.helm("upgrade", "--set=nodes.replicas=5,image.tag=next")
         image = lambda: attempt("kubectl", "get", "pod", "leasehold-4", "--output=jsonpath={.spec.containers[0].image}").stdout
         release.wait(lambda: image() == "leasehold:next", "the upgrade of the fifth pod")
-        contest.wait_for_rival()
-        expect(pods < release.uids(), "a member was restarted while the new pods were not ready")
+        lease.wait_for_rival()
+        assert pods < release.uids(), "a member was restarted while the new pods were not ready"
         release.shell(advice(notes, "cluster add") + " --timeout 2m")
         kubectl("rollout", "status", "statefulset/leasehold", "--timeout=5m")
         release.wait_until_healthy(5)
-        contest.wait_for_rival()
+        lease.wait_for_rival()
 
 
-def after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster(release):
+def test_after_a_loss_of_volumes_no_upgrade_rollback_or_job_creates_a_second_cluster(release):
     def nothing_is_granted():
         release.wait_for_jobs()
         release.wait_for_status(NO_CLUSTER)
-        contest.wait_for_rival(UNAVAILABLE)
+        lease.wait_for_rival(UNAVAILABLE)
 
     release.install()
-    with Contest(release, "1h") as contest:
+    with ContendedLease(release, "1h") as lease:
         release.lose_volumes(1, 2)
         release.wait_for_status("--grace-period")
         run("helm", "uninstall", release.name, "--wait")
-        refused(release.try_helm("install", "--set=init=true"), "leave out init=true", "gracePeriod")
+        assert_fails(release.try_helm("install", "--set=init=true"), "leave out init=true", "gracePeriod")
         release.helm("install", "--set=init=true,gracePeriod=0s")
-        expect("initialised already, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes")
-        contest.wait_for_rival(UNAVAILABLE)
+        assert "initialised already, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes"
+        lease.wait_for_rival(UNAVAILABLE)
         release.lose_volumes(0)
         nothing_is_granted()
         kubectl("delete", "jobs", "--all")
         run("helm", "rollback", release.name, "1")
-        expect(release.get("jobs", "init"), "the rollback has not created the Job")
+        assert release.get("jobs", "init"), "the rollback has not created the Job"
         nothing_is_granted()
-        refused(release.try_helm("upgrade", "--reuse-values"), "WARNING", "--grace-period")
+        assert_fails(release.try_helm("upgrade", "--reuse-values"), "WARNING", "--grace-period")
         release.helm("upgrade", "--set=init=false")
         run("helm", "rollback", release.name, "1")
         nothing_is_granted()
         run("helm", "uninstall", release.name, "--wait")
-        refused(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
+        assert_fails(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
         kubectl("delete", "pvc", release.selector("node"))
-        refused(release.try_helm("install"), "gracePeriod")
-        refused(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
+        assert_fails(release.try_helm("install"), "gracePeriod")
+        assert_fails(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
 
 
-def after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_follows_the_new_cluster(release):
+def test_after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_follows_the_new_cluster(release):
     release.install()
     token = release.run("acquire", "old").strip()
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
-    with Contest(release, "1h") as contest:
+    with ContendedLease(release, "1h") as lease:
         release.shell(release.block("gracePeriod=2m").replace("2m", "1h"))
         release.wait_for_status("leasehold data adopt")
-        contest.wait_for_rival(UNAVAILABLE)
-        release.follow("data adopt")
-        expect(release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the store accepts an old token")
+        lease.wait_for_rival(UNAVAILABLE)
+        release.run_block("data adopt")
+        assert release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the store accepts an old token"
 
 
-def after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two_holders(release):
+def test_after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two_holders(release):
     release.install()
-    with noticed("two holders"), Contest(release, "1h") as contest:
+    with pytest.raises(Failure, match="two holders"), ContendedLease(release, "1h") as lease:
         run("helm", "uninstall", release.name, "--wait")
         kubectl("delete", "pvc", "--all")
-        expect("WARNING: init=true" in release.helm("install", "--set=init=true"), "the chart does not warn")
-        contest.wait_for_rival(0)
-
-
-LONG = [
-    an_install_without_init_or_with_wrong_values_says_how_to_go_on,
-    a_second_install_upgrade_or_release_changes_no_lease,
-    rendered_manifests_can_be_applied_again_and_again,
-    scaling_without_reading_loses_at_most_the_quorum_and_can_be_undone,
-    after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster,
-    after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_follows_the_new_cluster,
-    after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two_holders,
-]
+        assert "WARNING: init=true" in release.helm("install", "--set=init=true"), "the chart does not warn"
+        lease.wait_for_rival(0)

@@ -1,30 +1,20 @@
-#!/usr/bin/env python3
-"""Tests deploy/monitoring: with promtool, and with a real Prometheus that scrapes a real cluster.
-
-    cargo build --release
-    tests/e2e/monitoring/run [BINARY]
-
-Needs Debian's package `prometheus`.
-"""
+"""Tests deploy/monitoring with promtool, and with a real Prometheus that scrapes a real cluster. Needs Debian's package `prometheus`."""
 
 import json
 import re
 import signal
 import ssl
-import sys
-import unittest
 from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 from urllib.parse import urlencode
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
+import pytest
+
+from testkit import LEASEHOLD, ROOT, Cluster, Daemon, Failure, Process, free_port, run, wait_for
+
 HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parents[1] / "testkit" / "python"))
-
-from testkit import LEASEHOLD, ROOT, Cluster, Daemon, Failure, Process, free_port, run, run_script, temporary_folder, wait_for
-
-BINARY = Path(sys.argv[1]).resolve() if len(sys.argv) > 1 else LEASEHOLD
 MONITORING = ROOT / "deploy" / "monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()
 GUIDE = (ROOT / "docs" / "operating.md").read_text()
@@ -47,8 +37,8 @@ class MonitoredCluster(Cluster):
     """Three nodes and a store with TLS. The HTTP ports of the nodes use TLS, too."""
 
     def __init__(self, folder):
-        self.folder, self.binary, self.certs = folder, BINARY, folder / "certs"
-        run(BINARY, "certs", self.certs, "--host", "127.0.0.1")
+        self.folder, self.binary, self.certs = folder, LEASEHOLD, folder / "certs"
+        run(LEASEHOLD, "certs", self.certs, "--host", "127.0.0.1")
         self.ca = self.certs / "ca.pem"
         self.nodes = [self.start_node(f"node-{number}") for number in (1, 2, 3)]
         self.stores = [self.start_daemon("store", "store", PREFIXES, "http")]
@@ -72,9 +62,9 @@ class MonitoredCluster(Cluster):
         http = f'[http]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
         daemon = Daemon(self.folder, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
         daemon.target, daemon.url = target, f"{scheme}://{target}"
-        return daemon.start(BINARY)
+        return daemon.start(LEASEHOLD)
 
-    def cause_traffic(self):
+    def generate_traffic(self):
         """Causes a wait, an expiry, a late write, a renewal, releases, and a refusal at the limit of claims."""
         acquire = lambda resource, *options: int(self.run("acquire", resource, "--ttl", "1h", *options))
         put = ["data", "put", "jobs/report", "status", "done", "--token"]
@@ -126,101 +116,102 @@ class Prometheus:
         return {rule["name"] for rule in self.rules() if rule["state"] != "inactive"}
 
 
-class Files(unittest.TestCase):
-    def test_promtool_accepts_the_rules_and_the_example_config(self):
-        run("promtool", "check", "rules", "--lint-fatal", MONITORING / "alerts.yml")
-        run("promtool", "check", "config", MONITORING / "prometheus.yml")
-
-    def test_the_rules_pass_their_tests(self):
-        run("promtool", "test", "rules", *HERE.glob("*.test.yml"))
-
-    def test_each_rule_has_a_test_in_which_it_fires_and_one_in_which_it_is_silent(self):
-        tests = "".join(file.read_text() for file in HERE.glob("*.test.yml"))
-        self.assertEqual(set(re.findall(r"- alertname: (\w+)\n.*\n +exp_alerts:\n +- ", tests)), set(ALERTS))
-        self.assertEqual(set(re.findall(r"- \{alertname: (\w+), eval_time: \w+}", tests)), set(ALERTS))
-
-    def test_each_rule_links_to_its_own_paragraph_in_the_guide(self):
-        self.assertEqual(re.findall(r"runbook: (.*)", RULES), [f"docs/operating.md#{alert.lower()}" for alert in ALERTS])
-        section = GUIDE.split("\n## Alerts\n")[1].split("\n## ")[0]
-        self.assertEqual(re.findall(r"^### (\w+)\n\n[^#\n]", section, re.MULTILINE), ALERTS)
+@pytest.fixture(scope="module")
+def cluster(module_folder):
+    return MonitoredCluster(module_folder)
 
 
-class ScrapedCluster(unittest.TestCase):
-    """The base of the tests that share one cluster and its Prometheus."""
-
-    cluster = prometheus = None
-
-    def assert_becomes(self, observe, expected):
-        with suppress(Failure):
-            wait_for(lambda: observe() == expected, "a state", timeout=SCRAPE_TIMEOUT, pause=0.3)
-            return
-        self.assertEqual(observe(), expected)
+@pytest.fixture(scope="module")
+def prometheus(cluster):
+    prometheus = Prometheus(cluster)
+    cluster.generate_traffic()
+    return prometheus
 
 
-class HealthyCluster(ScrapedCluster):
-    def get_from_each_server(self, path):
-        return [http_get(daemon.url + path, self.cluster.ca) for daemon in self.cluster.nodes + self.cluster.stores]
-
-    def test_promtool_accepts_the_metrics_of_each_server(self):
-        for metrics in self.get_from_each_server("/metrics"):
-            run("promtool", "check", "metrics", input=metrics)
-
-    def test_the_guide_lists_exactly_the_metrics_that_the_servers_export(self):
-        exported = re.findall(r"^# TYPE (?:leasehold_)?(\w+)", "".join(self.get_from_each_server("/metrics")), re.MULTILINE)
-        section = GUIDE.split("\n## Metrics and probes\n")[1].split("\n## ")[0]
-        listed = re.findall(r"`(\w+)[`{]", "".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
-        self.assertEqual({name.removesuffix("_total") for name in listed}, {name.removesuffix("_total") for name in exported})
-
-    def test_the_probes_answer_a_client_without_a_certificate(self):
-        for path in ("/livez", "/readyz"):
-            self.assertEqual({answer.strip() for answer in self.get_from_each_server(path)}, {"ok"})
-
-    def test_a_port_with_tls_gives_no_metrics_in_plain_text(self):
-        with self.assertRaises((OSError, HTTPException)):
-            http_get(f"http://{self.cluster.nodes[0].target}/metrics")
-
-    def test_each_query_of_the_dashboard_returns_data(self):
-        dashboard = (MONITORING / "dashboard.json").read_text()
-        self.assertIn("label_values(leasehold_build_info, cluster)", dashboard)
-        [name] = self.prometheus.get("label/cluster/values", **{"match[]": "leasehold_build_info"})
-        dashboard = re.sub(r"\$__(rate_interval|range)", "1h", dashboard.replace("$cluster", name))
-        queries = [target["expr"] for panel in json.loads(dashboard)["panels"] for target in panel.get("targets", [])]
-        self.assertGreater(len(queries), 30)
-        self.assert_becomes(lambda: self.prometheus.without_data(queries), [])
-
-    def test_each_metric_and_label_value_that_a_rule_selects_exists(self):
-        expressions = " ".join(rule["query"] for rule in self.prometheus.rules())
-        selectors = set(re.findall(r"\b(?:leasehold_\w+|up\b)(?:\{.*?})?", expressions))
-        self.assertGreater(len(selectors), len(ALERTS))
-        self.assert_becomes(lambda: self.prometheus.without_data(selectors), [])
-
-    def test_after_both_backups_only_the_late_write_and_the_limit_raise_an_alert(self):
-        for kind in "cluster", "data":
-            self.assert_becomes(self.prometheus.active_alerts, {"LateWrite", "LimitReached", "BackupOld"})
-            self.cluster.run(kind, "backup", self.cluster.folder)
-        self.assert_becomes(self.prometheus.active_alerts, {"LateWrite", "LimitReached"})
-        self.assertEqual({rule["health"] for rule in self.prometheus.rules()}, {"ok"})
+def test_promtool_accepts_the_rules_and_the_example_config():
+    run("promtool", "check", "rules", "--lint-fatal", MONITORING / "alerts.yml")
+    run("promtool", "check", "config", MONITORING / "prometheus.yml")
 
 
-class FailingCluster(ScrapedCluster):
-    def test_a_dead_follower_raises_tickets_and_a_dead_cluster_wakes_an_operator(self):
-        active = lambda: self.prometheus.active_alerts() & {"ServerDown", "PeerUnreachable", "NoSpareVoter", "NoLeader", "StoreDown"}
-        self.cluster.follower().stop(signal.SIGKILL)
-        self.assert_becomes(active, {"ServerDown", "PeerUnreachable", "NoSpareVoter"})
-        for process in self.cluster.processes:
-            process.stop(signal.SIGKILL)
-        self.assert_becomes(active, {"ServerDown", "NoLeader", "StoreDown"})
+def test_the_rules_pass_their_tests():
+    run("promtool", "test", "rules", *HERE.glob("*.test.yml"))
 
 
-def main():
-    with temporary_folder() as folder:
-        cluster = ScrapedCluster.cluster = MonitoredCluster(folder)
-        ScrapedCluster.prometheus = Prometheus(cluster)
-        cluster.cause_traffic()
-        # The last group destroys the cluster.
-        groups = map(unittest.defaultTestLoader.loadTestsFromTestCase, [Files, HealthyCluster, FailingCluster])
-        if not unittest.TextTestRunner(verbosity=2).run(unittest.TestSuite(groups)).wasSuccessful():
-            raise Failure("see the failed tests above")
+def test_each_rule_has_a_test_in_which_it_fires_and_one_in_which_it_is_silent():
+    tests = "".join(file.read_text() for file in HERE.glob("*.test.yml"))
+    assert set(re.findall(r"- alertname: (\w+)\n.*\n +exp_alerts:\n +- ", tests)) == set(ALERTS)
+    assert set(re.findall(r"- \{alertname: (\w+), eval_time: \w+}", tests)) == set(ALERTS)
 
 
-run_script(main)
+def test_each_rule_links_to_its_own_paragraph_in_the_guide():
+    assert re.findall(r"runbook: (.*)", RULES) == [f"docs/operating.md#{alert.lower()}" for alert in ALERTS]
+    section = GUIDE.split("\n## Alerts\n")[1].split("\n## ")[0]
+    assert re.findall(r"^### (\w+)\n\n[^#\n]", section, re.MULTILINE) == ALERTS
+
+
+def assert_eventually(observe, expected):
+    with suppress(Failure):
+        wait_for(lambda: observe() == expected, "a state", timeout=SCRAPE_TIMEOUT, pause=0.3)
+        return
+    assert observe() == expected
+
+
+def get_from_each_server(cluster, path):
+    return [http_get(daemon.url + path, cluster.ca) for daemon in cluster.nodes + cluster.stores]
+
+
+def test_promtool_accepts_the_metrics_of_each_server(cluster, prometheus):
+    for metrics in get_from_each_server(cluster, "/metrics"):
+        run("promtool", "check", "metrics", input=metrics)
+
+
+def test_the_guide_lists_exactly_the_metrics_that_the_servers_export(cluster, prometheus):
+    exported = re.findall(r"^# TYPE (?:leasehold_)?(\w+)", "".join(get_from_each_server(cluster, "/metrics")), re.MULTILINE)
+    section = GUIDE.split("\n## Metrics and probes\n")[1].split("\n## ")[0]
+    listed = re.findall(r"`(\w+)[`{]", "".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
+    assert {name.removesuffix("_total") for name in listed} == {name.removesuffix("_total") for name in exported}
+
+
+def test_the_probes_answer_a_client_without_a_certificate(cluster):
+    for path in ("/livez", "/readyz"):
+        assert {answer.strip() for answer in get_from_each_server(cluster, path)} == {"ok"}
+
+
+def test_a_port_with_tls_gives_no_metrics_in_plain_text(cluster):
+    with pytest.raises((OSError, HTTPException)):
+        http_get(f"http://{cluster.nodes[0].target}/metrics")
+
+
+def test_each_query_of_the_dashboard_returns_data(prometheus):
+    dashboard = (MONITORING / "dashboard.json").read_text()
+    assert "label_values(leasehold_build_info, cluster)" in dashboard
+    [name] = prometheus.get("label/cluster/values", **{"match[]": "leasehold_build_info"})
+    dashboard = re.sub(r"\$__(rate_interval|range)", "1h", dashboard.replace("$cluster", name))
+    queries = [target["expr"] for panel in json.loads(dashboard)["panels"] for target in panel.get("targets", [])]
+    assert len(queries) > 30
+    assert_eventually(lambda: prometheus.without_data(queries), [])
+
+
+def test_each_metric_and_label_value_that_a_rule_selects_exists(prometheus):
+    expressions = " ".join(rule["query"] for rule in prometheus.rules())
+    selectors = set(re.findall(r"\b(?:leasehold_\w+|up\b)(?:\{.*?})?", expressions))
+    assert len(selectors) > len(ALERTS)
+    assert_eventually(lambda: prometheus.without_data(selectors), [])
+
+
+def test_after_both_backups_only_the_late_write_and_the_limit_raise_an_alert(cluster, prometheus):
+    for kind in "cluster", "data":
+        assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached", "BackupOld"})
+        cluster.run(kind, "backup", cluster.folder)
+    assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached"})
+    assert {rule["health"] for rule in prometheus.rules()} == {"ok"}
+
+
+def test_a_dead_follower_raises_tickets_and_a_dead_cluster_pages_an_operator(cluster, prometheus):
+    """This test must be the last one, because it kills the shared cluster."""
+    active = lambda: prometheus.active_alerts() & {"ServerDown", "PeerUnreachable", "NoSpareVoter", "NoLeader", "StoreDown"}
+    cluster.follower().stop(signal.SIGKILL)
+    assert_eventually(active, {"ServerDown", "PeerUnreachable", "NoSpareVoter"})
+    for process in cluster.processes:
+        process.stop(signal.SIGKILL)
+    assert_eventually(active, {"ServerDown", "NoLeader", "StoreDown"})

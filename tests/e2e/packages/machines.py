@@ -12,7 +12,7 @@ from testkit import Failure, Process, attempt, run, temporary_folder, wait_for
 OPERATOR = "here"
 
 
-def number(name):
+def host_number(name):
     """The last byte of a machine's address."""
     return "100" if name == OPERATOR else name.split("-")[1]
 
@@ -78,10 +78,10 @@ class Network:
         self.links += 1
         ip = ["nsenter", f"--target={self.bridge.pid}", "--net", "ip", "link"]
         # A machine that replaces a lost one has the same hardware address, so that no ARP cache is wrong.
-        address = f"02:00:00:00:00:{int(number(machine.name)):02x}"
+        address = f"02:00:00:00:00:{int(host_number(machine.name)):02x}"
         run(*ip, "add", f"link{self.links}", "type", "veth", "peer", "eth0", "address", address, "netns", machine.init)
         run(*ip, "set", f"link{self.links}", "up", "master", "bridge0")
-        machine.run(f"ip address add 10.0.0.{number(machine.name)}/24 dev eth0; ip link set eth0 up; ip link set lo up")
+        machine.run(f"ip address add 10.0.0.{host_number(machine.name)}/24 dev eth0; ip link set eth0 up; ip link set lo up")
 
     def boot(self, name):
         machine = self.machines[name] = Machine(self, name)
@@ -96,11 +96,11 @@ class Network:
 @contextmanager
 def network():
     with temporary_folder() as folder:
-        made = Network(folder)
-        made.cgroup.mkdir()
+        machines = Network(folder)
+        machines.cgroup.mkdir()
         try:
-            yield made
+            yield machines
         finally:
-            for name in list(made.machines):
-                made.lose(name)
-            made.cgroup.rmdir()
+            for name in list(machines.machines):
+                machines.lose(name)
+            machines.cgroup.rmdir()

@@ -3,21 +3,17 @@
 
     cargo build --release --features postgres
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
-    target/python/bin/python tests/e2e/postgresql/measure.py
+    tests/e2e/postgresql/measure.py
 
 Prints three tables. Each figure is the median of --rounds rounds, in which all take turns.
 """
 
 import argparse
 import json
-import pathlib
 import statistics
-import sys
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
-
-from replicas import bind, replicas
 from servers import programs, start_pair
+from stores import bind, replicas
 from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_folder
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """The fence in a PostgreSQL cluster whose leader fails again and again.
 
-    target/python/bin/pip install 'patroni[etcd3,psycopg3]==4.1.5'
-    target/python/bin/python tests/e2e/postgresql/patroni.py --minutes 10
+    pip install 'patroni[etcd3,psycopg3]==4.1.5'
+    tests/e2e/postgresql/patroni.py --minutes 10
 
 Starts etcd and three PostgreSQL nodes under Patroni in a temporary folder. A commit waits for one of the two standbys. While clients
 write, the leader's postgres is killed, then the leader's whole node, and then both standbys are stopped for some seconds. In the end,
@@ -15,7 +15,6 @@ import itertools
 import json
 import logging
 import os
-import pathlib
 import random
 import shutil
 import signal
@@ -29,11 +28,8 @@ from contextlib import ExitStack, contextmanager, suppress
 import grpc
 import psycopg
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
-
-from fence import fence
-from replicas import append, log_of, replicas
-from servers import give_to_postgres, install, programs
+from servers import fence, give_to_postgres, install, programs
+from stores import append, log_of, replicas
 from testkit import Process, free_port, run_script, temporary_folder, wait_for
 
 LOG_WRITERS, HISTORY_WRITERS = 32, 8

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import shutil
 import signal
 import socket
@@ -13,7 +14,7 @@ from urllib.parse import quote
 
 import psycopg
 
-from testkit import LEASEHOLD, ROOT, Process, attempt, run, wait_for
+from testkit import LEASEHOLD, ROOT, Process, attempt, block, run, wait_for
 
 PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 
@@ -165,3 +166,22 @@ def start_pair(folder, fsync=False):
     """A primary whose commits wait for its standby."""
     primary = start_primary(folder, fsync)
     return primary, add_standby(primary, "standby")
+
+
+def fence(connection, resource, token, sequence=0):
+    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+
+
+def refused(error, work):
+    """Runs `work`, which must raise an error with this SQLSTATE."""
+    try:
+        work()
+    except psycopg.Error as raised:
+        assert raised.sqlstate == error, f"{raised.sqlstate}: {raised}"
+        return str(raised)
+    raise AssertionError(f"was not refused with {error}")
+
+
+def recipe_statements():
+    """The statements of docs/recipes.md that let the role `app` use the fence, and protect the table `accounts`."""
+    return re.findall(r"^orders=# (.*)", block("recipes.md", "orders=# "), re.M)

@@ -10,41 +10,30 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import psycopg
+import pytest
 
-from servers import install
-from stubs import channel, reason_of, store_pb, store_rpc
-from testkit import LEASEHOLD, TIMEOUT, ROOT, attempt, json_rows, run, wait_for
-
-RECIPES = (ROOT / "docs" / "recipes.md").read_text()
-
-
-def refused(error, work):
-    """Runs `work`, which must raise an error with this SQLSTATE."""
-    try:
-        work()
-    except psycopg.Error as raised:
-        assert raised.sqlstate == error, f"{raised.sqlstate}: {raised}"
-        return str(raised)
-    raise AssertionError(f"was not refused with {error}")
+from conformance.smoke import channel, store_pb, store_rpc
+from servers import Server, fence, install, recipe_statements, refused
+from stores import reason_of
+from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, block, json_rows, run, wait_for
 
 
-def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+@pytest.fixture
+def accounts(primary):
+    """The role `app` and its protected table, as in docs/recipes.md."""
+    primary.sql("create role app login", "create table accounts (id text primary key, balance bigint)", "grant all on accounts to app")
+    primary.sql(*recipe_statements())
 
 
-def protect_accounts(primary):
-    primary.sql(*[line.removeprefix("orders=# ") for line in RECIPES.splitlines() if line.startswith("orders=# ")])
-
-
-def pays(primary, cluster, *command):
+def assert_pays(primary, cluster, *command):
     """Runs a program of the recipes, which must add 1 to the balance."""
-    balance = lambda: primary.sql("select balance from accounts where id = '7'")[0][0]
-    before = balance()
+    primary.sql("begin", "select leasehold.fence('setup', 1)", "insert into accounts values ('7', 1)", "commit")
     run(*command, env=cluster.environment() | {"DATABASE_URL": primary.url("app")})
-    assert balance() == before + 1
+    assert primary.sql("select balance from accounts where id = '7'") == [(2,)]
 
 
-def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(primary):
+def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(folder):
+    primary = Server(folder, "primary").create().start()
     # Many databases give the application all new objects.
     primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
     install(primary.url())
@@ -62,7 +51,7 @@ def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fen
                 refused("42501", lambda: app.execute(forbidden))
 
 
-def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
+def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
     trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
     trigger = [f"create function public.trap() returns trigger {trap}",
                "create trigger trap before insert on leasehold.store execute function public.trap()"]
@@ -109,20 +98,20 @@ def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
     reset()
 
 
-def an_installation_that_cannot_connect_does_not_show_the_password():
+def test_an_installation_that_cannot_connect_does_not_show_the_password():
     for url in ["postgresql://u:s3cret@[::1/d", "postgresql://u:s3cret%zz@localhost/d", "postgresql://u:s3cret/x@localhost/d",
                 'postgresql://u:a"s3cret@[::1/d', "host=localhost password=a s3cret"]:
         done = attempt(LEASEHOLD, "data", "install-sql", url)
         assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
 
 
-def bad_arguments_are_refused_with_what_is_allowed(primary):
+def test_bad_arguments_are_refused_with_what_is_allowed(primary, accounts):
     with primary.connect("app", autocommit=True) as app:
         for arguments in [(None, 1, 0), ("", 1, 0), ("x" * 257, 1, 0), ("r", None, 0), ("r", 0, 0), ("r", -1, 0), ("r", 1, None), ("r", 1, -1)]:
             assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
 
 
-def random_writes_get_the_answers_of_the_store(primary, embedded):
+def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, embedded):
     store = store_rpc.StoreServiceStub(channel(embedded))
     choose, seen, newest = random.Random(), {}, {}
     with primary.connect("app", autocommit=True) as app:
@@ -144,7 +133,7 @@ def random_writes_get_the_answers_of_the_store(primary, embedded):
     assert len(seen) == 4 and min(seen.values()) > 20, seen
 
 
-def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary):
+def test_writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary, accounts):
     with primary.connect(autocommit=True) as admin:
         admin.execute("create table history (number serial, token bigint)")
         admin.execute("create table kept (id int primary key, token bigint)")
@@ -182,8 +171,7 @@ def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary)
     assert counts["done"] > 50 and counts["stale"] > 50, counts
 
 
-def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
-    protect_accounts(primary)
+def test_a_protected_table_changes_only_after_a_fence_that_succeeded(primary, accounts):
     with primary.connect("app", autocommit=True) as app:
         insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
         for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
@@ -202,7 +190,7 @@ def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
         assert app.execute("select balance from accounts").fetchall() == [(1,)]
 
 
-def a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary):
+def test_a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary, accounts):
     new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
     change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
     released = lambda step: f"savepoint s; {step}; release s"
@@ -216,7 +204,7 @@ def a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary)
             app.rollback()
 
 
-def a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
+def test_a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
     primary.sql("create table whole (id int) partition by list (id)", "create table one partition of whole for values in (1)",
                 "create table base (id int)", "create table heir () inherits (base)", "select leasehold.protect('one')")
     refused("LH004", lambda: primary.sql("insert into whole values (1)"))
@@ -228,13 +216,13 @@ def a_protected_table_does_not_change_through_its_parent_or_its_children(primary
         assert primary.sql(f"select id from {table}") == [(2,)]
 
 
-def the_file_is_installed_again_beside_an_open_transaction(primary):
+def test_the_sql_file_is_installed_again_beside_an_open_transaction(primary):
     with primary.connect() as app:
         fence(app, "open", 1)
         run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=TIMEOUT)
 
 
-def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
+def test_a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
     """The fifth wrong protocol answers a repeated write from the visible mark, although no standby has that mark."""
     def cancelled_while_it_waits(statement):
         thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
@@ -252,7 +240,7 @@ def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
         assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
 
 
-def a_floor_is_seen_by_transactions_that_began_before_it(primary):
+def test_a_floor_is_seen_by_transactions_that_began_before_it(primary, accounts):
     with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
         early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         early.execute("select 1 from accounts")
@@ -272,10 +260,11 @@ def a_floor_is_seen_by_transactions_that_began_before_it(primary):
 
 
 def the_recipe_in_python_works(primary, cluster):
-    pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", RECIPES.split("```python\n")[1].split("```")[0])
+    assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", block("recipes.md", "# pay.py"))
 
 
-def build_rust_programs():
+@pytest.fixture(scope="module")
+def rust_programs():
     """The unit tests of the store and its example `pay`, with the feature `postgres`.
 
     The libraries of `cargo test --workspace` are reused only if they have the same features. The second package brings these
@@ -286,16 +275,14 @@ def build_rust_programs():
     return {row["target"]["name"]: row["executable"] for row in json_rows(built) if row.get("executable")}
 
 
-def the_recipe_in_rust_works(primary, cluster, pay):
+def the_recipe_in_rust_works(primary, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
-    recipe = RECIPES.split("```rust,ignore\n")[1].split("```")[0]
+    recipe = block("recipes.md", "leasehold.fence", "rust")
     assert recipe.split() == program[program.index("let lease"):program.index("Ok(())")].split(), "the document has another program"
-    primary.sql("create role app login", "create table accounts as select '7' as id, 0 as balance", "grant all on accounts to app")
-    protect_accounts(primary)
-    pays(primary, cluster, pay)
+    assert_pays(primary, cluster, rust_programs["pay"])
 
 
-def the_engine_answers_as_the_model_does(primary, unit_tests):
+def test_the_engine_agrees_with_the_model(primary, rust_programs):
     """The same suite as for the embedded engine, and the other unit tests that need the feature."""
-    results = run(unit_tests, "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store")
+    results = run(rust_programs["leasehold_store"], "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store")
     assert "postgresql_answers_as_the_model_does ... ok" in results, results

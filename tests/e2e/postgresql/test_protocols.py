@@ -8,6 +8,7 @@ import threading
 import time
 
 import psycopg
+import pytest
 
 from testkit import TIMEOUT
 
@@ -107,12 +108,9 @@ def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, va
         return row == (None if value is None else (34, value))
 
 
-def the_fence_withstands_what_breaks_wrong_protocols(server):
-    with server.connect(autocommit=True) as admin:
-        admin.execute("create schema tried; create table tried.mark (token bigint); "
-                      "create table tried.data (id int primary key, token bigint, value text)")
-    cases = list(itertools.product([True, False], [0, 1], ["new", None]))
-    for protocol in WRONG:
-        assert not all(keeps_the_data_of_the_successor(server, protocol, *case) for case in cases), f"nothing breaks {protocol.__name__}"
-    for case in cases:
-        assert keeps_the_data_of_the_successor(server, the_fence_comes_first_in_the_transaction, *case), case
+@pytest.mark.parametrize("protocol", [*WRONG, the_fence_comes_first_in_the_transaction])
+def test_only_the_correct_protocol_survives_every_interleaving(primary, protocol):
+    primary.sql("create schema tried", "create table tried.mark (token bigint)", "create table tried.data (id int primary key, token bigint, value text)")
+    cases = itertools.product([True, False], [0, 1], ["new", None])
+    broken = [case for case in cases if not keeps_the_data_of_the_successor(primary, protocol, *case)]
+    assert bool(broken) == (protocol in WRONG), broken

@@ -1,7 +1,6 @@
 """`leasehold store` with `engine = "postgres"`: two stores on one database, through gRPC and the command."""
 
 import itertools
-import json
 import os
 import random
 import re
@@ -12,80 +11,46 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager
 from unittest import mock
 
 import grpc
 import psycopg
+import pytest
 
-from fence import fence, refused
-from servers import PGBOUNCER, Server, add_standby, distant, install, pooler, programs
-from stubs import channel, reason, store_pb, store_rpc
-from testkit import LEASEHOLD, TIMEOUT, ROOT, Client, Daemon, Process, attempt, free_port, json_rows, run, wait_for
+from conformance.smoke import channel, store_pb, store_rpc
+from servers import PGBOUNCER, Server, add_standby, distant, fence, install, pooler, programs, refused
+from stores import Replica, append, log_of, reason, replicas
+from testkit import LEASEHOLD, ROOT, TIMEOUT, Client, attempt, free_port, run, wait_for
 
 SUCCESSOR = 1 << 40
 
 
-class Replica(Process):
-    """A store that keeps nothing."""
-
-    numbers = itertools.count(1)
-
-    def __init__(self, folder, url, *settings):
-        config = folder / f"replica-{next(self.numbers)}.toml"
-        config.write_text("\n".join(['engine = "postgres"', 'listen = "127.0.0.1:0"', f"postgres.url = {json.dumps(url)}", *settings,
-                                     "[log]", 'format = "json"']))
-        super().__init__(folder, config.stem, [LEASEHOLD, "store", "--config", config])
-
-    def address(self):
-        lines = lambda: [row["fields"] for row in json_rows(self.output().rpartition("\n")[0])]
-        return wait_for(lambda: [line["address"] for line in lines() if line["message"] == "listening"], "a store that listens", self)[0]
-
-    def refusal(self):
-        """The output of a store that must not start."""
-        wait_for(lambda: self.poll() is not None or '"listening"' in self.output(), "a store that listens or ends")
-        assert self.poll(), self.output()
-        return self.output()
-
-    def stub(self):
-        return store_rpc.StoreServiceStub(channel(self.address()))
+@pytest.fixture
+def cluster_id(cluster):
+    return cluster.rows("status")[-1]["cluster_id"]
 
 
-def append(store, resource, token, sequence, text, timeout=TIMEOUT):
-    mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=text.encode()))
-    return store.Write(store_pb.WriteRequest(resource=resource, token=token, sequence=sequence, mutations=[mutation]), timeout=timeout)
+@pytest.fixture
+def stores(folder, primary, standby):
+    """Two stores on one database."""
+    with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
+        yield stores
 
 
-def log_of(store, resource, token=None):
-    return store.Get(store_pb.GetRequest(resource=resource, key="log", token=token), timeout=TIMEOUT).entry.value.decode()
+@pytest.fixture
+def store(stores):
+    """The gRPC stub of the first store."""
+    return stores[0].stub()
 
 
-def bind(address, cluster_id="test"):
-    """Binds an unbound store, without a floor. Returns its address."""
-    if not store_rpc.StoreServiceStub(channel(address)).Status(store_pb.StatusRequest(), timeout=TIMEOUT, wait_for_ready=True).cluster_id:
-        store_rpc.StoreAdminServiceStub(channel(address)).Adopt(store_pb.AdoptRequest(cluster_id=cluster_id, first_token=1), timeout=TIMEOUT)
-    return address
+@pytest.fixture
+def client(folder, primary, standby, cluster, cluster_id):
+    """The CLI, with a cluster and a store that is bound to it."""
+    with replicas(folder, primary.url("store", standby), cluster_id=cluster_id) as [store]:
+        yield Client(cluster.endpoints, store.address())
 
 
-def embedded(folder):
-    """The address of a new store with the other engine."""
-    return bind(Daemon(folder, "embedded", "store", "").start(LEASEHOLD).address)
-
-
-@contextmanager
-def replicas(folder, *urls, settings=(), cluster_id="test"):
-    """Stores that listen, and are bound unless `cluster_id` is None. In the end, each must stop without an error."""
-    started = [Replica(folder, url, *settings) for url in urls]
-    for address in [replica.address() for replica in started]:
-        if cluster_id:
-            bind(address, cluster_id)
-    yield started
-    for replica in started:
-        replica.terminate()
-        replica.finish()
-
-
-def keeps_writing_beside(calls, write):
+def write_while_pending(calls, write):
     """Makes more than ten writes while the calls wait, which are futures. Returns their results."""
     count = 0
     while wait(calls, timeout=0.05 if count > 10 else 0).not_done:
@@ -95,7 +60,7 @@ def keeps_writing_beside(calls, write):
     return [call.result() for call in calls]
 
 
-def until_refused(words, client, *arguments):
+def wait_for_error(words, client, *arguments):
     """Repeats a command that must fail until its error has these words, because a busy machine can miss the short timeout."""
     def has_words():
         done = client.attempt("--timeout=1s", *arguments)
@@ -105,7 +70,7 @@ def until_refused(words, client, *arguments):
     wait_for(has_words, f"an error with {words!r}")
 
 
-def a_store_says_why_it_cannot_use_a_database(folder, primary):
+def test_a_store_says_why_it_cannot_use_a_database(folder, primary, standby):
     primary.sql("create database other", "create role owner login", "create database owned owner owner")
     owned = lambda user: primary.url(user, database="owned")
     install(owned("owner"))
@@ -118,18 +83,18 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
         (primary.url() + "?sslmode=require", "sslmode=disable"),
         ("postgresql://[", "postgres.url"),
     ]:
-        assert expected in (said := Replica(folder, url).refusal()), said
+        assert expected in (output := Replica(folder, url).refusal()), output
     primary.sql("create role maker login createrole")
     run("psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres"))
     for user in ["postgres", "maker"]:
-        assert "the role owner owns objects" in (said := Replica(folder, owned(user)).refusal()), said
+        assert "the role owner owns objects" in (output := Replica(folder, owned(user)).refusal()), output
     assert Replica(folder, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
     with replicas(folder, primary.url(), settings=["postgres.single = true"]) as [single]:
         assert append(single.stub(), "single", 1, 1, "x").revision == 1
     primary.set_standby_names("*")
 
 
-def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(folder, primary):
+def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(folder, primary, standby):
     version = re.search(r"(\d+)\.(\d+)", run(PGBOUNCER, "--version")).groups()
     manages_statements = tuple(map(int, version)) >= (1, 21)
     unmanaged = ["max_prepared_statements = 0"] * manages_statements
@@ -144,10 +109,10 @@ def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(fol
         with pooler(primary, *settings) as pool:
             for _ in range(2):
                 if not works:
-                    assert "pooler" in (said := Replica(folder, pool.url()).refusal()), (settings, said)
+                    assert "pooler" in (output := Replica(folder, pool.url()).refusal()), (settings, output)
                     continue
                 with replicas(folder, pool.url()) as [store]:
-                    uses_every_path(store, f"pooled/{time.monotonic_ns()}")
+                    exercise_all_paths(store, f"pooled/{time.monotonic_ns()}")
             # The pooler sets these two for each client.
             left = ("select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
                     "union select name from pg_prepared_statements where name ~ '^s'")
@@ -155,7 +120,7 @@ def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(fol
                 assert (found := pool.sql(left)) == [], (settings, found)
 
 
-def a_store_accepts_the_certificates_that_psql_accepts(folder):
+def test_a_store_accepts_the_certificates_that_psql_accepts(folder):
     server = Server(folder, "tls").create()
     server.port = free_port()
     openssl = lambda line: run("openssl", *line.split(), user="postgres", cwd=server.data)
@@ -207,7 +172,7 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
             assert "invalid peer certificate" in replica.refusal(), make
 
 
-def a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(folder):
+def test_a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(folder):
     server = Server(folder, "hosted").create()
     server.port, ca = free_port(), server.data / "server.crt"
     for name in ("server", "other"):
@@ -236,20 +201,20 @@ def a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(folde
         store.kill()
 
 
-def uses_every_path(replica, resource):
+def exercise_all_paths(replica, resource):
     store = replica.stub()
     append(store, resource, 1, 1, "a")
     assert [log_of(store, resource), log_of(store, resource, token=2)] == ["a", "a"]
     store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
 
 
-def a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
+def test_a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
     with distant(primary, connect=5, round_trip=0.4) as slow, replicas(folder, slow.url("store", standby)) as [store]:
-        uses_every_path(store, "distant")
-        assert "the database is slow" in (said := store.output()), said
+        exercise_all_paths(store, "distant")
+        assert "the database is slow" in (output := store.output()), output
 
 
-def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
+def test_a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
     defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
     primary.sql("create schema trap", "grant usage on schema trap to public", f"create function trap.current_setting(text) returns text {trap}",
@@ -257,7 +222,7 @@ def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, sta
                 "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
                 *[f"alter role store set {default}" for default in defaults])
     with replicas(folder, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
-        uses_every_path(store, "defaults")
+        exercise_all_paths(store, "defaults")
         with standby.frozen():
             answer = threads.submit(append, store.stub(), "defaults", 2, 1, "b")
             wait_for(lambda: primary.commits_that_wait() or answer.done(), "a commit that waits or ends")
@@ -266,7 +231,7 @@ def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, sta
     primary.sql("alter role store reset all")
 
 
-def a_daemon_gives_up_a_shutdown_that_hangs(folder):
+def test_a_daemon_aborts_a_shutdown_that_hangs(folder):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(TIMEOUT)
         store = Replica(folder, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
@@ -275,7 +240,7 @@ def a_daemon_gives_up_a_shutdown_that_hangs(folder):
             assert store.wait(TIMEOUT) == 1 and "the shutdown has not ended" in store.output(), store.output()
 
 
-def a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw(folder, primary):
+def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(folder, primary, standby):
     with replicas(folder, primary.url("store")) as [replica]:
         store, sequences = replica.stub(), itertools.count(1)
         write = lambda: reason(lambda: append(store, "frozen", 1, next(sequences), "x"))
@@ -293,7 +258,7 @@ def a_store_writes_nothing_to_a_frozen_database_and_goes_on_after_the_thaw(folde
             run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
 
 
-def an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(folder, primary, cluster, cluster_id):
+def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(folder, primary, standby, cluster, cluster_id):
     with replicas(folder, primary.url("store"), cluster_id=None) as [replica]:
         store, client = replica.stub(), Client(cluster.endpoints, replica.address())
         acquire = lambda resource: int(client.run("acquire", resource, "--ttl=1h"))
@@ -324,13 +289,13 @@ def an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(
         assert reason(lambda: log_of(store, "order/2", token=old)) == "BELOW_FLOOR"
         assert append(store, "order/held", held, 1, "x") and append(store, "leader", leader, 1, "x")
         primary.sql("create or replace function leasehold.fence(resource text, token bigint, sequence bigint default 0) returns boolean return true")
-        until_refused("install-sql", client, "data", "prune", "order/")
+        wait_for_error("install-sql", client, "data", "prune", "order/")
         install(primary.url())
 
 
-def no_loss_of_marks_lets_an_old_token_in(folder, primary, cluster, cluster_id):
-    with replicas(folder, primary.url("store")) as [replica], primary.connect(autocommit=True) as app:
-        client = Client(cluster.endpoints, replica.address())
+def test_no_loss_of_marks_lets_an_old_token_in(primary, client, cluster_id):
+    with primary.connect(autocommit=True) as app:
+        client.run("data", "prune", "other/")
         for table in "mark", "prefix_floor":
             assert "data prune" in refused("23001", lambda: app.execute(f"delete from leasehold.{table}"))
         for number, (loss, is_pruned) in enumerate([
@@ -348,11 +313,11 @@ def no_loss_of_marks_lets_an_old_token_in(folder, primary, cluster, cluster_id):
             else:
                 install(primary.url())
                 primary.sql("grant all on all tables in schema leasehold to store")
-            until_refused("unbound", client, "data", "put", "lost", "k", "late", "--token", old)
+            wait_for_error("unbound", client, "data", "put", "lost", "k", "late", "--token", old)
             client.run("data", "adopt", cluster_id)
 
 
-def a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(folder, primary, cluster):
+def test_a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(folder, primary, standby, cluster):
     dump = run(programs() / "pg_dump", "--clean", primary.url())
     status = lambda store: store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
     calls = [lambda store: append(store, "restored", 1 << 62, 0, "x"), lambda store: log_of(store, "restored"), status]
@@ -361,13 +326,13 @@ def a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(folder
         [call(store.stub()) for call, store in zip(calls, stores)]
         run(programs() / "psql", "-q", primary.url(), input=dump)
         assert [reason(lambda: call(store.stub())) for call, store in zip(calls, stores)] == len(calls) * ["DATABASE"]
-        until_refused("raise_floor", Client(cluster.endpoints, stores[0].address()), "data", "get", "restored", "log")
+        wait_for_error("raise_floor", Client(cluster.endpoints, stores[0].address()), "data", "get", "restored", "log")
     primary.sql("truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store")
     assert "install-sql" in Replica(folder, primary.url("store")).refusal()
 
 
-def two_stores_on_one_database_are_one_store(first, second):
-    a, b = first.stub(), second.stub()
+def test_two_stores_on_one_database_are_one_store(stores):
+    a, b = stores[0].stub(), stores[1].stub()
     assert append(a, "pair", 33, 1, "a").revision == append(b, "pair", 33, 1, "a").revision == 1, "a repeated write"
     assert append(b, "pair", 34, 1, "b").revision == 2
     assert reason(lambda: append(a, "pair", 33, 2, "late")) == "STALE_TOKEN"
@@ -377,8 +342,11 @@ def two_stores_on_one_database_are_one_store(first, second):
     assert reason(lambda: append(a, "pair", 1 << 63, 1, "x")) == "BAD_FIELD"
 
 
-def late_and_impatient_writers_leave_a_right_history(*stores):
+@pytest.mark.parametrize("engine", ["embedded", "postgres"])
+def test_late_and_impatient_writers_leave_a_valid_history(request, engine):
     """The same for every engine. Holders sleep past their successors, give up calls and repeat them, and delete the data."""
+    addresses = [request.getfixturevalue("embedded")] if engine == "embedded" else [it.address() for it in request.getfixturevalue("stores")]
+    stores = [store_rpc.StoreServiceStub(channel(address)) for address in addresses]
     tokens, acknowledged, stale, unanswered = itertools.count(1), set(), set(), set()
     is_enough = lambda: min(len(acknowledged), len(stale), len(unanswered)) >= 200
     deadline = time.monotonic() + TIMEOUT
@@ -412,8 +380,9 @@ def late_and_impatient_writers_leave_a_right_history(*stores):
     assert reason(lambda: append(stores[-1], "traps", last - 1, 1, "late")) == "STALE_TOKEN", "the mark must outlive the data"
 
 
-def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, embedded):
-    use = lambda stores, *arguments: attempt(LEASEHOLD, "--store", ",".join(stores), *arguments)
+def test_the_cli_uses_a_list_of_stores_and_refuses_two_databases(stores, embedded, cluster):
+    first, second = stores
+    use = lambda stores, *arguments: cluster.attempt("--store", ",".join(stores), *arguments)
     put = ["data", "put", "list", "k", "v", "--token", "5"]
     assert use(["127.0.0.1:1", first.address(), second.address()], *put).returncode == 0
     mixed = use([first.address(), embedded], *put)
@@ -422,31 +391,33 @@ def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, e
     assert use([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
 
 
-def two_databases_are_noticed_although_counting_the_rows_takes_long(primary, store, embedded):
+def test_two_databases_are_noticed_although_counting_the_rows_takes_long(primary, stores, embedded):
     with primary.connect() as slow:
         slow.execute("lock table leasehold.value")
-        command = [LEASEHOLD, "--store", f"{store.address()},{embedded}", "data", "get", "list", "k"]
+        command = [LEASEHOLD, "--store", f"{stores[0].address()},{embedded}", "data", "get", "list", "k"]
         assert "same database" in attempt(*command).stderr
 
 
-def an_operator_resets_a_mark_although_the_first_store_is_down(store):
-    append(store.stub(), "forged", 1 << 62, 1, "x")
-    run(LEASEHOLD, "--store", f"127.0.0.1:1,{store.address()}", "data", "reset-mark", "forged")
-    assert store.stub().Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
+def test_an_operator_resets_a_mark_although_the_first_store_is_down(client):
+    store = store_rpc.StoreServiceStub(channel(client.store))
+    append(store, "forged", 1 << 62, 1, "x")
+    client.run("--store", f"127.0.0.1:1,{client.store}", "data", "reset-mark", "forged")
+    assert store.Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
 
 
-def a_copy_of_the_database_is_another_database(folder, primary, store):
+def test_a_copy_of_the_database_is_another_database(folder, primary, stores):
     primary.sql("create database copy")
     url = primary.url(database="copy")
     run(programs() / "psql", "-q", url, input=run(programs() / "pg_dump", primary.url()))
     with replicas(folder, url) as [copy]:
-        put = [LEASEHOLD, "--store", f"{store.address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
+        put = [LEASEHOLD, "--store", f"{stores[0].address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
         assert "same database" in attempt(*put).stderr
 
 
-def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
+def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
+    frozen, other = stores[0], stores[1].stub()
     append(other, "frozen", 1, 1, "a")
-    stores = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
+    sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
     # The trigger holds the store in its transaction. Appends are written before the commit is sent.
     primary.sql("create function slow() returns trigger language plpgsql as "
                 "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
@@ -456,12 +427,12 @@ def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
         with primary.connect() as gate:
             gate.execute("select pg_advisory_xact_lock(1)")
             writing.start()
-            wait_for(lambda: stores("wait_event = 'PgSleep'"), "the store within its transaction")
+            wait_for(lambda: sessions("wait_event = 'PgSleep'"), "the store within its transaction")
             frozen.send_signal(signal.SIGSTOP)
             # On a busy machine, some threads run on for a while, and one of them could commit.
             os.waitid(os.P_PID, frozen.pid, os.WSTOPPED)
-        wait_for(lambda: stores("state = 'idle in transaction'"), "a transaction of the frozen store")
-        wait_for(lambda: not stores("state = 'idle in transaction'"), "the database to end it")
+        wait_for(lambda: sessions("state = 'idle in transaction'"), "a transaction of the frozen store")
+        wait_for(lambda: not sessions("state = 'idle in transaction'"), "the database to end it")
         append(other, "frozen", 2, 1, "b")
     finally:
         frozen.send_signal(signal.SIGCONT)
@@ -470,42 +441,38 @@ def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
     assert log_of(other, "frozen") == "ab"
 
 
-def a_write_without_a_sequence_waits_for_a_locked_resource(primary, store):
+def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, stores):
     with primary.connect() as app:
         app.execute("select leasehold.fence('locked', 1)")
-        put = [LEASEHOLD, "--store", store.address(), "--timeout", f"{TIMEOUT}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
+        put = [LEASEHOLD, "--store", stores[0].address(), "--timeout", f"{TIMEOUT}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
         command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
         assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
     command.communicate()
     assert command.returncode == 0
 
 
-def a_transaction_of_an_application_holds_up_only_its_own_resource(primary, store):
+def test_a_transaction_of_an_application_blocks_only_its_own_resource(primary, store):
     """`fence` and the store share the token, but not the sequence."""
     refusal = lambda resource, token: reason(lambda: append(store, resource, token, 1, "x"))
     with ThreadPoolExecutor(30) as threads, primary.connect() as app:
         app.execute("select leasehold.fence('new', 1)")
         crowd = [threads.submit(refusal, "new", 1) for _ in range(30)]
-        assert keeps_writing_beside(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE"] * 30
+        assert write_while_pending(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE"] * 30
     append(store, "shared", 49, 1, "")
     with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('shared', 50, 1)")
         waiting = [threads.submit(refusal, "shared", 50)]
-        assert keeps_writing_beside(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE"]
+        assert write_while_pending(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE"]
     assert append(store, "shared", 50, 1, "x").revision == 2
     with primary.connect() as app:
         app.execute("select leasehold.fence('shared', 51)")
     assert reason(lambda: append(store, "shared", 50, 2, "late")) == "STALE_TOKEN"
     append(store, "shared", 52, 1, "y")
     with primary.connect() as app:
-        try:
-            app.execute("select leasehold.fence('shared', 51)")
-            raise AssertionError("an old token was accepted")
-        except psycopg.Error as error:
-            assert error.sqlstate == "LH001"
+        refused("LH001", lambda: fence(app, "shared", 51))
 
 
-def a_busy_old_holder_does_not_starve_its_successor(primary, store):
+def test_a_busy_old_holder_does_not_starve_its_successor(primary, store):
     """The successor waits in the queue of the database. By polling, it would rarely find the gap between two transactions."""
     queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event_type = 'Lock'"
     write, read = lambda: append(store, name, 2, 1, "b"), lambda: log_of(store, name, token=2)
@@ -529,8 +496,9 @@ def a_busy_old_holder_does_not_starve_its_successor(primary, store):
         assert reason(lambda: append(store, name, 1, 2, "late")) == "STALE_TOKEN"
 
 
-def reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, *stores):
+def test_reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, stores):
     """Each client appends its number, and reads with its token. In the end, the value is too long for a read in a group."""
+    stores = [store.stub() for store in stores]
     append(stores[0], "crowded", 1, 0, "")
     next_transaction = lambda: primary.sql("select pg_current_xact_id()::text::int8")[0][0]
 
@@ -553,7 +521,7 @@ def reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes
     assert len(log_of(stores[-1], "crowded", token=2)) == 450 * 42
 
 
-def a_stream_of_appends_to_a_long_value_has_no_gap(store):
+def test_a_stream_of_appends_to_a_long_value_has_no_gap(store):
     append(store, "long", 1, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))
     writes = [store_pb.WriteRequest(resource="long", token=1, sequence=number, mutations=[mutation]) for number in range(2, 1002)]
@@ -561,7 +529,7 @@ def a_stream_of_appends_to_a_long_value_has_no_gap(store):
     assert [answer.written.revision for answer in answers] == list(range(2, 1002))
 
 
-def adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody(primary, stores):
+def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(primary, stores):
     first, second = stores[0].stub(), stores[1].stub()
     adopt = lambda: store_rpc.StoreAdminServiceStub(channel(stores[0].address())).Adopt(
         store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=TIMEOUT)
@@ -570,13 +538,14 @@ def adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody(primary,
         adopting = [threads.submit(reason, adopt)]
         wait_for(lambda: primary.sql("select last_value from leasehold.floor") == [(1000,)], "the new floor")
         write = lambda count: append([first, second][count % 2], "free/adopt", 1000, count, "x")
-        assert keeps_writing_beside(adopting, write) == ["DATABASE"]
+        assert write_while_pending(adopting, write) == ["DATABASE"]
     adopt()
     assert reason(lambda: append(second, "late", 999, 1, "x")) == "BELOW_FLOOR"
 
 
-def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
+def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
     """The fifth wrong protocol: it answers a repeated write from what is visible."""
+    stores = {"repeated": stores[0].stub(), "read": stores[1].stub()}
     answers = {}
 
     def call(name, work):
@@ -611,7 +580,7 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
     assert answers["read"] == "ab" and answers["repeated"].revision == 2, answers
 
 
-def a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
+def test_a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
     with ThreadPoolExecutor() as threads, standby.frozen():
         answer = threads.submit(reason, lambda: append(store, "turned-off", 5000, 1, "a"))
         wait_for(lambda: primary.commits_that_wait(), "a commit that waits for the standby")
@@ -620,8 +589,8 @@ def a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, 
     primary.set_standby_names("*")
 
 
-def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
-    admin = store_rpc.StoreAdminServiceStub(channel(store.address()))
+def test_a_repeated_adoption_waits_for_the_standby(primary, standby, stores):
+    admin = store_rpc.StoreAdminServiceStub(channel(stores[0].address()))
     adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=TIMEOUT)
     with ThreadPoolExecutor() as threads, standby.frozen():
         for _ in range(2):
@@ -632,8 +601,9 @@ def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
     adopt()
 
 
-def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, stores):
+def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, stores):
     """32 writers go on through the failover, half of them with the fence in their own transactions. Old holders write late."""
+    url = primary.url("postgres", standby)
     written, accepted, stopping = [0] * 32, [], threading.Event()
     stubs = [replica.stub() for replica in stores]
     primary.sql("create table log (id bigserial, writer int, number int)")
@@ -693,5 +663,5 @@ def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, st
         assert kept in [list(range(1, last + more)) for more in (1, 2)], (writer, last, kept)
 
 
-def a_client_in_another_language_notices_no_difference(store):
-    run(sys.executable, ROOT / "tests" / "conformance" / "smoke.py", env=os.environ | {"LEASEHOLD_STORE": store.address()})
+def test_a_client_in_another_language_passes_the_smoke_test(client):
+    run(sys.executable, ROOT / "tests" / "conformance" / "smoke.py", env=client.environment())

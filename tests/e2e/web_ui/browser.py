@@ -30,6 +30,7 @@ class Browser:
                      "--host-resolver-rules=MAP *.test 127.0.0.1"]
         options = {"goog:chromeOptions": {"args": arguments}, "goog:loggingPrefs": {"browser": "ALL"}}
         self.path = "/session/" + self.command("/session", capabilities={"alwaysMatch": options})["sessionId"]
+        self.first_tab = self.command("/window", "GET")
         self.resize(1440, 900)
 
     def _listens(self):
@@ -64,15 +65,16 @@ class Browser:
         self.command("/url", url=url)
 
     def new_tab(self):
-        """Goes to a new tab, which has an empty `sessionStorage`. Returns the former tab."""
-        former = self.command("/window", "GET")
+        """Switches to a new tab, which has an empty `sessionStorage`."""
         self.command("/window", handle=self.command("/window/new", type="tab")["handle"])
         self.resize(1440, 900)
-        return former
 
-    def close_tab(self, next_tab):
-        self.command("/window", "DELETE")
-        self.command("/window", handle=next_tab)
+    def reset(self):
+        """Returns to the first tab and the default size."""
+        if self.command("/window", "GET") != self.first_tab:
+            self.command("/window", "DELETE")
+            self.command("/window", handle=self.first_tab)
+        self.resize(1440, 900)
 
     def resize(self, width, height, scale=1):
         self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale,
@@ -120,3 +122,18 @@ class Browser:
 
     def screenshot(self):
         return base64.b64decode(self.command("/screenshot", "GET"))
+
+    def resources(self):
+        """The resources in the timeline of the web UI."""
+        return self.run("return [...document.querySelectorAll('#rows code')].map(node => node.textContent)")
+
+    def wait_for_resources(self, *names):
+        self.wait(lambda: self.resources() == list(names), f"the rows {names}")
+
+    def wait_for_resource(self, name):
+        self.wait(lambda: name in self.resources(), f"the row {name}")
+
+    def show(self, ui, resource):
+        """Opens the details of a held resource in the web UI."""
+        self.open(f"{ui.url}&prefix={resource}&resource={resource}")
+        self.wait(lambda: self.texts("#panel .holder"), f"the holder of {resource}")

@@ -1,18 +1,25 @@
-"""Plays a scene of two minutes on a real cluster, and takes the picture for the README."""
+#!/usr/bin/env python3
+"""Runs a two-minute workload on a real cluster, and writes the screenshot docs/page.png.
 
+Needs Debian's packages chromium, chromium-driver, pngquant, fonts-inter and fonts-jetbrains-mono.
+"""
+
+import argparse
 import os
 import signal
 import time
+from contextlib import closing
 
-from fixtures import GuardedCluster
-from testkit import Failure, run
+from browser import Browser
+from testkit import ROOT, Failure, run, run_script, temporary_folder
+from ui_cluster import SecureCluster
 
 BYTES_MAX = 200_000
 
 
 def write(browser, folder, path):
-    cluster = GuardedCluster(folder, token_floor=None)
-    page = cluster.serve_page()
+    cluster = SecureCluster(folder, token_floor=None)
+    ui = cluster.start_ui()
     clients, tokens = {}, {}
 
     def lock(resource, holder, *options, ttl="15s"):
@@ -66,7 +73,7 @@ def write(browser, folder, path):
         (90, lambda: stop("db-7", number=signal.SIGSTOP)),
         (93, force, "deploy/web", "the runner hangs"),
         (100, lock, "billing/invoices", "worker-a"), *((11 + 15 * number, cron, number) for number in range(8)),
-        (122, browser.open, f"{page.url}&resource=billing/invoices"),
+        (122, browser.open, f"{ui.url}&resource=billing/invoices"),
         (124, browser.wait_for_text, "#rows", "Late write refused"),
     ]
     browser.resize(1440, 900, scale=1.5)
@@ -78,3 +85,13 @@ def write(browser, folder, path):
     run("pngquant", "--force", "--nofs", "--speed=1", "--output", path, folder / "page.png")
     if path.stat().st_size > BYTES_MAX:
         raise Failure(f"the picture has {path.stat().st_size} bytes, but may have {BYTES_MAX}; lower its scale")
+
+
+def main():
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    with temporary_folder() as folder, closing(Browser(folder)) as browser:
+        write(browser, folder, ROOT / "docs" / "page.png")
+
+
+if __name__ == "__main__":
+    run_script(main)

@@ -1,16 +1,22 @@
-"""Attacks on the page. Each test shows that its attack was really made, and that it has failed."""
+"""Attacks on the web UI. Each test shows that its attack took place, and that it failed.
+
+In most tests the attacker knows the key and the token, so each defence must work alone.
+"""
 
 import http.client
 import http.server
 import json
+import re
 import select
 import socket
 import socketserver
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+
+import pytest
 
 from browser import ENTER, TIMEOUT
-from fixtures import OPERATOR, TENANT, ClusterTest
+from ui_cluster import OPERATOR, TENANT
 
 POLICY = ("default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; frame-ancestors 'none'; "
           "require-trusted-types-for 'script'")
@@ -18,16 +24,16 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 
 class Server(socketserver.ThreadingTCPServer):
-    """A server on a free port of 127.0.0.1 that ends with its test."""
+    """A server on a free port of 127.0.0.1 that is closed with `stack`."""
 
     daemon_threads = True
 
-    def __init__(self, test, handler):
+    def __init__(self, stack, handler):
         super().__init__(("127.0.0.1", 0), handler)
         self.port = self.server_address[1]
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
-        test.addCleanup(self.server_close)
-        test.addCleanup(self.shutdown)
+        stack.callback(self.server_close)
+        stack.callback(self.shutdown)
 
 
 class EmptySite(http.server.BaseHTTPRequestHandler):
@@ -43,45 +49,44 @@ class EmptySite(http.server.BaseHTTPRequestHandler):
         pass
 
 
-class Wiretap(Server):
+class RecordingProxy(Server):
     """A TCP relay that records what the browser sends and receives."""
 
-    def __init__(self, test, target):
+    def __init__(self, stack, target):
         self.target, self.sent, self.received = target, bytearray(), bytearray()
-        super().__init__(test, None)
+        super().__init__(stack, None)
 
     def finish_request(self, browser, _):
         # The first byte selects the target, because the browser opens connections in advance.
         select.select([browser], [], [])
-        with suppress(OSError), socket.create_connection(("127.0.0.1", self.target)) as page:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.target)) as ui:
             while True:
-                source = select.select([browser, page], [], [])[0][0]
+                source = select.select([browser, ui], [], [])[0][0]
                 if not (data := source.recv(65536)):
                     return
                 (self.sent if source is browser else self.received).extend(data)
-                (page if source is browser else browser).sendall(data)
+                (ui if source is browser else browser).sendall(data)
 
 
-class Attacks(ClusterTest):
-    """In most tests the attacker knows the key and the token, so that each defence must work alone."""
+class Victim:
+    """A lease that the attacker tries to release by force."""
 
-    def setUp(self):
-        super().setUp()
-        self.resource = self._testMethodName
+    def __init__(self, stack, cluster, ui, resource):
+        self.stack, self.cluster, self.ui, self.resource = stack, cluster, ui, resource
         self.token = self.cluster.acquire(self.resource, "victim")
-        self.order = {"resource": self.resource, "token": self.token, "reason": "an attack"}
+        self.release_request = {"resource": self.resource, "token": self.token, "reason": "an attack"}
 
     def assert_lease_survived(self):
-        self.assertTrue(self.cluster.is_held(self.resource, self.token))
+        assert self.cluster.is_held(self.resource, self.token)
 
-    def request(self, method="POST", path="/api/force-release", page=None, **changes):
-        """Sends the page's request for a forced release with some changes. Returns the response and its body."""
-        page = page or self.page
-        headers = {"Origin": page.origin, "Leasehold-Page": page.key or "1", "Content-Type": "application/json"}
+    def request(self, method="POST", path="/api/force-release", ui=None, **changes):
+        """Sends the web UI's request for a forced release with some changes. Returns the response and its body."""
+        ui = ui or self.ui
+        headers = {"Origin": ui.origin, "Leasehold-Page": ui.key or "1", "Content-Type": "application/json"}
         headers |= {name.replace("_", "-"): value for name, value in changes.items()}
-        connection = http.client.HTTPConnection("127.0.0.1", page.port, timeout=60)
-        self.addCleanup(connection.close)
-        body = json.dumps(self.order) if path.startswith("/api/force-release") else None
+        connection = http.client.HTTPConnection("127.0.0.1", ui.port, timeout=60)
+        self.stack.callback(connection.close)
+        body = json.dumps(self.release_request) if path.startswith("/api/force-release") else None
         connection.request(method, path, body, {name: value for name, value in headers.items() if value is not None})
         response = connection.getresponse()
         return response, response.read().decode()
@@ -89,180 +94,204 @@ class Attacks(ClusterTest):
     def assert_refused(self, *variants):
         """Each variant must be refused. The unchanged request must work, or else the refusals would prove nothing."""
         for variant in variants:
-            with self.subTest(**variant):
-                self.assertIn(self.request(**variant)[0].status, range(400, 500))
-                self.assert_lease_survived()
-        self.assertEqual(self.request()[0].status, 200)
-        self.assertFalse(self.cluster.is_held(self.resource, self.token))
+            assert self.request(**variant)[0].status in range(400, 500), variant
+            self.assert_lease_survived()
+        assert self.request()[0].status == 200
+        assert not self.cluster.is_held(self.resource, self.token)
 
-    def visit_attacker(self):
-        self.browser.open(f"http://attacker.test:{Server(self, EmptySite).port}/")
 
-    def test_markup_in_names_notes_and_reasons_stays_text(self):
-        holder, note = "<script>alert(2)</script>", '"><svg onload=alert(3)>'
-        reason = "<iframe src=javascript:alert(4)>"
-        self.cluster.run("force-release", MARKUP, "--token", self.cluster.acquire(MARKUP, holder), "--reason", reason)
-        self.cluster.acquire(MARKUP, holder, "--note", note)
-        self.show(MARKUP)
-        self.browser.tab_to("Force release…")
-        self.browser.press(ENTER)
-        self.wait_for_names(MARKUP)
-        for text in (MARKUP, holder, note, reason):
-            self.browser.wait_for_text("#panel", text)
-        self.assertIn(holder, self.browser.text("dialog"))
-        self.assertIsNone(self.browser.run("return document.querySelector('img, iframe, body script, [onload]')"))
-        self.assertEqual(self.browser.console(), [])
+@pytest.fixture
+def stack():
+    with ExitStack() as stack:
+        yield stack
 
-    def test_the_policy_refuses_inner_html(self):
-        script = """return new Promise(resolve => { window.alert = resolve; document.body.innerHTML = arguments[0] })
-            .then(() => 'the markup ran', error => error.message)"""
-        self.visit_attacker()
-        self.assertEqual(self.browser.run(script, MARKUP), "the markup ran")
-        self.browser.open(self.page.url)
-        self.assertIn("TrustedHTML", self.browser.run(script, MARKUP))
 
-    def test_a_form_on_another_site_forces_no_release(self):
-        wiretap = Wiretap(self, self.page.port)
-        self.visit_attacker()
-        # The browser joins name and value with "=", so the body is valid JSON.
-        name, value = json.dumps(self.order | {"reason": "a=b"}).split("=")
-        self.browser.run("""const [action, name, value] = arguments;
-            const form = document.createElement('form');
-            Object.assign(form, { action, method: 'POST', enctype: 'text/plain' });
-            form.append(Object.assign(document.createElement('input'), { name, value }));
-            document.body.append(form);
-            form.submit();""", f"http://127.0.0.1:{wiretap.port}/api/force-release", name, value)
-        self.browser.wait(lambda: wiretap.received, "an answer")
-        self.assertIn(self.token.encode(), wiretap.sent)
-        self.assertRegex(wiretap.received, rb"^HTTP/1.1 40[13]")
-        self.assert_lease_survived()
+@pytest.fixture
+def victim(stack, cluster, ui, request):
+    return Victim(stack, cluster, ui, request.node.name)
 
-    def test_a_script_on_another_site_reads_nothing_and_forces_no_release(self):
-        wiretap = Wiretap(self, self.page.port)
-        self.visit_attacker()
-        outcomes = self.browser.run("""const [api, key, body] = arguments;
+
+def visit_attacker(browser, stack):
+    browser.open(f"http://attacker.test:{Server(stack, EmptySite).port}/")
+
+
+def test_markup_in_names_notes_and_reasons_stays_text(browser, cluster, ui):
+    holder, note = "<script>alert(2)</script>", '"><svg onload=alert(3)>'
+    reason = "<iframe src=javascript:alert(4)>"
+    cluster.run("force-release", MARKUP, "--token", cluster.acquire(MARKUP, holder), "--reason", reason)
+    cluster.acquire(MARKUP, holder, "--note", note)
+    browser.show(ui, MARKUP)
+    browser.tab_to("Force release…")
+    browser.press(ENTER)
+    browser.wait_for_resources(MARKUP)
+    for text in (MARKUP, holder, note, reason):
+        browser.wait_for_text("#panel", text)
+    assert holder in browser.text("dialog")
+    assert browser.run("return document.querySelector('img, iframe, body script, [onload]')") is None
+    assert browser.console() == []
+
+
+def test_the_policy_refuses_inner_html(browser, stack, ui):
+    script = """return new Promise(resolve => { window.alert = resolve; document.body.innerHTML = arguments[0] })
+        .then(() => 'the markup ran', error => error.message)"""
+    visit_attacker(browser, stack)
+    assert browser.run(script, MARKUP) == "the markup ran"
+    browser.open(ui.url)
+    assert "TrustedHTML" in browser.run(script, MARKUP)
+
+
+def test_a_form_on_another_site_forces_no_release(browser, stack, ui, victim):
+    proxy = RecordingProxy(stack, ui.port)
+    visit_attacker(browser, stack)
+    # The browser joins name and value with "=", so the body is valid JSON.
+    name, value = json.dumps(victim.release_request | {"reason": "a=b"}).split("=")
+    browser.run("""const [action, name, value] = arguments;
+        const form = document.createElement('form');
+        Object.assign(form, { action, method: 'POST', enctype: 'text/plain' });
+        form.append(Object.assign(document.createElement('input'), { name, value }));
+        document.body.append(form);
+        form.submit();""", f"http://127.0.0.1:{proxy.port}/api/force-release", name, value)
+    browser.wait(lambda: proxy.received, "an answer")
+    assert victim.token.encode() in proxy.sent
+    assert re.search(rb"^HTTP/1.1 40[13]", proxy.received)
+    victim.assert_lease_survived()
+
+
+def test_a_script_on_another_site_reads_nothing_and_forces_no_release(browser, stack, ui, victim):
+    proxy = RecordingProxy(stack, ui.port)
+    visit_attacker(browser, stack)
+    outcomes = browser.run("""const [api, key, body] = arguments;
+        const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
+        return Promise.all([
+            fetch(`${api}/history`, { headers }),
+            fetch(`${api}/force-release`, { method: 'POST', headers, body }),
+            fetch(`${api}/force-release`, { method: 'POST', headers, body, mode: 'no-cors' }),
+        ].map(call => call.then(response => response.type, () => 'blocked')));""",
+                                f"http://127.0.0.1:{proxy.port}/api", ui.key, json.dumps(victim.release_request))
+    assert outcomes[:2] == ["blocked", "blocked"]
+    for request in (b"OPTIONS /api/history", b"OPTIONS /api/force-release", b"POST /api/force-release"):
+        assert request in proxy.sent
+    assert b"HTTP/1.1 2" not in proxy.received
+    victim.assert_lease_survived()
+
+
+def test_a_wrong_or_missing_origin_is_refused(ui, victim):
+    origins = ["http://attacker.test", "http://127.0.0.1:1", f"{ui.origin}.attacker.test", "null", None]
+    victim.assert_refused(*({"Origin": origin} for origin in origins))
+
+
+def test_a_request_without_the_header_of_the_web_ui_is_refused(cluster, victim):
+    victim.assert_refused({"Leasehold_Page": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
+    ui = cluster.start_shared_ui()
+    statuses = [victim.request("GET", "/api/health", ui, Leasehold_Page=value)[0].status for value in (None, "1")]
+    assert statuses == [403, 200], "a web UI without a key needs the header, too"
+
+
+def test_only_post_with_json_forces_a_release(victim):
+    query = f"/api/force-release?resource={victim.resource}&token={victim.token}&reason=attack"
+    victim.assert_refused({"method": "GET", "path": query}, {"method": "PUT"},
+                        {"Content_Type": "text/plain"}, {"Content_Type": None})
+
+
+def test_a_missing_or_wrong_key_opens_nothing(browser, ui, victim):
+    key = ui.key
+    wrong = key[:-1] + ("1" if key.endswith("0") else "0")
+    browser.new_tab()
+    for url in (ui.origin, f"{ui.origin}/#key={wrong}"):
+        browser.open(url)
+        browser.wait_for_text("#state", "This tab needs the key")
+        assert browser.resources() + browser.texts("#servers .card") == []
+    browser.command("/url", url=ui.url)
+    browser.wait_for_resource(victim.resource)
+    victim.assert_refused(*({"Leasehold_Page": guess} for guess in ("1", "", wrong, key[:-1], key + "0")))
+
+
+def test_dns_rebinding_reaches_nothing(browser, stack, cluster, ui, victim):
+    def statuses_after_rebinding(ui):
+        proxy = RecordingProxy(stack, Server(stack, EmptySite).port)
+        browser.open(f"http://attacker.test:{proxy.port}/")
+        # From now on the attacker's name leads to the web UI, so the browser sees one origin.
+        proxy.target = ui.port
+        return browser.run("""const [key, body] = arguments;
             const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
             return Promise.all([
-                fetch(`${api}/history`, { headers }),
-                fetch(`${api}/force-release`, { method: 'POST', headers, body }),
-                fetch(`${api}/force-release`, { method: 'POST', headers, body, mode: 'no-cors' }),
-            ].map(call => call.then(response => response.type, () => 'blocked')));""",
-                                    f"http://127.0.0.1:{wiretap.port}/api", self.page.key, json.dumps(self.order))
-        self.assertEqual(outcomes[:2], ["blocked", "blocked"])
-        for request in (b"OPTIONS /api/history", b"OPTIONS /api/force-release", b"POST /api/force-release"):
-            self.assertIn(request, wiretap.sent)
-        self.assertNotIn(b"HTTP/1.1 2", wiretap.received)
-        self.assert_lease_survived()
+                fetch('/page.js'), fetch('/api/history', { headers }),
+                fetch('/api/force-release', { method: 'POST', headers, body }),
+            ].map(call => call.then(response => response.status)));""", ui.key, json.dumps(victim.release_request))
 
-    def test_a_wrong_or_missing_origin_is_refused(self):
-        origins = ["http://attacker.test", "http://127.0.0.1:1", f"{self.page.origin}.attacker.test", "null", None]
-        self.assert_refused(*({"Origin": origin} for origin in origins))
+    assert statuses_after_rebinding(ui) == [403, 403, 403]
+    victim.assert_lease_survived()
+    # The control: the same attack works if the web UI accepts the attacker's name.
+    assert statuses_after_rebinding(cluster.start_ui("--host", "attacker.test")) == [200, 200, 200]
+    assert not cluster.is_held(victim.resource, victim.token)
 
-    def test_a_request_without_the_header_of_the_page_is_refused(self):
-        self.assert_refused({"Leasehold_Page": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
-        page = self.cluster.share_page()
-        statuses = [self.request("GET", "/api/health", page, Leasehold_Page=value)[0].status for value in (None, "1")]
-        self.assertEqual(statuses, [403, 200], "a page without a key needs the header, too")
 
-    def test_only_post_with_json_forces_a_release(self):
-        query = f"/api/force-release?resource={self.resource}&token={self.token}&reason=attack"
-        self.assert_refused({"method": "GET", "path": query}, {"method": "PUT"},
-                            {"Content_Type": "text/plain"}, {"Content_Type": None})
+def test_another_site_cannot_show_the_web_ui_in_a_frame(browser, stack, ui):
+    visit_attacker(browser, stack)
+    browser.run("""const frame = Object.assign(document.createElement('iframe'), { src: arguments[0] });
+        document.body.append(frame);
+        return new Promise(resolve => { frame.onload = () => resolve() });""", ui.url)
+    browser.wait(lambda: any("frame-ancestors" in line for line in browser.console()), "a refusal")
+    browser.command("/frame", id=0)
+    assert browser.texts("#timeline") == []
+    browser.command("/frame", id=None)
 
-    def test_a_missing_or_wrong_key_opens_nothing(self):
-        key = self.page.key
-        wrong = key[:-1] + ("1" if key.endswith("0") else "0")
-        self.use_new_tab()
-        for url in (self.page.origin, f"{self.page.origin}/#key={wrong}"):
-            self.browser.open(url)
-            self.browser.wait_for_text("#state", "This tab needs the key")
-            self.assertEqual(self.names() + self.browser.texts("#servers .card"), [])
-        self.browser.command("/url", url=self.page.url)
-        self.wait_for_name(self.resource)
-        self.assert_refused(*({"Leasehold_Page": guess} for guess in ("1", "", wrong, key[:-1], key + "0")))
 
-    def test_dns_rebinding_reaches_nothing(self):
-        def statuses_after_rebinding(page):
-            wiretap = Wiretap(self, Server(self, EmptySite).port)
-            self.browser.open(f"http://attacker.test:{wiretap.port}/")
-            # From now on the attacker's name leads to the page, so the browser sees one origin.
-            wiretap.target = page.port
-            return self.browser.run("""const [key, body] = arguments;
-                const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
-                return Promise.all([
-                    fetch('/page.js'), fetch('/api/history', { headers }),
-                    fetch('/api/force-release', { method: 'POST', headers, body }),
-                ].map(call => call.then(response => response.status)));""", page.key, json.dumps(self.order))
+def test_responses_have_the_policy_and_neither_cookies_nor_cors(victim):
+    reads = [("GET", path) for path in ("/", "/page.js", "/page.css", "/api/health", "/api/history", "/missing")]
+    for method, path in [*reads, ("OPTIONS", "/api/force-release"), ("POST", "/api/force-release")]:
+        headers = victim.request(method, path, Access_Control_Request_Method="POST")[0].headers
+        assert headers["Content-Security-Policy"] == POLICY, (method, path)
+        assert headers["X-Content-Type-Options"] == "nosniff"
+        assert not re.search("(?im)^(set-cookie|access-control)", str(headers))
 
-        self.assertEqual(statuses_after_rebinding(self.page), [403, 403, 403])
-        self.assert_lease_survived()
-        # The control: the same attack works if the page accepts the attacker's name.
-        self.assertEqual(statuses_after_rebinding(self.cluster.serve_page("--host", "attacker.test")), [200, 200, 200])
-        self.assertFalse(self.cluster.is_held(self.resource, self.token))
 
-    def test_another_site_cannot_show_the_page_in_a_frame(self):
-        self.visit_attacker()
-        self.browser.run("""const frame = Object.assign(document.createElement('iframe'), { src: arguments[0] });
-            document.body.append(frame);
-            return new Promise(resolve => { frame.onload = () => resolve() });""", self.page.url)
-        self.browser.wait(lambda: any("frame-ancestors" in line for line in self.browser.console()), "a refusal")
-        self.browser.command("/frame", id=0)
-        self.assertEqual(self.browser.texts("#timeline"), [])
-        self.browser.command("/frame", id=None)
+def test_a_shared_web_ui_refuses_credentials_of_its_own(cluster):
+    process = cluster.spawn("refused", "ui", "--listen", "0.0.0.0:0")
+    assert process.wait(TIMEOUT) == 2
+    assert "no credentials of its own" in process.output()
 
-    def test_answers_have_the_policy_and_neither_cookies_nor_cors(self):
-        reads = [("GET", path) for path in ("/", "/page.js", "/page.css", "/api/health", "/api/history", "/missing")]
-        for method, path in [*reads, ("OPTIONS", "/api/force-release"), ("POST", "/api/force-release")]:
-            with self.subTest(method=method, path=path):
-                headers = self.request(method, path, Access_Control_Request_Method="POST")[0].headers
-                self.assertEqual(headers["Content-Security-Policy"], POLICY)
-                self.assertEqual(headers["X-Content-Type-Options"], "nosniff")
-                self.assertNotRegex(str(headers), "(?im)^(set-cookie|access-control)")
 
-    def test_a_shared_page_refuses_credentials_of_its_own(self):
-        process = self.cluster.spawn("refused", "ui", "--listen", "0.0.0.0:0")
-        self.assertEqual(process.wait(TIMEOUT), 2)
-        self.assertIn("no credentials of its own", process.output())
+def test_a_shared_web_ui_has_only_the_permissions_of_its_viewer(browser, cluster, victim):
+    ui = cluster.start_shared_ui()
+    assert ui.key == ""
+    for authorization in (None, "Bearer guessed", f"Bearer {TENANT}"):
+        for method, path in [("GET", "/api/history?prefix="), ("POST", "/api/force-release")]:
+            response, body = victim.request(method, path, ui, Authorization=authorization)
+            assert json.loads(body).get("reason") in ["NOT_AUTHENTICATED", "NOT_ALLOWED"]
+            assert response.status in [401, 403]
+    victim.assert_lease_survived()
 
-    def test_a_shared_page_has_only_the_rights_of_its_viewer(self):
-        page = self.cluster.share_page()
-        self.assertEqual(page.key, "")
-        for authorization in (None, "Bearer guessed", f"Bearer {TENANT}"):
-            for method, path in [("GET", "/api/history?prefix="), ("POST", "/api/force-release")]:
-                response, body = self.request(method, path, page, Authorization=authorization)
-                self.assertIn(json.loads(body).get("reason"), ["NOT_AUTHENTICATED", "NOT_ALLOWED"])
-                self.assertIn(response.status, [401, 403])
-        self.assert_lease_survived()
+    browser.open(ui.origin)
+    browser.wait_for_text("#state h2", "Sign in")
+    browser.tab_to("Sign in")
+    browser.press(ENTER, OPERATOR, ENTER)
+    browser.wait_for_resource(victim.resource)
+    browser.wait_for_text("#viewer", "bearer:oncall")
+    assert browser.run("return [document.cookie, localStorage.length]") == ["", 0]
+    assert OPERATOR not in browser.run("return location.href")
+    for path in ("/api/history?prefix=", "/api/health"):
+        assert not re.search(f"{victim.resource}|oncall", victim.request("GET", path, ui)[1]), "another viewer"
+    browser.tab_to("Sign out")
+    browser.press(ENTER)
+    browser.wait_for_resources()
 
-        self.browser.open(page.origin)
-        self.browser.wait_for_text("#state h2", "Sign in")
-        self.browser.tab_to("Sign in")
-        self.browser.press(ENTER, OPERATOR, ENTER)
-        self.wait_for_name(self.resource)
-        self.browser.wait_for_text("#viewer", "bearer:oncall")
-        self.assertEqual(self.browser.run("return [document.cookie, localStorage.length]"), ["", 0])
-        self.assertNotIn(OPERATOR, self.browser.run("return location.href"))
-        for path in ("/api/history?prefix=", "/api/health"):
-            self.assertNotRegex(self.request("GET", path, page)[1], f"{self.resource}|oncall", "another viewer")
-        self.browser.tab_to("Sign out")
-        self.browser.press(ENTER)
-        self.wait_for_names()
 
-    def test_the_bearer_token_does_not_leave_an_insecure_origin(self):
-        wiretap = Wiretap(self, self.cluster.share_page("--host", "page.test").port)
+def test_the_bearer_token_does_not_leave_an_insecure_origin(browser, stack, cluster, victim):
+    proxy = RecordingProxy(stack, cluster.start_shared_ui("--host", "page.test").port)
 
-        def open_with_token(host):
-            self.browser.open(f"http://{host}:{wiretap.port}/")
-            self.browser.run("sessionStorage.setItem('bearer', arguments[0])", OPERATOR)
-            self.browser.command("/refresh")
+    def open_with_token(host):
+        browser.open(f"http://{host}:{proxy.port}/")
+        browser.run("sessionStorage.setItem('bearer', arguments[0])", OPERATOR)
+        browser.command("/refresh")
 
-        open_with_token("page.test")
-        self.browser.wait_for_text("#state", "only over TLS or loopback")
-        self.assertEqual(self.browser.run("return [isSecureContext, sessionStorage.bearer]"), [False, OPERATOR])
-        self.assertNotIn("Sign in", self.browser.texts("button"))
-        self.assertIn(b"GET /api/history", wiretap.sent)
-        self.assertNotIn(OPERATOR.encode(), wiretap.sent)
+    open_with_token("page.test")
+    browser.wait_for_text("#state", "only over TLS or loopback")
+    assert browser.run("return [isSecureContext, sessionStorage.bearer]") == [False, OPERATOR]
+    assert "Sign in" not in browser.texts("button")
+    assert b"GET /api/history" in proxy.sent
+    assert OPERATOR.encode() not in proxy.sent
 
-        open_with_token("localhost")
-        self.wait_for_name(self.resource)
-        self.assertIn(OPERATOR.encode(), wiretap.sent)
+    open_with_token("localhost")
+    browser.wait_for_resource(victim.resource)
+    assert OPERATOR.encode() in proxy.sent

@@ -1,4 +1,4 @@
-"""What the tests of the page share: a cluster with an access file, `leasehold ui`, and the base class of the tests."""
+"""A cluster with TLS and an access file, and `leasehold ui` in front of it."""
 
 import base64
 import hashlib
@@ -6,12 +6,11 @@ import json
 import os
 import re
 import ssl
-import unittest
 from contextlib import closing
 from http.client import HTTPSConnection
 from urllib.parse import urlsplit
 
-from testkit import LEASEHOLD, TIMEOUT, Client, Cluster, Daemon, Process, run, temporary_folder, wait_for
+from testkit import LEASEHOLD, TIMEOUT, Client, Cluster, Daemon, Process, run, wait_for
 
 # A JavaScript number would round the tokens above this one.
 TOKEN_FLOOR = 2**60
@@ -39,7 +38,7 @@ sha256 = "{hashlib.sha256(TENANT.encode()).hexdigest()}"
 """
 
 
-class GuardedCluster(Cluster):
+class SecureCluster(Cluster):
     """Three nodes and a store with TLS and an access file. Commands run as `bearer:oncall`."""
 
     def __init__(self, folder, token_floor=TOKEN_FLOOR):
@@ -87,69 +86,22 @@ class GuardedCluster(Cluster):
     def is_held(self, resource, token):
         return token in self.attempt("get", resource).stdout
 
-    def serve_page(self, *options):
-        return Page(Process(self.folder, "ui", [LEASEHOLD, "ui", *options], env=self.environment()))
+    def start_ui(self, *options):
+        return UiServer(Process(self.folder, "ui", [LEASEHOLD, "ui", *options], env=self.environment()))
 
-    def share_page(self, *options):
-        """A page for other machines. It has no bearer token of its own."""
+    def start_shared_ui(self, *options):
+        """A web UI for other machines. It has no bearer token of its own."""
         command = ["env", "--unset=LEASEHOLD_BEARER_FILE", LEASEHOLD, "ui", "--listen", "0.0.0.0:0", *options]
-        return Page(Process(self.folder, "ui", command, env=self.environment()))
+        return UiServer(Process(self.folder, "ui", command, env=self.environment()))
 
 
-class Page:
-    """A process that serves the page, and the address that it has printed."""
+class UiServer:
+    """A process that serves the web UI, and the address that it has printed."""
 
     def __init__(self, process):
         self.process = process
         address = re.compile(r"(http://\S+/(#key=\w+)?)\s")
-        self.url = wait_for(lambda: address.search(process.output()), "the address of the page", process)[1]
+        self.url = wait_for(lambda: address.search(process.output()), "the address of the web UI", process)[1]
         parts = urlsplit(self.url)
         self.port, self.key = parts.port, parts.fragment.removeprefix("key=")
         self.origin = f"http://127.0.0.1:{self.port}"
-
-
-class PageTest(unittest.TestCase):
-    """Each class has its own folder and processes. All share one browser, because its start is slow."""
-
-    browser = None
-
-    @classmethod
-    def setUpClass(cls):
-        context = temporary_folder()
-        cls.folder = context.__enter__()
-        cls.addClassCleanup(context.__exit__, None, None, None)
-
-    def setUp(self):
-        self.browser.console()
-
-    def tearDown(self):
-        self.browser.command("/url", url="about:blank")
-        self.assertEqual([line for line in self.browser.console() if "Uncaught" in line], [])
-
-    def names(self):
-        """The resources in the timeline."""
-        return self.browser.run("return [...document.querySelectorAll('#rows code')].map(node => node.textContent)")
-
-    def wait_for_names(self, *names):
-        self.browser.wait(lambda: self.names() == list(names), f"the rows {names}")
-
-    def wait_for_name(self, name):
-        self.browser.wait(lambda: name in self.names(), f"the row {name}")
-
-    def use_new_tab(self):
-        self.addCleanup(self.browser.close_tab, self.browser.new_tab())
-
-
-class ClusterTest(PageTest):
-    """The tests of a class share a cluster and a page with the operator's rights."""
-
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        cls.cluster = GuardedCluster(cls.folder)
-        cls.page = cls.cluster.serve_page()
-
-    def show(self, resource):
-        """Opens the page with the details of a held resource."""
-        self.browser.open(f"{self.page.url}&prefix={resource}&resource={resource}")
-        self.browser.wait(lambda: self.browser.texts("#panel .holder"), f"the holder of {resource}")

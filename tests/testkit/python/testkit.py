@@ -16,6 +16,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -41,10 +42,23 @@ def expect(condition, what):
         raise Failure(what)
 
 
-def block(document, words, language=r"\w+"):
-    """The one code block of a document in docs/ that contains these words."""
-    [found] = [it for it in re.findall(f"```{language}\n(.*?)```", (ROOT / "docs" / document).read_text(), re.S) if words in it]
-    return found
+def read_document(document):
+    """Yields (language, code) for each code block and (key, value) for each `<!-- key: value -->`. The path is relative to docs/."""
+    pattern = r"<!-- (\w+): ([^\n]*?) -->|^ *```(\w*)[^\n]*\n(.*?)^ *```"
+    for key, value, language, code in re.findall(pattern, (ROOT / "docs" / document).read_text(), re.S | re.M):
+        yield (key, value) if key else (language, textwrap.dedent(code))
+
+
+def blocks(document, language=None):
+    """The code blocks of a document, optionally only those in one language."""
+    return [text for kind, text in read_document(document) if text.endswith("\n") and language in (None, kind)]
+
+
+def block(document, words, language=None):
+    """The only code block of a document that contains these words."""
+    found = [code for code in blocks(document, language) if words in code]
+    expect(len(found) == 1, f"{document} has {len(found)} code blocks with {words!r}, expected one")
+    return found[0]
 
 
 def run_script(main):
@@ -59,16 +73,19 @@ def run_script(main):
 
 def _own_ports():
     """The process that listens on the first port of a block owns the whole block, as in the kit for Rust."""
-    blocks = []
+    listeners = []
     for first in PORTS[::BLOCK]:
         with suppress(OSError):
-            blocks.append(socket.create_server(("127.0.0.1", first)))
+            listeners.append(socket.create_server(("127.0.0.1", first)))
             yield from range(first + 1, first + BLOCK)
 
 
-def free_port(unused=_own_ports()):
+_unused_ports = _own_ports()
+
+
+def free_port():
     """A port of 127.0.0.1 that no other test takes, even while its daemon is down."""
-    for port in unused:
+    for port in _unused_ports:
         with socket.socket() as probe:
             if probe.connect_ex(("127.0.0.1", port)):
                 return port
@@ -148,6 +165,11 @@ class Process(subprocess.Popen):
             self.wait()
 
 
+def recent_logs(first=0):
+    """The last log lines of each running process."""
+    return "\n".join(f"{process.name}:{process.last_lines(5)}" for process in _processes[first:] if process.poll() is None and process.output())
+
+
 @contextmanager
 def temporary_folder(parent=None):
     """At the end of the block, its processes are stopped and the folder is deleted. After a failure, their logs are printed."""
@@ -158,9 +180,7 @@ def temporary_folder(parent=None):
         try:
             yield Path(folder)
         except Exception:
-            for process in _processes[earlier:]:
-                if process.poll() is None and process.output():
-                    print(f"{process.name}:{process.last_lines(5)}", file=sys.stderr)
+            print(recent_logs(earlier), file=sys.stderr)
             raise
         finally:
             while len(_processes) > earlier:

@@ -6,6 +6,7 @@ import sys
 from functools import partial
 
 from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Unavailable, _native
+
 from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
 
 

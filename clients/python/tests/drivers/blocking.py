@@ -11,6 +11,7 @@ import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
 from leasehold_client import Client, Lease, LeaseSet, Shard, Store, Unavailable, _native
+
 from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
 
 

@@ -1,0 +1,27 @@
+"""Fixtures for both recipes. Each test module defines its `recipe`."""
+
+import functools
+
+import pytest
+
+from schedules import Host, Schedule
+from testkit import Cluster
+
+
+@pytest.fixture(scope="module")
+def cluster(module_folder):
+    return Cluster(module_folder)
+
+
+@pytest.fixture(scope="module")
+def hosts(module_folder):
+    return [Host(module_folder, minutes) for minutes in (-4, 4, 0, -2, 2)]
+
+
+@pytest.fixture(autouse=True)
+def new_schedule(hosts, recipe):
+    yield functools.partial(Schedule, hosts, recipe)
+    # A violation can leave calls paused, and the next test needs their hosts.
+    for host in hosts:
+        if host.call:
+            host.call.resume()
