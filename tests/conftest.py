@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from testkit import LEASEHOLD, ROOT, recent_logs, temporary_folder
+from testkit import LEASEHOLD, ROOT, recent_logs, temporary_directory
 
 
 def pytest_addoption(parser):
@@ -41,14 +41,14 @@ def long(pytestconfig):
 
 
 @pytest.fixture
-def folder():
+def directory():
     """A temporary directory. The test's processes are stopped before it is deleted."""
-    with temporary_folder() as folder:
-        yield folder
+    with temporary_directory() as directory:
+        yield directory
 
 
 @pytest.fixture(scope="module")
-def module_folder():
+def module_directory():
     """A temporary directory for module-scoped fixtures. Their changes to `os.environ` are undone with it."""
-    with temporary_folder() as folder, mock.patch.dict(os.environ):
-        yield folder
+    with temporary_directory() as directory, mock.patch.dict(os.environ):
+        yield directory

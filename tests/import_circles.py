@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fails if files of one Rust crate import each other in a circle.
+"""Fails if files of one Rust crate import each other in a cycle.
 
 It reads the `use` declarations of the product, without those of tests. A module may use the names of the modules around it,
 also those that they re-export.
@@ -11,7 +11,7 @@ import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-# Without indentation, because a module of tests has its own imports.
+# Only unindented declarations, because a test module has its own imports.
 USE = re.compile(r"^(?<!#\[cfg\(test\)\]\n)(?:pub\S* )?use ([^;]+);", re.MULTILINE)
 
 
@@ -38,7 +38,7 @@ def imports(source):
     uses = {module: [path for tree in USE.findall(file.read_text()) for path in paths(tree)] for module, file in files.items()}
 
     def origin(module, path):
-        """The module from which a path takes its name."""
+        """The module that defines the item at this path."""
         for name in path:
             if name in ("crate", "super", "self"):
                 module = {"crate": (), "super": module[:-1], "self": module}[name]

@@ -3,10 +3,10 @@
 
     tests/run.py                       what .ci/run runs
     tests/run.py simulation model      only these suites
-    tests/run.py --build               only makes the release build that they share
-    tests/run.py --long                with new seeds and longer runs, for a machine that is left alone
+    tests/run.py --build               only builds the release binaries that they share
+    tests/run.py --long                with new seeds and longer runs, for an unattended machine
 
-Each suite is a command that fails by itself. Most also write figures, and this script fails if these are
+Each suite is a command with an exit status. Most also write counters, and this script fails if these are
 too small, because a run in which nothing happened is always clean. The logs are in target/suites.
 """
 
@@ -41,20 +41,20 @@ os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ
 
 @dataclasses.dataclass
 class Suite:
-    """A shell command for each profile, the minimum of some of its figures, and the commands that build its programs.
+    """A shell command for each profile, minimums for some of its counters, and the commands that build its programs.
 
-    With figures, `--json FILE` is added at the end of the command, or in the place of JSON.
+    With minimums, `--json FILE` is added at the end of the command, or instead of JSON.
     """
 
     name: str
     ci: str | None
     long: str | None
-    least: dict = dataclasses.field(default_factory=dict)
+    minimums: dict = dataclasses.field(default_factory=dict)
     needs: str | tuple = "true"
 
 
-def computing_suites(seed):
-    """The suites whose results do not depend on time. They get the processor time that the others leave."""
+def cpu_bound_suites(seed):
+    """The suites whose results do not depend on time. They get the CPU time that the others leave idle."""
     sim, model = "target/release/leasehold-sim", "target/release/leasehold-model"
 
     def seeds(count):
@@ -97,7 +97,7 @@ def computing_suites(seed):
 
 
 def measuring_suites():
-    """The suites that judge latencies and wake-ups. No other suite with real processes runs beside them."""
+    """The suites that check latencies and wake-ups. No other suite with real processes runs beside them."""
     attack = "target/release/leasehold-attack"
     return [
         Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long",
@@ -111,7 +111,7 @@ def measuring_suites():
 
 
 def timed_suites(seed):
-    """The suites that judge timeouts. They run one at a time."""
+    """The suites that check timeouts. They run one at a time."""
     chaos = "target/release/leasehold-chaos"
 
     def conformance(name, driver, needs):
@@ -180,12 +180,12 @@ def build(suites):
 
 
 def run(suite, command, prefix):
-    """Runs one suite. Returns what is wrong with it."""
-    log, figures = LOGS / f"{suite.name}.log", LOGS / f"{suite.name}.json"
-    figures.unlink(missing_ok=True)
+    """Runs one suite. Returns its failure messages."""
+    log, counters = LOGS / f"{suite.name}.log", LOGS / f"{suite.name}.json"
+    counters.unlink(missing_ok=True)
     print(f"{suite.name}: {command}", flush=True)
-    if suite.least:
-        option = f" --json {shlex.quote(str(figures))}"
+    if suite.minimums:
+        option = f" --json {shlex.quote(str(counters))}"
         command = command.replace(" JSON", option) if " JSON" in command else command + option
     started = time.monotonic()
     with log.open("wb") as output:
@@ -193,19 +193,19 @@ def run(suite, command, prefix):
                                  stdout=output, stderr=output)
         _, status, usage = os.wait4(child.pid, 0)
         child.returncode = os.waitstatus_to_exitcode(status)
-    found = json.loads(figures.read_text()) if figures.exists() else {}
-    wrong = [f"{suite.name}: {what} is {found.get(what, 0)}, but must be at least {least}"
-             for what, least in suite.least.items() if found.get(what, 0) < least]
+    found = json.loads(counters.read_text()) if counters.exists() else {}
+    failures = [f"{suite.name}: {what} is {found.get(what, 0)}, but must be at least {least}"
+             for what, least in suite.minimums.items() if found.get(what, 0) < least]
     if child.returncode != 0:
         tail = log.read_text(errors="replace").splitlines()[-LINES_AFTER_FAILURE:]
-        wrong = ["\n    ".join([f"{suite.name} has failed with status {child.returncode}; {log} ends with:", *tail])]
-    summary = "".join(f", {what} {found.get(what, 0):,}" for what in suite.least)
-    print(f"{suite.name}: {'FAILED' if wrong else 'passed'} in {time.monotonic() - started:.0f} s, "
+        failures = ["\n    ".join([f"{suite.name} has failed with status {child.returncode}; {log} ends with:", *tail])]
+    summary = "".join(f", {what} {found.get(what, 0):,}" for what in suite.minimums)
+    print(f"{suite.name}: {'FAILED' if failures else 'passed'} in {time.monotonic() - started:.0f} s, "
           f"{usage.ru_utime + usage.ru_stime:.0f} CPU-s{summary}", flush=True)
-    # Also now, because a time limit can end the run before its summary.
-    for text in wrong:
+    # Print failures immediately, because a time limit can end the run before its summary.
+    for text in failures:
         print(text, flush=True)
-    return wrong
+    return failures
 
 
 def main():
@@ -216,9 +216,9 @@ def main():
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6, 10**9),
                         help="the first seed of the long profile; by default a random one")
     options = parser.parse_args()
-    computing, measuring = computing_suites(options.seed), measuring_suites()
+    cpu_bound, measuring = cpu_bound_suites(options.seed), measuring_suites()
     timed, waiting = timed_suites(options.seed), waiting_suites(options.seed)
-    suites = computing + measuring + timed + waiting
+    suites = cpu_bound + measuring + timed + waiting
     names = [suite.name for suite in suites]
     readme = (ROOT / "tests" / "README.md").read_text()
     for name in names:
@@ -245,16 +245,16 @@ def main():
     second.submit(concurrent.futures.wait, list(runs))
     runs += [first.submit(run, *one, []) for one in chosen(timed)]
     runs += [second.submit(run, *one, []) for one in chosen(waiting)]
-    runs += [idle.submit(run, *one, ["chrt", "--idle", "0"]) for one in chosen(computing)]
+    runs += [idle.submit(run, *one, ["chrt", "--idle", "0"]) for one in chosen(cpu_bound)]
     try:
-        all_wrong = [wrong for one in runs for wrong in one.result()]
+        all_failures = [failure for one in runs for failure in one.result()]
     finally:
         # After Ctrl-C, no further suite starts.
         for one in runs:
             one.cancel()
-    for wrong in all_wrong:
-        print(f"\n{wrong}")
-    sys.exit(1 if all_wrong else 0)
+    for failure in all_failures:
+        print(f"\n{failure}")
+    sys.exit(1 if all_failures else 0)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Packs the built CLI into the wheel leasehold_cli, which installs it beside `python`. It compiles nothing.
 
-    deploy/packages/wheel.py STAGE VERSION PLATFORM FOLDER
+    deploy/packages/wheel.py STAGE VERSION PLATFORM DIRECTORY
 
 STAGE has the file `leasehold`, and its licences in `doc`. PLATFORM is one platform tag, or several joined by dots.
 """
@@ -15,7 +15,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 if len(sys.argv) != 5:
     sys.exit(__doc__)
-stage, version, platforms, folder = sys.argv[1:]
+stage, version, platforms, directory = sys.argv[1:]
 # Cargo's 1.0.0-rc.1 is 1.0.0rc.1 in Python.
 version = version.replace("-", "")
 name = f"leasehold_cli-{version}"
@@ -45,7 +45,7 @@ files[f"{info}/WHEEL"] = lines("Wheel-Version: 1.0", "Generator: leasehold", "Ro
 records = (f"{path},sha256={digest(content)},{len(content)}" for path, content in files.items())
 files[f"{info}/RECORD"] = lines(*records, f"{info}/RECORD,,")
 
-with ZipFile(Path(folder, f"{name}-py3-none-{platforms}.whl"), "w") as wheel:
+with ZipFile(Path(directory, f"{name}-py3-none-{platforms}.whl"), "w") as wheel:
     for path, content in files.items():
         entry = ZipInfo(path)
         entry.external_attr = (stat.S_IFREG | (0o755 if path == executable else 0o644)) << 16

@@ -4,7 +4,7 @@
 usage: tests/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 The libraries take turns, so that a change of the machine's load hits all of them. Each has a program in `pairs`. It
-reads a count from each line of its input, does so many pairs, and prints their nanoseconds in one line.
+reads a count from each line of its input, runs that many pairs, and prints their nanoseconds in one line.
 
 Prints the medians as a Markdown table. Fails if Python or Go need more than 1.5 times as long as Rust.
 
@@ -18,8 +18,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from clusters import Redis, ZooKeeper, durable_folder, leasehold_command, say
-from testkit import ROOT, Cluster, Failure, run, run_script, temporary_folder
+from clusters import Redis, ZooKeeper, durable_directory, leasehold_command, log_progress
+from testkit import ROOT, Cluster, Failure, run, run_script, temporary_directory
 
 HERE = Path(__file__).resolve().parent
 PYTHON = ROOT / "target" / "python-client" / "bin" / "python"
@@ -31,7 +31,7 @@ def build():
     for needed in ("go", "redis-server", "/usr/share/java/zookeeper.jar"):
         if not (shutil.which(needed) or Path(needed).is_file()):
             raise Failure(f"{needed} is missing: install Go 1.24 or later, and Debian's redis-server and zookeeper")
-    say("building")
+    log_progress("building")
     run("cargo", "build", "--release", "--locked", "-p", "leasehold-pairs", cwd=HERE)
     run("go", "build", "-o", GO, HERE / "pairs" / "pairs.go", cwd=ROOT / "clients" / "go")
     run(ROOT / "clients" / "python" / "test", "build")
@@ -39,7 +39,7 @@ def build():
 
 
 def measure(commands, environment, rounds, pairs):
-    """Returns the milliseconds of all pairs of each command. The programs end when their input is closed."""
+    """Returns the milliseconds of all pairs of each command. The programs exit when their input is closed."""
     options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "env": environment}
     programs = [subprocess.Popen(command, **options) for command in commands]
 
@@ -50,12 +50,12 @@ def measure(commands, environment, rounds, pairs):
             raise Failure(f"{program.args} printed {len(times)} times, expected {count}")
         return times
 
-    say("warming up")
+    log_progress("warming up")
     times = {program: [] for program in programs}
     for program in programs:
-        # Java needs thousands of requests until it has compiled ZooKeeper.
+        # ZooKeeper needs thousands of requests as a JIT warm-up.
         turn(program, 3000 if "kazoo" in program.args else 200)
-    say("measuring")
+    log_progress("measuring")
     for number in range(rounds):
         first = number % len(programs)
         for program in programs[first:] + programs[:first]:
@@ -69,7 +69,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=35, help="turns of each library (default: 35)")
     parser.add_argument("--pairs", type=int, default=100, help="pairs in each turn (default: 100)")
-    parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()), help="a folder on a real disk")
+    parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()), help="a directory on a real disk")
     parser.add_argument("--leasehold", type=Path, help="the command (default: a release build)")
     parser.add_argument("--brief", action="store_true", help="only check that the script works, with short runs")
     if parser.parse_args().brief:
@@ -77,10 +77,10 @@ def main():
     arguments = parser.parse_args()
     if min(arguments.rounds, arguments.pairs) < 1:
         parser.error(f"got {arguments.rounds} rounds of {arguments.pairs} pairs, expected at least 1 of each")
-    data_dir, binary = durable_folder(arguments.data_dir), leasehold_command(arguments.leasehold)
+    data_dir, binary = durable_directory(arguments.data_dir), leasehold_command(arguments.leasehold)
     build()
-    with temporary_folder(data_dir) as folder:
-        cluster, redis, zookeeper = Cluster(folder, binary), Redis(folder), ZooKeeper(folder)
+    with temporary_directory(data_dir) as directory:
+        cluster, redis, zookeeper = Cluster(directory, binary), Redis(directory), ZooKeeper(directory)
         synced, unsynced, _ = redis.endpoints
         run("redis-cli", "-e", "-u", f"redis://{unsynced}", "config", "set", "appendonly", "no")
         python, ours = [PYTHON, HERE / "pairs" / "pairs.py"], "Leasehold, 3 nodes"

@@ -1,10 +1,10 @@
-"""Clusters of three nodes on loopback, each durable, each as shipped.
+"""Clusters of three nodes on loopback, with durable commits and default settings.
 
 The systems with a leader have these methods, in which a node is an index into `processes`:
 
     find_leader()        waits for a leader, and returns it
     acquire(node, name)  asks for a lock on a new connection, and returns whether it was granted
-    restart(node)        starts a node that has ended
+    restart(node)        starts a node that has exited
     locks()              counts the locks that are held
 """
 
@@ -36,31 +36,31 @@ TICKS = os.sysconf("SC_CLK_TCK")
 resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
 
 
-def say(text):
+def log_progress(text):
     print(text, file=sys.stderr, flush=True)
 
 
-def file_system(folder):
-    return output_of("findmnt", "--noheadings", "--output", "FSTYPE", "--target", folder).split()[-1]
+def file_system(directory):
+    return output_of("findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory).split()[-1]
 
 
-def durable_folder(folder):
-    """A folder that --data-dir names, if syncing means something there."""
-    folder = folder.resolve()
-    if not folder.is_dir():
-        raise Failure(f"--data-dir {folder}: there is no such folder")
-    if file_system(folder) in ("tmpfs", "ramfs"):
-        raise Failure(f"{folder} is in memory, where syncing costs nothing: pass --data-dir")
-    return folder
+def durable_directory(directory):
+    """The directory of --data-dir, which must be on a file system with a real fsync."""
+    directory = directory.resolve()
+    if not directory.is_dir():
+        raise Failure(f"--data-dir {directory}: there is no such directory")
+    if file_system(directory) in ("tmpfs", "ramfs"):
+        raise Failure(f"{directory} is in memory, where syncing costs nothing: pass --data-dir")
+    return directory
 
 
-def describe_machine(folder):
+def describe_machine(directory):
     cpu = re.search(r"^model name\s*: (.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return f"Measured on {datetime.date.today()} with {os.cpu_count()} cores ({cpu[1] if cpu else platform.machine()}) and {file_system(folder)}."
+    return f"Measured on {datetime.date.today()} with {os.cpu_count()} cores ({cpu[1] if cpu else platform.machine()}) and {file_system(directory)}."
 
 
 def cpu_of(processes):
-    """Seconds of CPU that they and their children have used."""
+    """CPU seconds that these processes and their children have used."""
     stats, children = {}, {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -96,11 +96,11 @@ def wait_for_locks(cluster, count, load):
     wait_for(is_done, f"{count:,} locks", load, *cluster.processes, timeout=900, pause=1)
     expect(counts[-1] >= 0.95 * count, f"the load has got only {counts[-1]:,} of {count:,} locks; check the limits of {cluster.name}")
     if counts[-1] < count:
-        say(f"the load has got only {counts[-1]:,} of {count:,} locks")
+        log_progress(f"the load has got only {counts[-1]:,} of {count:,} locks")
 
 
 def post(address, path, body, timeout=1):
-    """Sends JSON over HTTP/1.1. Returns the answer, also if it is an error."""
+    """Sends JSON over HTTP/1.1. Returns the response, even if it is an error."""
     with closing(HTTPConnection(address, timeout=timeout)) as connection:
         connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
         return json.load(connection.getresponse())
@@ -111,8 +111,8 @@ def output_of(*command):
     return done.stdout.strip() or done.stderr.strip()
 
 
-def talk(port, sent):
-    """Sends some bytes, and reads until the other side has no more."""
+def exchange_bytes(port, sent):
+    """Sends some bytes, and reads until the end of the stream."""
     with socket.create_connection(("127.0.0.1", port), 1) as connection:
         connection.settimeout(2)
         connection.sendall(sent)
@@ -131,18 +131,18 @@ def free_ports(count):
 class System:
     """The nodes of another system. `endpoints` are where the load goes."""
 
-    def __init__(self, folder):
-        self.folder = folder / self.name
-        self.folder.mkdir()
+    def __init__(self, directory):
+        self.directory = directory / self.name
+        self.directory.mkdir()
         self.processes, self.endpoints = [], []
         self.start()
 
     def restart(self, node):
         ended = self.processes[node]
-        self.processes[node] = Process(self.folder, ended.name, ended.args)
+        self.processes[node] = Process(self.directory, ended.name, ended.args)
 
     def wait_for(self, condition, description):
-        """A node that is starting gives no answer, or half of one."""
+        """Polls, and ignores the missing or truncated responses of a starting node."""
         def answer():
             with suppress(OSError, ValueError, KeyError, AttributeError):
                 return condition()
@@ -150,7 +150,7 @@ class System:
 
 
 def leasehold_command(given):
-    """Where the command is: the one given, or one that is built now."""
+    """The path of the given binary, or else of a fresh build."""
     if given is None:
         if not shutil.which("cargo"):
             raise Failure("cargo is missing: install Rust from https://rustup.rs")
@@ -166,8 +166,8 @@ def leasehold_command(given):
 class Leasehold(testkit.Cluster):
     name = "leasehold"
 
-    def __init__(self, folder, binary, built=False, with_store=False):
-        super().__init__(folder, binary, with_store=with_store)
+    def __init__(self, directory, binary, built=False, with_store=False):
+        super().__init__(directory, binary, with_store=with_store)
         self.built = built
 
     def find_leader(self):
@@ -201,7 +201,7 @@ class Leasehold(testkit.Cluster):
 
 
 def etcd_version(command):
-    """A tuple of numbers. It is empty if the command is no etcd."""
+    """A tuple of numbers. It is empty if the command is not etcd."""
     found = re.search(r"etcd Version: (\d+)\.(\d+)\.(\d+)", output_of(command, "--version"))
     return tuple(map(int, found.groups())) if found else ()
 
@@ -209,9 +209,9 @@ def etcd_version(command):
 class Etcd(System):
     name = "etcd"
 
-    def __init__(self, folder, binary):
+    def __init__(self, directory, binary):
         self.binary = binary
-        super().__init__(folder)
+        super().__init__(directory)
 
     def start(self):
         ports = free_ports(2 * NODES)
@@ -219,12 +219,12 @@ class Etcd(System):
         members = ",".join(f"n{at}=http://127.0.0.1:{peer}" for at, peer in enumerate(peers))
         for at in range(NODES):
             client, peer = (f"http://127.0.0.1:{port}" for port in (clients[at], peers[at]))
-            self.processes.append(Process(self.folder, f"etcd-{at}", [
-                self.binary, "--name", f"n{at}", "--data-dir", self.folder / f"n{at}", "--log-level", "error",
+            self.processes.append(Process(self.directory, f"etcd-{at}", [
+                self.binary, "--name", f"n{at}", "--data-dir", self.directory / f"n{at}", "--log-level", "error",
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                 "--initial-cluster", members, "--initial-cluster-state", "new",
-                # The most that its documentation recommends: nothing is compacted meanwhile.
+                # The largest quota that etcd recommends, because the benchmark never compacts.
                 "--quota-backend-bytes", "8589934592",
             ]))
         self.addresses = [f"127.0.0.1:{port}" for port in clients]
@@ -260,17 +260,17 @@ class ZooKeeper(System):
         clients, peers, elections = ports[:NODES], ports[NODES:2 * NODES], ports[2 * NODES:]
         members = "".join(f"server.{at}=127.0.0.1:{peers[at]}:{elections[at]}\n" for at in range(NODES))
         for at in range(NODES):
-            data, log = self.folder / f"data-{at}", self.folder / f"log-{at}"
+            data, log = self.directory / f"data-{at}", self.directory / f"log-{at}"
             data.mkdir()
             log.mkdir()
             (data / "myid").write_text(f"{at}\n")
-            config = self.folder / f"zoo-{at}.cfg"
+            config = self.directory / f"zoo-{at}.cfg"
             config.write_text(
                 f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\ndataLogDir={log}\n"
                 f"clientPort={clients[at]}\nclientPortAddress=127.0.0.1\nmaxClientCnxns=0\n"
                 f"forceSync=yes\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\n{members}")
-            # The heap is that of its own start script.
-            self.processes.append(Process(self.folder, f"zookeeper-{at}", [
+            # The heap size of ZooKeeper's own start script.
+            self.processes.append(Process(self.directory, f"zookeeper-{at}", [
                 "java", "-Xmx1000m", "-Djava.net.preferIPv4Stack=true",
                 "-cp", "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar",
                 "-Dzookeeper.root.logger=WARN,CONSOLE",
@@ -281,7 +281,7 @@ class ZooKeeper(System):
 
     def find_leader(self):
         def leader():
-            modes = {re.search(r"^Mode: (\w+)", talk(port, b"srvr"), re.MULTILINE).group(1): port
+            modes = {re.search(r"^Mode: (\w+)", exchange_bytes(port, b"srvr"), re.MULTILINE).group(1): port
                      for port in self.clients}
             return modes.get("leader") if "follower" in modes else None
         port = self.wait_for(leader, "the leader")
@@ -302,10 +302,10 @@ class ZooKeeper(System):
 
     def locks(self):
         """The count includes a few nodes of ZooKeeper itself."""
-        return int(self.wait_for(lambda: re.search(r"Node count: (\d+)", talk(self.clients[0], b"srvr")), "the node count")[1])
+        return int(self.wait_for(lambda: re.search(r"Node count: (\d+)", exchange_bytes(self.clients[0], b"srvr")), "the node count")[1])
 
     def version(self):
-        told = re.search(r"version: ([\d.]+)", talk(self.clients[0], b"srvr"))
+        told = re.search(r"version: ([\d.]+)", exchange_bytes(self.clients[0], b"srvr"))
         java = re.search(r'"([^"]+)"', output_of("java", "-version"))
         return f"ZooKeeper {told.group(1)} on Java {java.group(1)}"
 
@@ -316,24 +316,24 @@ class Redis(System):
     def start(self):
         ports = free_ports(NODES)
         for at, port in enumerate(ports):
-            data = self.folder / f"data-{at}"
+            data = self.directory / f"data-{at}"
             data.mkdir()
-            # Without snapshots beside the log, which would add nothing to it here but work.
-            self.processes.append(Process(self.folder, f"redis-{at}", [
+            # RDB snapshots are off, because the append-only file already provides durability.
+            self.processes.append(Process(self.directory, f"redis-{at}", [
                 "redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", data, "--daemonize", "no",
                 "--appendonly", "yes", "--appendfsync", "always", "--save", "",
             ]))
         self.endpoints = [f"127.0.0.1:{port}" for port in ports]
-        self.wait_for(lambda: all("PONG" in talk(port, b"PING\r\n") for port in ports), "all nodes")
+        self.wait_for(lambda: all("PONG" in exchange_bytes(port, b"PING\r\n") for port in ports), "all nodes")
 
     def version(self):
         return "Redis " + re.search(r"v=(\S+)", output_of("redis-server", "--version")).group(1)
 
 
 def postgres_programs():
-    """The folder of the newest server that is installed, or None."""
-    folders = [it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
-    return max(folders, key=lambda it: float(it.parent.name), default=None)
+    """The directory of the newest server that is installed, or None."""
+    directories = [it.parent for it in Path("/usr/lib/postgresql").glob("*/bin/postgres")]
+    return max(directories, key=lambda it: float(it.parent.name), default=None)
 
 
 class Postgres(System):
@@ -341,16 +341,16 @@ class Postgres(System):
 
     def start(self):
         self.programs = postgres_programs()
-        # It refuses to be root; Debian's package comes with a user for it.
+        # PostgreSQL refuses to run as root; Debian's package comes with a user for it.
         if os.geteuid() == 0:
-            shutil.chown(self.folder, "postgres", "postgres")
-        data, port = self.folder / "data", free_port()
+            shutil.chown(self.directory, "postgres", "postgres")
+        data, port = self.directory / "data", free_port()
         testkit.run(self.programs / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", user="postgres")
-        self.processes.append(Process(self.folder, "postgres", [
+        self.processes.append(Process(self.directory, "postgres", [
             self.programs / "postgres", "-D", data, "-p", port, "-c", "listen_addresses=127.0.0.1",
             "-c", "unix_socket_directories=", "-c", "fsync=on", "-c", "synchronous_commit=on",
             "-c", "max_connections=300",
-        ], user="postgres", ending=signal.SIGQUIT))
+        ], user="postgres", stop_signal=signal.SIGQUIT))
         self.endpoints = [f"127.0.0.1:{port}"]
         self.wait_for(lambda: attempt(self.programs / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from http.client import HTTPException
 
 import report
-from clusters import say
+from clusters import log_progress
 from testkit import wait_for
 
 FAULTS = {"crash (SIGKILL)": signal.SIGKILL, "silence (SIGSTOP)": signal.SIGSTOP}
@@ -28,7 +28,7 @@ def grant_time(cluster, node):
 def failover_ms(cluster, fault):
     nodes = range(len(cluster.processes))
     wait_for(lambda: all(grant_time(cluster, node) for node in nodes), "a grant through each node", *cluster.processes)
-    # The random part moves the fault within the period of the heartbeats.
+    # The jitter varies the time of the fault within the heartbeat interval.
     time.sleep(1 + random.random())
     leader = cluster.find_leader()
     followers, attempts = itertools.cycle(node for node in nodes if node != leader), []
@@ -56,6 +56,6 @@ def measure(start, systems, faults):
             rows.append([cluster.version()])
             for name, fault in FAULTS.items():
                 times = [round(failover_ms(cluster, fault)) for _ in range(faults)]
-                say(f"{system}, {name}: {times} ms")
+                log_progress(f"{system}, {name}: {times} ms")
                 rows[-1].append(f"{statistics.median(times):,.0f} ms ({min(times):,} to {max(times):,})")
     return f"{report.markdown(['', *FAULTS], rows)}\n\nEach figure is the median of {faults} faults, with the range."

@@ -3,11 +3,11 @@
 import time
 
 import report
-from clusters import PEERS, cpu_of, memory_of, say, wait_for_locks
+from clusters import PEERS, cpu_of, log_progress, memory_of, wait_for_locks
 from testkit import Process, expect
 
 LOCKS_PER_CLIENT = 100
-# The system, its way in `leasehold-peers hold`, and what has a ttl.
+# The system, its method in `leasehold-peers hold`, and what has a ttl.
 WAYS = [("leasehold", None, "lock"), ("etcd", "etcd-separate", "lock"), ("etcd", "etcd-shared", "client"), ("zookeeper", "zookeeper", "client")]
 
 
@@ -21,7 +21,7 @@ def measure(start, systems, is_brief):
             time.sleep(period / 2)
             idle = memory_of(cluster.processes)
             if way:
-                load = Process(cluster.folder, "hold", [PEERS, "hold", way, *cluster.endpoints, clients, LOCKS_PER_CLIENT])
+                load = Process(cluster.directory, "hold", [PEERS, "hold", way, *cluster.endpoints, clients, LOCKS_PER_CLIENT])
                 wait_for_locks(cluster, locks, load)
             else:
                 load = cluster.hold(locks, clients, connections=clients)
@@ -33,5 +33,5 @@ def measure(start, systems, is_brief):
             left = cluster.locks()
             expect(left >= 0.99 * locks, f"{system} has kept only {left:,} of {locks:,} locks alive")
             rows.append([cluster.version(), unit, f"{idle} MiB", f"{memory} MiB", f"{cpu * 1e3:.0f} ms"])
-            say(", ".join(rows[-1]))
+            log_progress(", ".join(rows[-1]))
     return report.markdown(["", "a ttl for each", "memory, idle", f"with {locks:,} locks", "CPU time per second"], rows) + "\n"

@@ -1,7 +1,7 @@
-"""A world like the users': every sync takes about 2 ms, and every round trip about 1 ms.
+"""Injects production-like latency: every fsync takes about 2 ms, and every round trip about 1 ms.
 
-It is the same for programs in any language, because the kernel holds up their calls and packets. A seccomp filter reports
-each sync to a helper process, and a routing rule sends all TCP on loopback through a tunnel device of that process. Needs root.
+It is the same for programs in any language, because the kernel delays their calls and packets. A seccomp filter reports
+each fsync to a helper process, and a routing rule sends all TCP on loopback through a tunnel device of that process. Needs root.
 """
 
 import collections
@@ -16,7 +16,7 @@ import time
 
 from testkit import Failure, run
 
-# Seconds. The disk, the kernel and the helper add the rest. Each run measures the result, and prints it on the page.
+# Seconds. The disk, the kernel and the helper add the rest. Each run measures the result, and records it in the report.
 SYNC_DELAY, PACKET_DELAY = 0.0017, 0.00043
 # The numbers of the system calls seccomp, fsync and fdatasync.
 CALLS = {"x86_64": (317, 74, 75), "aarch64": (277, 82, 83)}
@@ -31,14 +31,14 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 
 def enter():
-    """Moves this process, and all that it starts from now on, into the slow world. There is no way back."""
+    """Moves this process, and its future children, into the slow environment. This cannot be undone."""
     if platform.machine() not in CALLS:
-        raise Failure(f"the slow world runs on {' and '.join(CALLS)}, not on {platform.machine()}; omit slow from --parts")
-    tunnel, syncs = own_network(), report_syncs()
+        raise Failure(f"the slow environment runs on {' and '.join(CALLS)}, not on {platform.machine()}; omit slow from --parts")
+    tunnel, syncs = create_network(), intercept_fsyncs()
     if os.fork() == 0:
         try:
             libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-            hold_up(tunnel, syncs)
+            delay_events(tunnel, syncs)
         finally:
             os._exit(1)
 
@@ -49,8 +49,8 @@ def checked(result, what):
     return result
 
 
-def own_network():
-    """Makes a network namespace. Returns the tunnel: a TCP packet arrives only when it is read from there and written back."""
+def create_network():
+    """Creates a network namespace. Returns the tunnel: a TCP packet arrives only when it is read from there and written back."""
     checked(libc.unshare(CLONE_NEWNET), "make a network namespace")
     tunnel = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tunnel, TUNSETIFF, struct.pack("16sH22x", b"slow", IFF_TUN_NO_PI))
@@ -68,8 +68,8 @@ def own_network():
     return tunnel
 
 
-def report_syncs():
-    """Installs the filter. Returns its listener: a sync begins only when it is read from there and answered."""
+def intercept_fsyncs():
+    """Installs the filter. Returns its listener: an fsync begins only when it is read from there and answered."""
     seccomp, fsync, fdatasync = CALLS[platform.machine()]
     program = [(LOAD_WORD, 0, 0, 0), (JUMP_IF_EQUAL, 2, 0, fsync), (JUMP_IF_EQUAL, 1, 0, fdatasync),
                (RETURN, 0, 0, RET_ALLOW), (RETURN, 0, 0, RET_USER_NOTIF)]
@@ -78,7 +78,7 @@ def report_syncs():
     return checked(libc.syscall(seccomp, SET_MODE_FILTER, NEW_LISTENER | WAIT_KILLABLE_RECV, header), "install a seccomp filter")
 
 
-def hold_up(tunnel, syncs):
+def delay_events(tunnel, syncs):
     """The helper. It has real-time priority, because a busy machine would otherwise make the delays longer."""
     os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     packets, calls = collections.deque(), collections.deque()
@@ -96,5 +96,5 @@ def hold_up(tunnel, syncs):
             while tunnel in ready:
                 packets.append((now + PACKET_DELAY, os.read(tunnel, 65536)))
         except (BlockingIOError, FileNotFoundError):
-            # The tunnel is empty, or a process has died during its sync.
+            # The tunnel is empty, or a process has died during its fsync.
             pass

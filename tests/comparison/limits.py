@@ -1,22 +1,22 @@
 #!/usr/bin/env python3
-"""Measures what needs a cluster of its own, many leases or minutes: how Leasehold bears its limits.
+"""Measures Leasehold at its limits: under overload, with many leases, and in long runs.
 
 usage: tests/comparison/limits.py [--only PART,...] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 Parts, each on three new nodes with the shipped defaults, on loopback, with every commit synced:
 
-  saturation  pairs of 1,024 clients for --minutes: does anybody stand for election?
-  overload    three times the renewals that can be borne: does a lease end whose client sent in time?
+  saturation  pairs of 1,024 clients for --minutes: does any node start an election?
+  overload    three times the sustainable renewal rate: does a lease end whose client sent in time?
   beside      500,000 leases with a ttl of 30 s: the p99 of a pair beside them, and the memory before, with and after them
   restart     the peak memory of a restart and of a catch-up by snapshot, against the peak in a burst of pairs
   million     the same with 1,000,000 leases, and the rate of pairs beside them
-  expire      100,000 leases that end together: what does an acquire beside them wait?
+  expire      100,000 leases that end together: how long does a concurrent acquire take?
   failover    SIGKILL of the leader to the next grant, --kills times
   sizing      measures and writes the table in docs/scale.md
 
 Prints the figures, and updates them in tests/comparison/target/limits.json. Memory is the RSS of the largest node.
 A part fails if its load does not work, but never because it is slow.
-All it starts it ends, also when it is interrupted or killed.
+The script stops all its child processes, even when it is interrupted or killed.
 """
 
 import argparse
@@ -31,13 +31,13 @@ from pathlib import Path
 
 import report
 import testkit
-from clusters import Leasehold, cpu_of, describe_machine, durable_folder, leasehold_command, memory_of, say
-from testkit import ROOT, Failure, expect, json_rows, run_script, temporary_folder, wait_for
+from clusters import Leasehold, cpu_of, describe_machine, durable_directory, leasehold_command, log_progress, memory_of
+from testkit import ROOT, Failure, expect, json_rows, run_script, temporary_directory, wait_for
 
 RESULTS = Path(__file__).resolve().parent / "target" / "limits.json"
 SCALE = ROOT / "docs" / "scale.md"
 MIB = 1 << 20
-# For states that take longer than a start.
+# The timeout for states that take longer to reach than a startup.
 LONG = 600
 # The columns of the sizing table: leases, clients, and the ttl in seconds.
 SIZES = [(1_000, 100, 30), (100_000, 1_000, 30), (500_000, 2_000, 30)]
@@ -56,8 +56,8 @@ def seconds(full):
 
 @contextmanager
 def new_cluster():
-    with temporary_folder(options.data_dir) as folder:
-        yield Leasehold(folder, options.leasehold)
+    with temporary_directory(options.data_dir) as directory:
+        yield Leasehold(directory, options.leasehold)
 
 
 def row_of(rows, measure, outcome="ok"):
@@ -122,7 +122,7 @@ def overload(cluster):
     renew = ("bench", "renew", "--resources", leases, "--ttl", "10s")
     borne = row_of(cluster.rows(*renew, "--clients", clients, "--duration", f"{seconds(5)}s"), "renew")["per_second"]
     messages = 3 * borne / (leases / clients)
-    # More clients than can be answered in time, so that what is offered does not slow down with the answers.
+    # Enough clients that the offered load does not drop when responses slow down.
     rows = cluster.rows(*renew, "--clients", 4 * clients, "--rate", round(messages * 4), "--duration", f"{seconds(30)}s",
                         "--warmup", "0s", "--timeout", "10s")
     return {"borne a second": round(borne), "offered a second": round(3 * borne), **counts(rows, "renew")}
@@ -136,7 +136,7 @@ def beside(cluster):
     hold = cluster.hold(size(500_000), size(1000), ttl="10s" if options.brief else "30s")
     seen |= {"pairs beside": steady_pairs(), "leases": cluster.locks(), "MiB with them": memory_of(cluster.processes),
              "changes of term": cluster.highest("term") - term}
-    say(f"{seen}\nwaiting for the leases to expire")
+    log_progress(f"{seen}\nwaiting for the leases to expire")
     hold.stop(signal.SIGKILL)
     wait_for(lambda: cluster.locks() == 0, "the end of all leases", *cluster.processes, pause=1)
     after, step = {}, seconds(20)
@@ -172,7 +172,7 @@ def restart(cluster):
 def million(cluster):
     seen = {"burst without leases": pairs(cluster, 5, *BURST)}
     term, began = cluster.highest("term"), time.monotonic()
-    # Also with --brief, because docs/scale.md says that the default limits allow one client this many.
+    # Even with --brief, because docs/scale.md says that the default limits allow one client this many.
     cluster.hold(1_000_000, 512, ttl="1h")
     if missing := 1_000_000 - cluster.locks():
         rest = cluster.hold(missing, min(missing, 64), ttl="1h")
@@ -248,7 +248,7 @@ def sizing():
         with new_cluster() as cluster:
             idle = memory_of(cluster.processes)
             columns.append(measure_size(cluster, size(leases), size(clients), ttl))
-        say(columns[-1])
+        log_progress(columns[-1])
     header, *rows = [[name, *[column[name] for column in columns]] for name in columns[0]]
     text = f"{report.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {describe_machine(options.data_dir)}"
     document = report.with_section(SCALE, "sizing", text)
@@ -266,14 +266,14 @@ def arguments():
     parser.add_argument("--minutes", type=int, default=10, help="of saturation (10)")
     parser.add_argument("--kills", type=int, default=100, help="of failover (100)")
     parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()),
-                        help="on which disk: a folder, in which one is made and deleted again")
-    parser.add_argument("--leasehold", type=Path, help="this command in the place of one that is built")
+                        help="on which disk: a directory, in which one is made and deleted again")
+    parser.add_argument("--leasehold", type=Path, help="this command instead of one that is built")
     parser.add_argument("--brief", action="store_true", help="only check that the parts work, with short runs; write no file")
     return parser.parse_args()
 
 
 def main():
-    options.data_dir = durable_folder(options.data_dir)
+    options.data_dir = durable_directory(options.data_dir)
     parts = options.only.split(",")
     for part in parts:
         if part not in PARTS:
@@ -281,7 +281,7 @@ def main():
     options.leasehold = leasehold_command(options.leasehold)
     results = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
     for part in parts:
-        say(part)
+        log_progress(part)
         if part in ("failover", "sizing"):
             results[part] = PARTS[part]()
         else:

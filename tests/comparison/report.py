@@ -1,6 +1,6 @@
 """Writes the tables and the plot of docs/performance.md from the raw rows.
 
-A ratio compares two figures of one round, because these were measured within seconds. The page has the median of the rounds.
+A ratio compares two figures of one round, because these were measured within seconds. The report has the median of the rounds.
 """
 
 import math
@@ -12,7 +12,7 @@ from testkit import Failure
 OTHERS = {"etcd": "#d55e00", "ZooKeeper": "#009e73", "Redlock": "#cc79a7", "PostgreSQL": "#0072b2"}
 OPERATIONS = {"pair": "pairs", "handover": "hand-overs", "renew": "renewals", "store": "fenced writes"}
 TITLES = {"local": "This machine as it is", "slow": "Syncs of 2 ms, round trips of 1 ms"}
-# The lines of each world's table: workload, clients, and Leasehold's way.
+# The lines of each environment's table: workload, clients, and Leasehold's locking method.
 LINES = {
     "local": [
         ("pair", 1, "library"),
@@ -36,20 +36,20 @@ LINES = {
 }
 
 
-def rates(rows, world, workload, clients, system, way=None):
-    """The rate of each round. Without `way`, that of the system's best way."""
+def rates(rows, environment, workload, clients, system, way=None):
+    """The rate of each round. Without `way`, that of the system's fastest locking method."""
     found = {}
     for row in rows:
-        if (row["world"], row["workload"], int(row["clients"]), row["system"]) == (world, workload, clients, system) and way in (None, row["way"]):
+        if (row["world"], row["workload"], int(row["clients"]), row["system"]) == (environment, workload, clients, system) and way in (None, row["way"]):
             found[row["round"]] = max(found.get(row["round"], 0), float(row["per_second"]))
     return found
 
 
-def lines(rows, world):
+def lines(rows, environment):
     """For each line that was measured: its name, Leasehold's rate, and the ratios of all rounds by system."""
-    for workload, clients, way in LINES[world]:
-        if ours := rates(rows, world, workload, clients, "Leasehold", way):
-            theirs = {system: rates(rows, world, workload, clients, system) for system in OTHERS}
+    for workload, clients, way in LINES[environment]:
+        if ours := rates(rows, environment, workload, clients, "Leasehold", way):
+            theirs = {system: rates(rows, environment, workload, clients, system) for system in OTHERS}
             ratios = {system: [ours[at] / rate for at, rate in its.items() if rate and at in ours] for system, its in theirs.items()}
             name = f"{OPERATIONS[workload]}, {clients} client{'s' * (clients > 1)}{f', {way}' * (way != 'library')}"
             yield name, statistics.median(ours.values()), {system: its for system, its in ratios.items() if its}
@@ -63,10 +63,10 @@ def markdown(header, rows):
     return "\n".join(f"|{'|'.join(cells)}|" for cells in [header, ["---", *["--:"] * (len(header) - 1)], *rows])
 
 
-def table(rows, world):
+def table(rows, environment):
     return markdown(["", "per second", *OTHERS],
                     [[name, digits(rate, 3), *[digits(statistics.median(ratios[it]), 2) if it in ratios else "" for it in OTHERS]]
-                     for name, rate, ratios in lines(rows, world)])
+                     for name, rate, ratios in lines(rows, environment)])
 
 
 def plot(rows):
@@ -80,11 +80,11 @@ def plot(rows):
     parts, y = [label(16, 26, "Leasehold's operations per second, divided by those of", 'font-size="14"')], 26
     for at, system in enumerate(OTHERS):
         parts += [dot(system, 410 + [0, 58, 160, 246][at], 21), label(420 + [0, 58, 160, 246][at], 26, system)]
-    for world in TITLES:
-        if not (measured := list(lines(rows, world))):
+    for environment in TITLES:
+        if not (measured := list(lines(rows, environment))):
             continue
         y += 1.5 * step
-        parts.append(label(16, y, TITLES[world], 'font-weight="bold"'))
+        parts.append(label(16, y, TITLES[environment], 'font-weight="bold"'))
         for tick in (0.25, 0.5, 1, 2, 4, 8, 16):
             parts += [label(x(tick), y, f"{tick:g}x", 'text-anchor="middle"'),
                       f'<path d="M{x(tick)} {y + 6}v{step * len(measured)}" stroke="{"#333" if tick == 1 else "#ddd"}"/>']
@@ -99,7 +99,7 @@ def plot(rows):
 
 
 def with_section(page, name, figures):
-    """The text of the page, with these figures between the markers of a section."""
+    """The text of the document, with these figures between the markers of a section."""
     text, found = re.subn(f"(<!-- {name} -->\n).*?(\n<!-- end -->)", lambda it: f"{it[1]}\n{figures}\n{it[2]}", page.read_text(), flags=re.S)
     if not found:
         raise Failure(f"{page} lacks the lines <!-- {name} --> and <!-- end -->")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Leasehold, etcd, ZooKeeper, Redlock and PostgreSQL side by side, and writes the page.
+"""Measures Leasehold, etcd, ZooKeeper, Redlock and PostgreSQL side by side, and writes docs/performance.md.
 
 usage: tests/comparison/run.py [--parts PART,...] [--rounds N] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
 
@@ -8,14 +8,14 @@ Installs what is missing from Debian's packages, and starts three nodes of each 
   local     the rate of each workload, on this machine as it is
   failover  the time from SIGKILL or SIGSTOP of the leader until the next grant
   holding   the memory of a node, and the CPU time for keeping 100,000 locks alive
-  slow      the rates with syncs of 2 ms and round trips of 1 ms
+  slow      the rates with fsyncs of 2 ms and round trips of 1 ms
 
 Each part prints its table, and replaces its own figures in docs/performance.md, docs/performance.svg and
 tests/comparison/results.csv. With --only, --cells, --no-page or --brief, the script writes only tests/comparison/target/results.csv.
 
-All it starts it ends, also when it is interrupted or killed. Its folder is deleted, unless it is killed.
+The script stops all its child processes, even when it is interrupted or killed. Its directory is deleted, unless it is killed.
 
-Needs: Linux, cargo, python3; root for the slow world, and for apt-get unless everything is there.
+Needs: Linux, cargo, python3; root for the slow environment, and for apt-get unless everything is there.
 """
 
 import argparse
@@ -45,28 +45,28 @@ from clusters import (
     ZooKeeper,
     cpu_of,
     describe_machine,
-    durable_folder,
+    durable_directory,
     etcd_version,
     leasehold_command,
+    log_progress,
     postgres_programs,
-    say,
 )
-from testkit import ROOT, Failure, json_rows, run_script, temporary_folder
+from testkit import ROOT, Failure, json_rows, run_script, temporary_directory
 
 HERE = Path(__file__).resolve().parent
-PAGE, RESULTS = ROOT / "docs" / "performance.md", HERE / "results.csv"
-# The slow world is last, because a process cannot leave it.
+DOCUMENT, RESULTS = ROOT / "docs" / "performance.md", HERE / "results.csv"
+# The slow environment is last, because a process cannot leave it.
 PARTS = ["local", "failover", "holding", "slow"]
 ETCD_MIN = (3, 5)
-# What counts of each workload, as the table has it.
+# The operation that the table reports for each workload.
 MEASURES = {"pair": "pair", "handover": "handover", "renew": "renew", "store": "write"}
 
 
-# --- What must be there
+# --- Prerequisites
 
 
 NEEDED = {
-    # etcd's client makes its code from proto files, whatever is measured.
+    # The build always needs protoc, for etcd's client.
     "drivers": [("protobuf-compiler", lambda: shutil.which("protoc")),
                 ("libprotobuf-dev", lambda: Path("/usr/include/google/protobuf/descriptor.proto").exists())],
     "slow": [("iproute2", lambda: shutil.which("ip"))],
@@ -79,7 +79,7 @@ NEEDED = {
 
 @contextlib.contextmanager
 def services_kept_from_starting():
-    """Debian's packages start what they install, unless this file says no."""
+    """Debian's packages start their services on installation, unless policy-rc.d forbids it."""
     policy = Path("/usr/sbin/policy-rc.d")
     if policy.exists():
         yield
@@ -99,7 +99,7 @@ def install(clusters, may):
     command = ["apt-get", "install", "-y", "-qq", "--no-install-recommends", *missing]
     if not may or os.geteuid() != 0 or not shutil.which("apt-get"):
         raise Failure(f"missing: {', '.join(missing)}; as root: {' '.join(command)}")
-    say(f"installing {', '.join(missing)}")
+    log_progress(f"installing {', '.join(missing)}")
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
     with services_kept_from_starting():
         for step in (["apt-get", "update", "-qq"], command):
@@ -109,20 +109,20 @@ def install(clusters, may):
 
 
 def unpack_etcd(target):
-    """Unpacks the etcd of Debian 13 from this machine's mirror. apt verifies the signatures, and keeps its state in a temporary folder."""
+    """Unpacks the etcd of Debian 13 from this machine's mirror. apt verifies the signatures, and keeps its state in a temporary directory."""
     mirrors = testkit.attempt("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").stdout.split()
     if not mirrors:
         raise Failure("apt knows no Debian mirror to download etcd from; run apt-get update, or pass etcd 3.5 or later with --etcd PATH")
-    say("downloading the etcd of Debian 13")
-    with temporary_folder() as folder:
-        (folder / "lists").mkdir()
-        (folder / "sources.list").write_text(f"deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] {mirrors[0]} trixie main\n")
-        apt = ["apt-get", f"-oDir::Etc::SourceList={folder}/sources.list", "-oDir::Etc::SourceParts=-",
-               f"-oDir::State::Lists={folder}/lists", f"-oDir::Cache={folder}"]
+    log_progress("downloading the etcd of Debian 13")
+    with temporary_directory() as directory:
+        (directory / "lists").mkdir()
+        (directory / "sources.list").write_text(f"deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] {mirrors[0]} trixie main\n")
+        apt = ["apt-get", f"-oDir::Etc::SourceList={directory}/sources.list", "-oDir::Etc::SourceParts=-",
+               f"-oDir::State::Lists={directory}/lists", f"-oDir::Cache={directory}"]
         testkit.run(*apt, "update")
-        testkit.run(*apt, "download", "etcd-server/trixie", cwd=folder)
+        testkit.run(*apt, "download", "etcd-server/trixie", cwd=directory)
         target.mkdir(parents=True, exist_ok=True)
-        testkit.run("dpkg-deb", "--extract", *folder.glob("*.deb"), target)
+        testkit.run("dpkg-deb", "--extract", *directory.glob("*.deb"), target)
 
 
 def etcd_command(given, may_install):
@@ -146,7 +146,7 @@ def build_drivers():
         raise Failure(f"cargo build --release --locked failed in {HERE.name}")
 
 
-# The other systems in the order of their turns: name on the page, cluster, way, workloads.
+# The other systems in the order of their turns: name in the report, cluster, locking method, workloads.
 COLUMNS = [
     ("etcd", "etcd", "etcd-lock", {"pair", "handover", "renew"}),
     ("etcd", "etcd", "etcd-txn", {"pair"}),
@@ -155,7 +155,7 @@ COLUMNS = [
     ("PostgreSQL", "postgres", "postgres", {"store"}),
 ]
 KINDS = {kind.name: kind for kind in (Leasehold, Etcd, ZooKeeper, Redis, Postgres)}
-# The best of what was tried, from 1 to 64.
+# The fastest of the values from 1 to 64 that were tried.
 CONNECTIONS = {"library": 1, "session": 8, "unary": 8, "etcd-lock": 8, "etcd-txn": 8, "zookeeper": 8, "redlock": 4, "postgres": 1}
 
 
@@ -163,7 +163,7 @@ CONNECTIONS = {"library": 1, "session": 8, "unary": 8, "etcd-lock": 8, "etcd-txn
 
 
 def cpu_of_machine():
-    """Seconds of CPU that anybody has used: all but idle and waiting for the disk."""
+    """CPU seconds of the whole machine, without idle and iowait."""
     user, nice, system, _, _, irq, softirq, steal, *_ = map(int, Path("/proc/stat").read_text().split()[1:11])
     return (user + nice + system + irq + softirq + steal) / TICKS
 
@@ -174,7 +174,7 @@ def cpu_of_load():
 
 
 class Bench:
-    """The running clusters of one world."""
+    """The running clusters of one environment."""
 
     def __init__(self, options, clusters):
         self.options, self.binary, self.clusters = options, options.binary, clusters
@@ -192,7 +192,7 @@ class Bench:
         """Runs one step of the plan. Returns its row."""
         system, name, way, workload, clients = step
         cluster = self.clusters[name]
-        # A leader that changed meanwhile is found again.
+        # Look up the leader again, because it may have changed.
         if isinstance(cluster, (Etcd, ZooKeeper)):
             cluster.find_leader()
         before = time.monotonic(), cpu_of(cluster.processes), cpu_of_load(), cpu_of_machine()
@@ -210,22 +210,22 @@ class Bench:
                 "load_cores": round(load / wall, 2), "elsewhere_cores": round(max(0.0, machine - servers - load) / wall, 2)}
 
     def prepare(self, plan):
-        """Sees that each system does what is counted, and warms it up."""
+        """Verifies that each system really performs the counted operations, and warms it up."""
         for system, name, way, workload, _ in {step[2]: step for step in reversed(plan)}.values():
-            say(f"checking and warming up {system}: {way}")
+            log_progress(f"checking and warming up {system}: {way}")
             if name != "leasehold":
                 testkit.run(PEERS, "verify", way, "--endpoints", ",".join(self.clusters[name].endpoints))
             self.load((system, name, way, workload, 64), self.options.settle if name == "zookeeper" else 1)
 
-    def floor(self, folder):
-        """Microseconds of one sync and of one round trip, the medians of a second."""
-        rows = json_rows(testkit.run(self.binary, "--output", "json", "bench", "floor", "--data-dir", folder))
+    def floor(self, directory):
+        """Microseconds per fsync and per round trip, as medians over one second."""
+        rows = json_rows(testkit.run(self.binary, "--output", "json", "bench", "floor", "--data-dir", directory))
         return {row["measure"]: row["latency_us"]["p50"] for row in rows}
 
 
-def plan_of(world, options):
-    """The steps of one round: name on the page, cluster, way, workload and clients."""
-    lines = report.LINES[world]
+def plan_of(environment, options):
+    """The steps of one round: name in the report, cluster, locking method, workload and clients."""
+    lines = report.LINES[environment]
     cells = dict.fromkeys(line[:2] for line in lines)
     if options.cells:
         cells = [(cell.partition(":")[0], cell.partition(":")[2]) for cell in options.cells.split(",")]
@@ -242,39 +242,39 @@ def plan_of(world, options):
     return plan
 
 
-def start(options, name, folder, with_store):
-    say(f"starting {name}")
+def start(options, name, directory, with_store):
+    log_progress(f"starting {name}")
     if name == "leasehold":
-        return Leasehold(folder, options.binary, options.leasehold is None, with_store)
-    return Etcd(folder, options.etcd) if name == "etcd" else KINDS[name](folder)
+        return Leasehold(directory, options.binary, options.leasehold is None, with_store)
+    return Etcd(directory, options.etcd) if name == "etcd" else KINDS[name](directory)
 
 
-def measure_rates(options, world, plan, folder):
-    """Returns the rows of one world, and its table with the conditions."""
-    clusters = {name: start(options, name, folder, with_store=True) for name in dict.fromkeys(step[1] for step in plan)}
+def measure_rates(options, environment, plan, directory):
+    """Returns the rows of one environment, and its table with the conditions."""
+    clusters = {name: start(options, name, directory, with_store=True) for name in dict.fromkeys(step[1] for step in plan)}
     bench = Bench(options, clusters)
     bench.prepare(plan)
     rows, floors, started, total = [], [], time.monotonic(), options.rounds * len(plan)
     for number in range(1, options.rounds + 1):
-        floors.append(bench.floor(folder))
+        floors.append(bench.floor(directory))
         for step in plan:
-            rows.append(row := {"world": world, "round": number, **bench.load(step, options.seconds)})
+            rows.append(row := {"world": environment, "round": number, **bench.load(step, options.seconds)})
             left = (time.monotonic() - started) / len(rows) * (total - len(rows)) / 60
-            say("{world} {round}  {workload:<8} x{clients:<4} {way:<10} {per_second:>9,.0f}/s  p50 {p50_us:>6} µs  p99 {p99_us:>6} µs  "
+            log_progress("{world} {round}  {workload:<8} x{clients:<4} {way:<10} {per_second:>9,.0f}/s  p50 {p50_us:>6} µs  p99 {p99_us:>6} µs  "
                 "{servers_cores:.2f}+{load_cores:.2f} cores  {failed} failed".format(**row) + f"  {left:.0f} min left")
     if (busy := statistics.median(row["elsewhere_cores"] for row in rows)) > 0.5:
-        say(f"other processes used {busy:.2f} cores meanwhile, so these figures say little")
+        log_progress(f"other processes used {busy:.2f} cores meanwhile, so these figures say little")
     sync, round_trip = (statistics.median(floor[name] for floor in floors) / 1e3 for name in ("fdatasync", "round_trip"))
     failed = sum(row["failed"] for row in rows)
-    return rows, (f"{report.table(rows, world)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
+    return rows, (f"{report.table(rows, environment)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
                   f"Medians of {options.rounds} rounds of {options.seconds:g} s. A sync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
                   f"{f'{failed:,} operations' if failed else 'No operation'} failed.")
 
 
-def save_rows(results, world, rows):
-    """Replaces the rows of one world in the file. Returns the rows of all worlds."""
+def save_rows(results, environment, rows):
+    """Replaces the rows of one environment in the file. Returns the rows of all environments."""
     earlier = csv.DictReader(results.read_text().splitlines()) if results.exists() else []
-    rows = sorted(rows + [row for row in earlier if row["world"] != world], key=lambda row: row["world"])
+    rows = sorted(rows + [row for row in earlier if row["world"] != environment], key=lambda row: row["world"])
     with open(results, "w") as file:
         writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
         writer.writeheader()
@@ -310,13 +310,13 @@ def arguments():
     parser.add_argument("--faults", type=positive(int), default=5, help="faults of each kind in the part failover (5)")
     parser.add_argument("--parts", type=names(PARTS), default=PARTS, help=f"some of {', '.join(PARTS)}")
     parser.add_argument("--only", type=names(KINDS), default=list(KINDS), help=f"systems: some of {', '.join(KINDS)}")
-    parser.add_argument("--cells", help="workloads and clients, such as pair:1,store:64 (those of the page)")
+    parser.add_argument("--cells", help="workloads and clients, such as pair:1,store:64 (those of the report)")
     parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()),
-                        help="on which disk: a folder, in which one is made and deleted again")
-    parser.add_argument("--leasehold", type=Path, help="this command in the place of one that is built")
+                        help="on which disk: a directory, in which one is made and deleted again")
+    parser.add_argument("--leasehold", type=Path, help="this command instead of one that is built")
     parser.add_argument("--etcd", metavar="PATH", help="etcd 3.5 or later (the one in the PATH, or else that of Debian 13)")
     parser.add_argument("--no-install", action="store_true", help="install nothing")
-    parser.add_argument("--no-page", action="store_true", help="leave the page as it is")
+    parser.add_argument("--no-page", action="store_true", help="do not write docs/performance.md")
     parser.add_argument("--brief", action="store_true", help="only check that the parts work, with short runs")
     if parser.parse_args().brief:
         parser.set_defaults(rounds=1, seconds=1, warmup=0.1, settle=2, faults=1, no_page=True)
@@ -326,9 +326,9 @@ def arguments():
 def run(options):
     plans = {part: plan_of(part, options) for part in options.parts if part in report.LINES}
     if "slow" in plans and os.geteuid() != 0:
-        raise Failure("the slow world needs root; run as root, or omit slow from --parts")
-    writes_page = len(options.only) == len(KINDS) and not (options.cells or options.no_page)
-    data_dir = durable_folder(options.data_dir)
+        raise Failure("the slow environment needs root; run as root, or omit slow from --parts")
+    writes_document = len(options.only) == len(KINDS) and not (options.cells or options.no_page)
+    data_dir = durable_directory(options.data_dir)
     install(["drivers", *options.parts, *options.only], not options.no_install)
     if "etcd" in options.only:
         options.etcd = etcd_command(options.etcd, not options.no_install)
@@ -339,8 +339,8 @@ def run(options):
 
     @contextlib.contextmanager
     def start_alone(name):
-        with temporary_folder(data_dir) as folder:
-            yield start(options, name, folder, with_store=False)
+        with temporary_directory(data_dir) as directory:
+            yield start(options, name, directory, with_store=False)
 
     for part in options.parts:
         if part == "failover":
@@ -350,16 +350,16 @@ def run(options):
         else:
             if part == "slow":
                 latency.enter()
-            with temporary_folder(data_dir) as folder:
-                rows, text = measure_rates(options, part, plans[part], folder)
-            plot = report.plot(save_rows(RESULTS if writes_page else HERE / "target" / RESULTS.name, part, rows))
-            if writes_page:
-                PAGE.with_suffix(".svg").write_text(plot)
+            with temporary_directory(data_dir) as directory:
+                rows, text = measure_rates(options, part, plans[part], directory)
+            plot = report.plot(save_rows(RESULTS if writes_document else HERE / "target" / RESULTS.name, part, rows))
+            if writes_document:
+                DOCUMENT.with_suffix(".svg").write_text(plot)
         text += f"\n{describe_machine(data_dir)}"
         print(f"\n{text}\n", flush=True)
-        document = report.with_section(PAGE, part, text)
-        if writes_page:
-            PAGE.write_text(document)
+        document = report.with_section(DOCUMENT, part, text)
+        if writes_document:
+            DOCUMENT.write_text(document)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Shows how much of the slowest pairs of a lone client is the machine's.
+"""Shows how much of a single client's tail latency the machine causes.
 
 usage: tests/comparison/tail.py [--brief]        # as root, after `cargo build --release`
 
 The data is first on the disk, and then in memory. Beside the load, a real-time process on each core sleeps for 2 ms
-again and again. No other program can delay it. So if it wakes up late, the core itself has stood still, for example because the host
+again and again. No other program can delay it. So if it wakes up late, the core itself has stalled, for example because the host
 of a virtual machine enforces a quota.
 """
 
@@ -15,7 +15,7 @@ import statistics
 import time
 from concurrent.futures import ProcessPoolExecutor
 
-from testkit import Cluster, Failure, run_script, temporary_folder
+from testkit import Cluster, Failure, run_script, temporary_directory
 
 SLEEP, PAUSE_MIN = 0.002, 0.003
 # The default period of a CPU quota in Linux.
@@ -51,8 +51,8 @@ def main():
         raise Failure("real-time priority needs root")
     cores = os.sched_getaffinity(0)
     for name, parent in [("on the disk", None), ("in memory", "/dev/shm")]:
-        with temporary_folder(parent) as folder, ProcessPoolExecutor(len(cores)) as probes:
-            cluster = Cluster(folder)
+        with temporary_directory(parent) as directory, ProcessPoolExecutor(len(cores)) as probes:
+            cluster = Cluster(directory)
             pauses = probes.map(pauses_of, cores, [seconds] * len(cores))
             rows = cluster.rows("bench", "pair", "--over", "library", "--clients", "1", "--duration", f"{seconds}s", "--warmup", "0s")
             [latency] = [row["latency_us"] for row in rows if (row["measure"], row["outcome"]) == ("pair", "ok")]

@@ -1,4 +1,4 @@
-"""A cluster with a relay before each node, and the runner's own client of it."""
+"""A cluster with a relay in front of each node, and the runner's own client of it."""
 
 import base64
 import hashlib
@@ -13,8 +13,8 @@ import testkit
 from relay import Relay
 from testkit import Failure
 
-# Seconds to wait for a state. A claim that waits and is never cancelled lives for longer, namely 30 s.
-PATIENCE = 20
+# Seconds to wait for a state. This is shorter than the 30 s after which a leaked waiting claim expires.
+WAIT_TIMEOUT = 20
 BEARER_TOKEN = "a-token-for-the-tests"
 # A worker has the four permissions that the group "orders" needs. It lacks one for each of the groups "a" to "d".
 ACCESS = f"""
@@ -41,24 +41,24 @@ sha256 = "{hashlib.sha256(BEARER_TOKEN.encode()).hexdigest()}"
 # Many clusters share the machine, so their heartbeats are rare.
 TIMING = '[timing]\nheartbeat = "150ms"\nelection_min = "500ms"\nelection_max = "1s"\n'
 
-# `free_port` is not for several threads.
+# `free_port` is not thread-safe.
 _ports = threading.Lock()
 
 
-def wait_for(condition, description, timeout=PATIENCE):
+def wait_for(condition, description, timeout=WAIT_TIMEOUT):
     return testkit.wait_for(condition, description, timeout=timeout, pause=0.1)
 
 
 class Cluster:
-    """Nodes that tell clients the addresses of their relays. `nodes` and `relays` begin with the first leader."""
+    """Nodes that advertise the addresses of their relays. `nodes` and `relays` begin with the first leader."""
 
-    def __init__(self, stack, folder, binary, size=1, is_secure=False, settings="", has_store=False):
-        folder.mkdir()
-        self.binary, self.certs, self.tls, self.options = binary, folder / "certs", None, []
-        settings = (self._secure(folder) if is_secure else "") + TIMING + settings
-        pairs = [self._start_node(stack, folder, f"node-{number}", settings) for number in range(size)]
+    def __init__(self, stack, directory, binary, size=1, is_secure=False, settings="", has_store=False):
+        directory.mkdir()
+        self.binary, self.certs, self.tls, self.options = binary, directory / "certs", None, []
+        settings = (self._secure(directory) if is_secure else "") + TIMING + settings
+        pairs = [self._start_node(stack, directory, f"node-{number}", settings) for number in range(size)]
         self.addresses = [node.address for node, _ in pairs]
-        self.store = self._start_store(stack, folder) if has_store else None
+        self.store = self._start_store(stack, directory) if has_store else None
         self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
         self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
@@ -66,36 +66,36 @@ class Cluster:
         pairs.sort(key=lambda pair: pair[0].address != leader)
         self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]
 
-    def _secure(self, folder):
-        """Makes certificates and an access file. Returns the settings of a node that uses them."""
+    def _secure(self, directory):
+        """Creates certificates and an access file. Returns the settings of a node that uses them."""
         certs = self.certs
         testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker")
-        (folder / "access.toml").write_text(ACCESS)
+        (directory / "access.toml").write_text(ACCESS)
         self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
-        return (f'access = "{folder}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
+        return (f'access = "{directory}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
                 f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n')
 
-    def _start_node(self, stack, folder, name, settings):
+    def _start_node(self, stack, directory, name, settings):
         relay = stack.enter_context(closing(Relay()))
         with _ports:
-            node = testkit.Daemon(folder, name, "server", (
+            node = testkit.Daemon(directory, name, "server", (
                 f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
                 f'client_address = "{relay.address}"\n{settings}'))
         relay.target = node.address
         stack.callback(node.start(self.binary).process.kill)
         return node, relay
 
-    def _start_store(self, stack, folder):
+    def _start_store(self, stack, directory):
         """Returns the address of a new store, which has no relay."""
         with _ports:
-            store = testkit.Daemon(folder, "store", "store", "")
+            store = testkit.Daemon(directory, "store", "store", "")
         stack.callback(store.start(self.binary).process.kill)
         return store.address
 
     def run(self, *arguments):
-        """Runs the command `leasehold`."""
+        """Runs the CLI."""
         return testkit.run(self.binary, *self.options, "--endpoints", ",".join(self.addresses), *arguments)
 
     def leader(self):
@@ -106,7 +106,7 @@ class Cluster:
         return None
 
     def call(self, method, refusals=(), **request):
-        """Calls LeaseService past the relays, until a node gives a definite answer. Only `refusals` may refuse it."""
+        """Calls LeaseService bypassing the relays, until a node gives a definite response. Only `refusals` may refuse it."""
         def attempt():
             for address in self.addresses:
                 answer = self._post(address, f"LeaseService/{method}", request)

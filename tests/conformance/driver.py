@@ -1,4 +1,4 @@
-"""The runner's side of the driver protocol, which README.md describes. Durations are milliseconds, as there."""
+"""The runner's side of the driver protocol, which README.md describes. Durations are in milliseconds."""
 
 import itertools
 import json
@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import testkit
-from cluster import PATIENCE, wait_for
+from cluster import WAIT_TIMEOUT, wait_for
 from testkit import Failure
 
 # The ttl of a lease that must be renewed, and of one that must not expire.
@@ -20,7 +20,7 @@ TTL, HOUR = 6_000, 3_600_000
 FOREVER = -1
 # A library's default, in seconds.
 REQUEST_TIMEOUT = 10
-# A client may rely on this part of a ttl at most, because clocks run at different rates.
+# A client may rely on this fraction of a ttl at most, because clocks run at different rates.
 SAFE_PART = 0.999 / 1.001
 OPEN_REQUESTS_MAX = 250
 
@@ -55,8 +55,8 @@ class Request:
         self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
         self.id, self.answer, self.is_over, self.work = fields["id"], None, threading.Event(), {}
 
-    def wait(self, timeout=PATIENCE):
-        """Returns the answer, which may be an error."""
+    def wait(self, timeout=WAIT_TIMEOUT):
+        """Returns the response, which may be an error."""
         expect(self.is_over.wait(timeout), f"waited {timeout} s for the answer to {self.fields}")
         expect(self.answer, f"the driver has ended without an answer to {self.fields}")
         return self.answer
@@ -66,8 +66,8 @@ class Request:
         return self.answer
 
     def fails(self, error=None, naming=""):
-        """Without `error`, every error is right, and may take the request timeout. `naming` is part of the message."""
-        answer = self.wait(PATIENCE + REQUEST_TIMEOUT)
+        """Expects a failure. Without `error`, any error passes, even a timeout. `naming` is part of the message."""
+        answer = self.wait(WAIT_TIMEOUT + REQUEST_TIMEOUT)
         expect("error" in answer and error in (None, answer["error"]),
                f"{self.fields} must fail with {error or 'an error'}, but got {answer}")
         expect(naming in answer.get("message", ""), f"the message must contain {naming!r}, but got {answer}")
@@ -132,9 +132,9 @@ class Lease:
 class Driver:
     """A driver's process. It adds its leases to the list `leases`."""
 
-    def __init__(self, stack, folder, name, command, variables, leases):
+    def __init__(self, stack, directory, name, command, variables, leases):
         environment = os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}
-        self.process = testkit.Process(folder, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+        self.process = testkit.Process(directory, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                        env=environment)
         stack.callback(self.signal, signal.SIGKILL)
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
@@ -171,7 +171,7 @@ class Driver:
             request.is_over.set()
 
     def wait_for_exit(self):
-        """Fails after a status other than 0, by which Go reports a data race, for example."""
+        """Fails on a non-zero exit status, such as that of Go's race detector."""
         wait_for(lambda: self.process.poll() is not None, "the driver's exit")
         expect(self.process.returncode == 0, f"the driver has ended with status {self.process.returncode}")
         expect(not self.bad_lines, f"these lines are neither answers nor events: {self.bad_lines[:3]}")
@@ -205,19 +205,19 @@ class Driver:
         return request
 
     def send_many(self, send, items):
-        """Calls `send` with each item, and yields the requests, with a limited number of them open."""
+        """Calls `send` with each item, and yields the requests, with a limited number in flight."""
         for first in range(0, len(items), OPEN_REQUESTS_MAX):
             yield from [send(item) for item in items[first:first + OPEN_REQUESTS_MAX]]
 
-    def ask(self, resource, ttl=TTL, wait=0, **options):
+    def start_acquire(self, resource, ttl=TTL, wait=0, **options):
         """Starts an acquire."""
         return self.send("acquire", resource=resource, ttl=ttl, wait=wait, **options)
 
     def acquire(self, resource, ttl=TTL, **options):
-        return self.ask(resource, ttl, **options).lease()
+        return self.start_acquire(resource, ttl, **options).lease()
 
     def suspend(self, duration):
-        """Promises end here, because the library counts time that has not passed for the runner."""
+        """Simulates a system suspend. The oracle drops earlier promises, because only the library's clock jumps."""
         for lease in self.leases:
             with lease.lock:
                 lease.promised = min(lease.promised, time.monotonic())

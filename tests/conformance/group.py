@@ -3,7 +3,7 @@
 import math
 import signal
 
-from cluster import PATIENCE, wait_for
+from cluster import WAIT_TIMEOUT, wait_for
 from driver import HOUR, expect
 from testkit import Failure
 
@@ -11,8 +11,8 @@ from testkit import Failure
 class Worker:
     """One `shards` request. `resource` is the name of the worker's own lease."""
 
-    def __init__(self, world, request):
-        self.world, self.request, self.driver, self.name = world, request, request.driver, request.fields["worker"]
+    def __init__(self, testbed, request):
+        self.testbed, self.request, self.driver, self.name = testbed, request, request.driver, request.fields["worker"]
         self.resource = f"{request.fields['resource']}/workers/{self.name}"
 
     def work(self):
@@ -23,14 +23,14 @@ class Worker:
         return [work for work in self.work() if work.stopped_at == math.inf]
 
     def leave(self):
-        """Returns the request, which gets its answer when the worker has left."""
+        """Returns the request, which gets its response when the worker has left."""
         self.driver.send("cancel", of=self.request.id).succeeds()
         return self.request
 
     def kill(self):
         self.driver.signal(signal.SIGKILL)
         self.driver.process.wait()
-        self.world.drivers.remove(self.driver)
+        self.testbed.drivers.remove(self.driver)
 
     def wait_for_warning(self, words):
         wait_for(lambda: words in self.driver.process.output(), f"a warning with {words!r}")
@@ -39,20 +39,20 @@ class Worker:
 class Group:
     """`options` are the default fields of each worker's request. `workers` includes those that have ended."""
 
-    def __init__(self, world, name, count, **options):
-        self.world, self.workers = world, []
+    def __init__(self, testbed, name, count, **options):
+        self.testbed, self.workers = testbed, []
         self.fields = {"resource": name, "slots": count, "ttl": HOUR, "work": "hold"} | options
-        world.groups.append(self)
+        testbed.groups.append(self)
 
     def start(self, driver, name, **options):
-        self.workers.append(Worker(self.world, driver.send("shards", worker=name, **self.fields | options)))
+        self.workers.append(Worker(self.testbed, driver.send("shards", worker=name, **self.fields | options)))
         return self.workers[-1]
 
     def work(self):
         """All work that has started, oldest token first."""
         return sorted((work for worker in self.workers for work in worker.work()), key=lambda work: work.token)
 
-    def wait_for_shares(self, shares, timeout=PATIENCE):
+    def wait_for_shares(self, shares, timeout=WAIT_TIMEOUT):
         """Waits until each of these workers runs its number of shards, and no two of them run the same shard."""
         def is_reached():
             for worker in shares:
@@ -69,7 +69,7 @@ class Group:
         """Each move of a shard is one more start."""
         expect(len(self.work()) == count, f"work has started {len(self.work())} times, instead of {count}")
 
-    def judge(self):
+    def verify(self):
         """The oracle: each shard's counter grows in the order of the tokens, so no value is acknowledged twice."""
         latest = {}
         for work in self.work():

@@ -24,16 +24,16 @@ HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
 # With the race detector, the builds share the compiled standard library with clients/go/test.
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": "-race", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
-# In the place of a rule's number: the rules of docs/shards.md.
+# Used instead of a rule number for the rules of docs/shards.md.
 SHARDS = "S"
 
 
 class Bug(NamedTuple):
-    """`text` stands in `file` exactly once. `rule` is a number of the rules in docs/clients.md, or SHARDS."""
+    """`text` occurs in `file` exactly once. `rule` is a number of the rules in docs/clients.md, or SHARDS."""
     name: str
     rule: int | str
     scenario: int
-    complaint: str
+    expected_failure: str
     file: str
     text: str
     replacement: str
@@ -116,28 +116,28 @@ BUGS = [
     Bug("ignores-at-most", SHARDS, 44, "the shares [2]", "roster.go", "cmp.Or(m.atMost, m.count)", "cmp.Or(m.count)"),
 ]
 
-# One build at a time leaves processor time to the scenarios that run already.
+# One build at a time leaves CPU time to the scenarios that run already.
 _building = threading.Lock()
 
 
-def build(bug, folder):
+def build(bug, directory):
     """Returns the driver with the bug."""
-    source, changed, overlay = LIBRARY / bug.file, folder / f"{bug.name}.go", folder / f"{bug.name}.json"
+    source, changed, overlay = LIBRARY / bug.file, directory / f"{bug.name}.go", directory / f"{bug.name}.json"
     if (count := source.read_text().count(bug.text)) != 1:
-        raise Failure(f"{bug.name}: {bug.text!r} stands {count} times in {source}; it must stand there once")
+        raise Failure(f"{bug.name}: {bug.text!r} occurs {count} times in {source}, expected once")
     changed.write_text(source.read_text().replace(bug.text, bug.replacement))
     overlay.write_text(json.dumps({"Replace": {str(source): str(changed)}}))
     with _building:
-        testkit.run("go", "build", "-overlay", overlay, "-buildvcs=false", "-ldflags=-s -w", "-o", folder / bug.name,
+        testkit.run("go", "build", "-overlay", overlay, "-buildvcs=false", "-ldflags=-s -w", "-o", directory / bug.name,
                     "./internal/driver", cwd=LIBRARY, env=GO)
-    return folder / bug.name
+    return directory / bug.name
 
 
-def is_noticed(bug, folder, leasehold):
-    done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, folder))
-    noticed = done.returncode != 0 and bug.complaint in done.stdout
+def is_noticed(bug, directory, leasehold):
+    done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, directory))
+    noticed = done.returncode != 0 and bug.expected_failure in done.stdout
     line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  scenario {bug.scenario:2}  {bug.name}\n"
-    print(line if noticed else f"{line}expected {bug.complaint!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)
+    print(line if noticed else f"{line}expected {bug.expected_failure!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)
     return noticed
 
 
@@ -152,8 +152,8 @@ def main():
     if unknown := set(options.names) - set(known):
         parser.error(f"there is no bug {min(unknown)}; the bugs are {', '.join(known)}")
     bugs = [bug for bug in BUGS if bug.name in (options.names or known)]
-    with testkit.temporary_folder() as folder, ThreadPoolExecutor(len(bugs)) as pool:
-        noticed = sum(pool.map(lambda bug: is_noticed(bug, folder, options.leasehold), bugs))
+    with testkit.temporary_directory() as directory, ThreadPoolExecutor(len(bugs)) as pool:
+        noticed = sum(pool.map(lambda bug: is_noticed(bug, directory, options.leasehold), bugs))
     if options.json:
         options.json.write_text(json.dumps({"planted_bugs_noticed": noticed}))
     print(f"{noticed} of {len(bugs)} planted bugs were noticed")

@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 # What a relay can hold. CONTROL is the frames of a whole HTTP/2 connection, such as pings, in both directions.
-REQUESTS, ANSWERS, CONTROL = "requests", "answers", "control"
+REQUESTS, RESPONSES, CONTROL = "requests", "answers", "control"
 PREFACE_BYTES, HEADER_BYTES, DATA_FRAME = 24, 9, 0
-# A message without fields, such as a Status request, has at most this size. It is about no claim, and does not count.
+# A message without fields, such as a Status request, has at most this size. It concerns no claim, and is not counted.
 EMPTY_MESSAGE_BYTES = 5
 # Seconds until a connection notices that its relay has changed.
 TICK = 0.05
@@ -25,7 +25,7 @@ def connect(address):
     return socket.create_connection((host, int(port)))
 
 
-class Piece(NamedTuple):
+class Chunk(NamedTuple):
     """A frame, or some bytes of another protocol. Empty `data` is the end of the stream."""
 
     kind: str
@@ -39,7 +39,7 @@ class Relay:
     def __init__(self):
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         self.address, self.target = f"127.0.0.1:{self.listener.getsockname()[1]}", None
-        self.held, self.answer_delay, self.connections = (), 0, []
+        self.held, self.response_delay, self.connections = (), 0, []
         # The number of messages that have arrived while their direction was held.
         self.withheld = 0
         # Gets the connection and the bytes of each request, before they pass.
@@ -85,7 +85,7 @@ class Connection:
             is_http2 = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI"
             with connect(self.relay.target) as node:
                 requests = Direction(self, REQUESTS, client, node, is_http2)
-                answers = Direction(self, ANSWERS, node, client, is_http2)
+                answers = Direction(self, RESPONSES, node, client, is_http2)
                 self._forward({client.fileno(): requests, node.fileno(): answers})
             if not self.is_reset:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 0, 0))
@@ -112,30 +112,30 @@ class Direction:
     def receive(self):
         """Queues what has arrived. Returns false at the end of the stream."""
         received = self.source.recv(1 << 16)
-        due = time.monotonic() + (self.relay.answer_delay if self.kind == ANSWERS else 0)
+        due = time.monotonic() + (self.relay.response_delay if self.kind == RESPONSES else 0)
         for kind, data, is_message in self._split(received):
             if self.kind == REQUESTS:
                 self.connection.recording += data
                 if is_message:
                     self.relay.on_request(self.connection, data)
             self.relay.withheld += is_message and kind in self.relay.held
-            self.queue.append(Piece(kind, data, due))
+            self.queue.append(Chunk(kind, data, due))
         return bool(received)
 
     def deliver(self):
-        """Sends what is neither held nor delayed. Returns false after the end of the stream."""
+        """Sends the data that is neither held nor delayed. Returns false after the end of the stream."""
         if self.relay.is_cut(self.connection):
             return True
-        held, now, pieces, rest = self.relay.held, time.monotonic(), [], []
-        for piece in self.queue:
-            (pieces if piece.kind not in held and piece.due <= now else rest).append(piece)
+        held, now, chunks, rest = self.relay.held, time.monotonic(), [], []
+        for chunk in self.queue:
+            (chunks if chunk.kind not in held and chunk.due <= now else rest).append(chunk)
         self.queue = rest
-        if pieces and not self.connection.is_reset:
-            self.sink.sendall(b"".join(piece.data for piece in pieces))
-        return all(piece.data for piece in pieces)
+        if chunks and not self.connection.is_reset:
+            self.sink.sendall(b"".join(chunk.data for chunk in chunks))
+        return all(chunk.data for chunk in chunks)
 
     def _split(self, received):
-        """Yields the kind and the bytes of each piece, and whether it carries a message."""
+        """Yields the kind and the bytes of each chunk, and whether it carries a message."""
         if not (self.is_http2 and received):
             yield self.kind, received, bool(received)
             return

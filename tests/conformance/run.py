@@ -19,17 +19,17 @@ import shard_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
 from driver import expect
 from scenarios import SCENARIOS
-from testbed import World, in_background
+from testbed import Testbed, in_background
 from testkit import Failure
 
-# A sync costs nothing there.
+# An fsync is free there.
 MEMORY = Path("/dev/shm")
 
-# Few clusters start at a time, so that they leave processor time to the scenarios that run already.
+# Few clusters start at a time, so that they leave CPU time to the scenarios that run already.
 _starts = threading.Semaphore(2)
 
 
-def problem_of(step):
+def failures_of(step):
     """Calls `step`. Returns an empty list, or its failure with the line of the scenario that it comes from."""
     try:
         step()
@@ -41,31 +41,31 @@ def problem_of(step):
     return []
 
 
-def play(scenario, world):
-    """Runs the scenario and then the oracles. Returns what is wrong."""
-    problems = problem_of(lambda: scenario.run(world)) + problem_of(world.rival.judge)
-    for group in world.groups:
-        problems += problem_of(group.judge)
+def run_and_check(scenario, testbed):
+    """Runs the scenario and then the oracles. Returns the failure messages."""
+    problems = failures_of(lambda: scenario.run(testbed)) + failures_of(testbed.rival.verify)
+    for group in testbed.groups:
+        problems += failures_of(group.verify)
     if not problems:
-        has_oracle = world.rival.attempts or world.groups
-        problems = problem_of(world.end_drivers) if has_oracle else ["the rival has never tried to take a lease"]
+        has_oracle = testbed.rival.attempts or testbed.groups
+        problems = failures_of(testbed.end_drivers) if has_oracle else ["the rival has never tried to take a lease"]
     if problems:
-        processes = [it.process for it in world.drivers + world.cluster.nodes]
+        processes = [it.process for it in testbed.drivers + testbed.cluster.nodes]
         problems += [f"{process.name}:{process.last_lines(8)}" for process in processes if process.output()]
     return problems
 
 
-def run(scenario, folder, options):
+def run(scenario, directory, options):
     """Runs and reports one scenario. Returns its figures, or None if it has failed."""
     with ExitStack() as stack:
         with _starts:
-            world = World(stack, folder / str(scenario.number), options.leasehold, options.driver, **scenario.cluster)
+            testbed = Testbed(stack, directory / str(scenario.number), options.leasehold, options.driver, **scenario.cluster)
         began = time.monotonic()
-        problems = play(scenario, world)
+        problems = run_and_check(scenario, testbed)
     name = scenario.run.__name__.replace("_", " ")
     line = f"{scenario.number:2} {'FAILED' if problems else 'passed'} {time.monotonic() - began:3.0f} s  {name}"
     print("\n".join([line, *problems]).replace("\n", "\n     ") + "\n", end="", flush=True)
-    return None if problems else {"scenarios": 1, "leases": len(world.leases), "rival_attempts": world.rival.attempts}
+    return None if problems else {"scenarios": 1, "leases": len(testbed.leases), "rival_attempts": testbed.rival.attempts}
 
 
 def parse_options():
@@ -94,10 +94,10 @@ def main():
         del os.environ[name]
     groups = [[it for it in options.only if not it.runs_alone], *([it] for it in options.only if it.runs_alone)]
     results = {}
-    with testkit.temporary_folder(MEMORY if os.access(MEMORY, os.W_OK) else None) as folder:
+    with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
         for group in groups:
             # The last scenarios start first, because they take longest.
-            runs = {scenario.number: in_background(run, scenario, folder, options) for scenario in reversed(group)}
+            runs = {scenario.number: in_background(run, scenario, directory, options) for scenario in reversed(group)}
             results |= {number: future.result() for number, future in runs.items()}
     passed = [figures for figures in results.values() if figures]
     if options.json:

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import testkit
-from cluster import BEARER_TOKEN, PATIENCE, wait_for
+from cluster import BEARER_TOKEN, WAIT_TIMEOUT, wait_for
 from driver import FOREVER, HOUR, TTL, expect
-from relay import ANSWERS, CONTROL, REQUESTS
+from relay import CONTROL, REQUESTS, RESPONSES
 
 
 class Scenario(NamedTuple):
@@ -29,296 +29,296 @@ def scenario(number, runs_alone=False, **cluster):
 
 
 def acquire_many(driver, count, ttl):
-    requests = driver.send_many(lambda number: driver.ask(f"many/{number}", ttl), range(count))
+    requests = driver.send_many(lambda number: driver.start_acquire(f"many/{number}", ttl), range(count))
     return [request.lease() for request in requests]
 
 
-def expect_all_held(world, driver, leases):
+def expect_all_held(testbed, driver, leases):
     checks = driver.send_many(lambda lease: lease.send("check"), leases)
     lost = sum(lease.check(check) is None for lease, check in zip(leases, checks, strict=True))
     expect(not lost and not driver.lost_at, f"{max(lost, len(driver.lost_at))} of {len(leases)} leases are lost")
     tokens = {lease.resource: lease.token for lease in leases}
-    expect(world.cluster.tokens() == tokens, "the cluster has other leases than the library")
+    expect(testbed.cluster.tokens() == tokens, "the cluster has other leases than the library")
 
 
-def ask_with_held_answer(world, driver, resource, ttl, **options):
+def acquire_with_held_response(testbed, driver, resource, ttl, **options):
     """Returns the acquire and its token, once the cluster has granted it."""
-    withheld = world.withheld()
-    world.hold(ANSWERS)
-    request = driver.ask(resource, ttl, **options)
-    token = world.wait_for_holder(resource)
-    wait_for(lambda: world.withheld() > withheld, "the grant's answer in the relay")
+    withheld = testbed.withheld()
+    testbed.hold(RESPONSES)
+    request = driver.start_acquire(resource, ttl, **options)
+    token = testbed.wait_for_holder(resource)
+    wait_for(lambda: testbed.withheld() > withheld, "the grant's answer in the relay")
     return request, token
 
 
-def wait_behind_rival(world, driver, resource, ttl=TTL, wait=FOREVER):
+def wait_behind_rival(testbed, driver, resource, ttl=TTL, wait=FOREVER):
     """Returns the rival's lease and the driver's acquire, once it is queued."""
-    held = world.rival.acquire(resource)
-    request = driver.ask(resource, ttl, wait)
-    world.wait_for_count(resource, "queueLength", 1)
+    held = testbed.rival.acquire(resource)
+    request = driver.start_acquire(resource, ttl, wait)
+    testbed.wait_for_count(resource, "queueLength", 1)
     return held, request
 
 
-def silence_next_node(world):
+def silence_next_node(testbed):
     """The node that gets the next request becomes silent, but still answers pings. Returns its relay."""
     def silence(connection):
-        connection.relay.hold(REQUESTS, ANSWERS)
+        connection.relay.hold(REQUESTS, RESPONSES)
         return connection.relay
 
-    return world.on_next_request(silence)()
+    return testbed.on_next_request(silence)()
 
 
-def kill_leader(world):
-    leader = wait_for(world.cluster.leader, "a leader")
-    next(node for node in world.cluster.nodes if node.address == leader).stop(signal.SIGKILL)
-    wait_for(world.cluster.leader, "another leader")
+def kill_leader(testbed):
+    leader = wait_for(testbed.cluster.leader, "a leader")
+    next(node for node in testbed.cluster.nodes if node.address == leader).stop(signal.SIGKILL)
+    wait_for(testbed.cluster.leader, "another leader")
 
 
 def expect_early_loss(lease):
-    """The loss must follow from a renewal's answer, which is due after a third of the ttl."""
+    """The loss must follow from a renewal's response, which is due after a third of the ttl."""
     left = (lease.promised - lease.wait_for_loss()) * 1000
     expect(left > lease.ttl / 2, f"the loss was reported late, with {left:.0f} of {lease.ttl} ms left")
 
 
 @scenario(1)
-def tokens_grow_and_a_second_release_ends_no_other_lease(world):
-    driver = world.start_driver()
+def tokens_grow_and_a_second_release_ends_no_other_lease(testbed):
+    driver = testbed.start_driver()
     first = driver.acquire("a", HOUR)
     expect((first.answer["fenced_as"], first.answer["slot"]) == ("a", None), f"wrong lease: {first.answer}")
-    expect(first.token == world.cluster.token("a"), "the cluster has another token than the library")
-    driver.ask("a").fails("HELD")
-    world.stays_held(0, first)
+    expect(first.token == testbed.cluster.token("a"), "the cluster has another token than the library")
+    driver.start_acquire("a").fails("HELD")
+    testbed.stays_held(0, first)
     first.send("release").succeeds()
-    second = world.rival.acquire("a", wait=0)
+    second = testbed.rival.acquire("a", wait=0)
     first.send("release").succeeds()
-    driver.ask("a").fails("HELD")
-    expect(world.cluster.token("a") == int(second["token"]), "the second release has ended the next lease")
-    world.cluster.release(second)
+    driver.start_acquire("a").fails("HELD")
+    expect(testbed.cluster.token("a") == int(second["token"]), "the second release has ended the next lease")
+    testbed.cluster.release(second)
     expect(first.token < int(second["token"]) < driver.acquire("a").token, "the tokens do not grow")
 
 
 @scenario(2)
-def a_thousand_leases_stay_held_after_their_acquires_are_cancelled(world):
-    driver, ttl = world.start_driver(), 10_000
+def a_thousand_leases_stay_held_after_their_acquires_are_cancelled(testbed):
+    driver, ttl = testbed.start_driver(), 10_000
     leases = acquire_many(driver, 1_000, ttl)
     for request in driver.send_many(lambda lease: lease.send("cancel"), leases):
         request.succeeds()
-    world.stays_held(3 * ttl, leases[0], leases[-1])
-    expect_all_held(world, driver, leases)
+    testbed.stays_held(3 * ttl, leases[0], leases[-1])
+    expect_all_held(testbed, driver, leases)
 
 
 @scenario(3)
-def the_release_of_a_reader_or_a_slot_leaves_the_other(world):
-    driver = world.start_driver()
+def the_release_of_a_reader_or_a_slot_leaves_the_other(testbed):
+    driver = testbed.start_driver()
     readers = [driver.acquire("book", shared=True) for _ in range(2)]
     slots = [driver.acquire("pool", slots=2) for _ in range(2)]
     names = [(lease.answer["fenced_as"], lease.answer["slot"]) for lease in readers + slots]
     expect(names == [("book", None), ("book", None), ("pool#0", 0), ("pool#1", 1)], f"wrong names or slots: {names}")
-    driver.ask("pool", slots=2).fails("HELD")
+    driver.start_acquire("pool", slots=2).fails("HELD")
     for first, _ in (readers, slots):
         first.send("release").succeeds()
-        expect(world.cluster.count(first.resource, "holders") == 1, f"{first.resource!r} must have one lease left")
-    world.stays_held(TTL, readers[1], slots[1])
+        expect(testbed.cluster.count(first.resource, "holders") == 1, f"{first.resource!r} must have one lease left")
+    testbed.stays_held(TTL, readers[1], slots[1])
 
 
 @scenario(4)
-def a_wait_ends_with_wait_over_and_an_empty_queue(world):
-    driver = world.start_driver()
+def a_wait_ends_with_wait_over_and_an_empty_queue(testbed):
+    driver = testbed.start_driver()
     own = driver.acquire("a", HOUR)
-    request = driver.ask("a", wait=3_000)
+    request = driver.start_acquire("a", wait=3_000)
     request.fails("WAIT_OVER")
     expect(time.monotonic() - request.sent_at > 2.9, "the wait has ended early")
-    expect(world.cluster.count("a", "queueLength") == 0, "the claim still waits")
+    expect(testbed.cluster.count("a", "queueLength") == 0, "the claim still waits")
 
-    # The refusal is lost, so a repeated Acquire gets ENDED.
-    world.hold(ANSWERS)
-    request = driver.ask("a", HOUR, wait=3_000)
-    world.wait_for_count("a", "queueLength", 1)
-    world.wait_for_count("a", "queueLength", 0)
-    wait_for(world.withheld, "an answer in the relay")
-    world.reset()
+    # The refusal is lost, so a retried Acquire gets ENDED.
+    testbed.hold(RESPONSES)
+    request = driver.start_acquire("a", HOUR, wait=3_000)
+    testbed.wait_for_count("a", "queueLength", 1)
+    testbed.wait_for_count("a", "queueLength", 0)
+    wait_for(testbed.withheld, "an answer in the relay")
+    testbed.reset()
     request.fails("WAIT_OVER")
-    world.stays_held(0, own)
+    testbed.stays_held(0, own)
 
 
 @scenario(5, size=3)
-def a_waiter_keeps_its_place_for_two_ttls(world):
-    held, request = wait_behind_rival(world, world.start_driver(), "a")
-    behind = world.rival.enqueue("a")
+def a_waiter_keeps_its_place_for_two_ttls(testbed):
+    held, request = wait_behind_rival(testbed, testbed.start_driver(), "a")
+    behind = testbed.rival.enqueue("a")
     time.sleep(2 * TTL / 1000)
-    world.cluster.release(held)
+    testbed.cluster.release(held)
     wait_for(lambda: request.answer or behind.done(), "the next grant")
     expect(not behind.done(), "the rival has overtaken the waiter")
     lease = request.lease()
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
     lease.send("release").succeeds()
-    behind.result(PATIENCE)
+    behind.result(WAIT_TIMEOUT)
 
 
 @scenario(6)
-def an_acquire_that_is_cancelled_or_times_out_leaves_no_claim(world):
-    driver = world.start_driver()
-    _, request = wait_behind_rival(world, driver, "queued", HOUR)
+def an_acquire_that_is_cancelled_or_times_out_leaves_no_claim(testbed):
+    driver = testbed.start_driver()
+    _, request = wait_behind_rival(testbed, driver, "queued", HOUR)
     driver.send("cancel", of=request.id).succeeds()
     request.fails("CANCELLED")
-    world.wait_for_count("queued", "queueLength", 0)
+    testbed.wait_for_count("queued", "queueLength", 0)
 
     # The application never gets these leases, so their lock-delays must not apply.
     for resource, error in [("cancelled", "CANCELLED"), ("timed-out", None)]:
-        request, _ = ask_with_held_answer(world, driver, resource, HOUR, lock_delay=HOUR)
+        request, _ = acquire_with_held_response(testbed, driver, resource, HOUR, lock_delay=HOUR)
         if error:
             driver.send("cancel", of=request.id).succeeds()
         request.fails(error)
-        world.reset()
-        world.wait_for_count(resource, "holders", 0)
-        expect(world.cluster.count(resource, "inLockDelay") == 0, f"the lock-delay of {resource!r} applies")
-        world.stays_held(0, driver.acquire(resource, HOUR))
+        testbed.reset()
+        testbed.wait_for_count(resource, "holders", 0)
+        expect(testbed.cluster.count(resource, "inLockDelay") == 0, f"the lock-delay of {resource!r} applies")
+        testbed.stays_held(0, driver.acquire(resource, HOUR))
 
 
 @scenario(7)
-def a_reset_neither_doubles_a_claim_nor_lets_it_follow_its_refusal(world):
-    request, token = ask_with_held_answer(world, world.connected_driver(), "a", HOUR)
-    world.reset()
+def a_reset_neither_doubles_a_claim_nor_lets_it_follow_its_refusal(testbed):
+    request, token = acquire_with_held_response(testbed, testbed.connected_driver(), "a", HOUR)
+    testbed.reset()
     lease = request.lease()
     expect(lease.token == token, f"the cluster granted token {token}, but the library returned {lease.token}")
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
 
     # The first attempt arrives only after the second one was refused.
     def intercept(connection):
         connection.reset()
         return bytes(connection.recording)
 
-    held, recording = world.rival.acquire("late-copy"), world.on_next_request(intercept, "late-copy")
-    world.start_driver().ask("late-copy", HOUR).fails("HELD")
-    world.cluster.release(held)
-    expect(not world.replay(recording(), "late-copy"), "an attempt was granted after the library had reported HELD")
+    held, recording = testbed.rival.acquire("late-copy"), testbed.on_next_request(intercept, "late-copy")
+    testbed.start_driver().start_acquire("late-copy", HOUR).fails("HELD")
+    testbed.cluster.release(held)
+    expect(not testbed.rerun_events(recording(), "late-copy"), "an attempt was granted after the library had reported HELD")
 
 
 @scenario(8)
-def a_grant_that_aged_on_its_way_is_renewed_before_it_is_returned(world):
+def a_grant_that_aged_in_transit_is_renewed_before_it_is_returned(testbed):
     ttl = 30_000
     for resource, duration in [("aged", ttl * 2 // 3), ("expired", ttl * 2)]:
-        driver = world.connected_driver()
-        request, _ = ask_with_held_answer(world, driver, resource, ttl, wait=FOREVER)
+        driver = testbed.connected_driver()
+        request, _ = acquire_with_held_response(testbed, driver, resource, ttl, wait=FOREVER)
         driver.suspend(duration)
-        world.resume()
+        testbed.resume()
         lease = request.lease()
         expect(lease.remaining > ttl / 3, f"the lease was returned with {lease.remaining} of {ttl} ms")
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
 
 
 @scenario(9)
-def a_waiter_whose_grant_has_expired_gets_a_newer_token(world):
-    driver = world.start_driver()
-    # After a pause the grant's answer arrives late, and after a reset it never does.
+def a_waiter_whose_grant_has_expired_gets_a_newer_token(testbed):
+    driver = testbed.start_driver()
+    # After a pause the grant's response arrives late, and after a reset it never does.
     for resource, begin, end in [
         ("paused", driver.pause, lambda: driver.signal(signal.SIGCONT)),
-        ("cut-off", lambda: world.hold(REQUESTS, ANSWERS), world.reset),
+        ("cut-off", lambda: testbed.hold(REQUESTS, RESPONSES), testbed.reset),
     ]:
-        held, request = wait_behind_rival(world, driver, resource)
+        held, request = wait_behind_rival(testbed, driver, resource)
         begin()
-        world.cluster.release(held)
-        missed = world.wait_for_holder(resource)
-        world.wait_for_count(resource, "holders", 0)
+        testbed.cluster.release(held)
+        missed = testbed.wait_for_holder(resource)
+        testbed.wait_for_count(resource, "holders", 0)
         end()
         lease = request.lease()
         expect(lease.token > missed, f"the library returned the expired token {lease.token}")
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
         lease.send("release").succeeds()
 
 
 @scenario(10)
-def a_lease_is_lost_before_its_release_is_answered(world):
-    lease = world.start_driver().acquire("a", HOUR)
-    world.stays_held(0, lease)
-    world.hold(ANSWERS)
+def a_lease_is_lost_before_its_release_is_answered(testbed):
+    lease = testbed.start_driver().acquire("a", HOUR)
+    testbed.stays_held(0, lease)
+    testbed.hold(RESPONSES)
     release = lease.send("release")
-    world.rival.acquire("a")
-    wait_for(world.withheld, "the release's answer in the relay")
+    testbed.rival.acquire("a")
+    wait_for(testbed.withheld, "the release's answer in the relay")
     expect(lease.check() is None, "`check` succeeds while the rival holds the resource")
-    world.resume()
+    testbed.resume()
     release.succeeds()
 
 
 @scenario(11, size=3)
-def a_holder_keeps_its_lease_when_its_node_is_silent(world):
-    lease = world.connected_driver().acquire("a")
-    silent = silence_next_node(world)
-    world.stays_held(1.5 * TTL, lease)
+def a_holder_keeps_its_lease_when_its_node_is_silent(testbed):
+    lease = testbed.connected_driver().acquire("a")
+    silent = silence_next_node(testbed)
+    testbed.stays_held(1.5 * TTL, lease)
 
-    relays = sorted(world.cluster.relays, key=lambda relay: relay is not silent)
-    world.start_driver(ENDPOINTS=",".join(relay.address for relay in relays)).acquire("b")
+    relays = sorted(testbed.cluster.relays, key=lambda relay: relay is not silent)
+    testbed.start_driver(ENDPOINTS=",".join(relay.address for relay in relays)).acquire("b")
 
 
 @scenario(12, size=3)
-def a_waiter_gets_its_grant_when_its_node_is_silent(world):
-    held, request = wait_behind_rival(world, world.connected_driver(), "a")
-    silence_next_node(world)
-    world.cluster.release(held)
-    world.stays_held(0, request.lease())
+def a_waiter_gets_its_grant_when_its_node_is_silent(testbed):
+    held, request = wait_behind_rival(testbed, testbed.connected_driver(), "a")
+    silence_next_node(testbed)
+    testbed.cluster.release(held)
+    testbed.stays_held(0, request.lease())
 
 
 @scenario(13, size=3)
-def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(world):
-    driver = world.connected_driver()
+def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(testbed):
+    driver = testbed.connected_driver()
     lease = driver.acquire("a")
-    world.stays_held(0, lease)
-    world.hold(ANSWERS)
-    wait_for(world.withheld, "a renewal's answer in the relay")
-    world.hold(REQUESTS, ANSWERS, CONTROL)
+    testbed.stays_held(0, lease)
+    testbed.hold(RESPONSES)
+    wait_for(testbed.withheld, "a renewal's answer in the relay")
+    testbed.hold(REQUESTS, RESPONSES, CONTROL)
     lease.wait_for_loss()
-    # Only the late answer arrives, because the refusal of a later renewal would hide a revival.
-    world.hold(REQUESTS)
+    # Only the late response arrives, because the refusal of a later renewal would hide a revival.
+    testbed.hold(REQUESTS)
     for _ in range(20):
         expect(lease.check() is None, "the lost lease is valid again")
         time.sleep(0.05)
-    world.resume()
+    testbed.resume()
     expect(driver.acquire("a", wait=FOREVER).token > lease.token, "the lost lease was returned again")
     expect(lease.check() is None, "the lost lease is valid again")
 
 
 @scenario(14)
-def validity_counts_from_before_the_request(world):
-    driver, delay = world.connected_driver(), 600
-    world.delay_answers(delay)
+def validity_counts_from_before_the_request(testbed):
+    driver, delay = testbed.connected_driver(), 600
+    testbed.delay_responses(delay)
     lease = driver.acquire("a")
-    taken = world.rival.enqueue("a")
-    most = max(lease.remaining, world.stays_held(TTL, lease))
-    world.hold(REQUESTS, ANSWERS, CONTROL)
+    taken = testbed.rival.enqueue("a")
+    most = max(lease.remaining, testbed.stays_held(TTL, lease))
+    testbed.hold(REQUESTS, RESPONSES, CONTROL)
     wait_for(lambda: lease.check() is None, "the loss")
-    taken.result(PATIENCE)
+    taken.result(WAIT_TIMEOUT)
     expect(most <= TTL - delay, f"{most} of {TTL} ms were left, although each answer took {delay} ms")
 
 
 @scenario(15, size=3)
-def a_holder_keeps_its_lease_when_answers_become_slow(world):
+def a_holder_keeps_its_lease_when_answers_become_slow(testbed):
     # The delay is above a sixth of the ttl, after which a client asks the next node.
-    lease, delay = world.connected_driver().acquire("a"), TTL // 4
-    world.stays_held(TTL / 2, lease)
-    world.delay_answers(delay)
-    world.stays_held(TTL, lease)
-    most = world.stays_held(TTL, lease)
+    lease, delay = testbed.connected_driver().acquire("a"), TTL // 4
+    testbed.stays_held(TTL / 2, lease)
+    testbed.delay_responses(delay)
+    testbed.stays_held(TTL, lease)
+    most = testbed.stays_held(TTL, lease)
     expect(most <= TTL - delay, f"{most} of {TTL} ms were left, although each answer took {delay} ms")
 
 
 @scenario(16, size=3)
-def a_holder_and_a_waiter_survive_the_death_of_the_leader(world):
-    driver, ttl = world.start_driver(), 10_000
+def a_holder_and_a_waiter_survive_the_death_of_the_leader(testbed):
+    driver, ttl = testbed.start_driver(), 10_000
     lease = driver.acquire("a", ttl)
-    held, request = wait_behind_rival(world, driver, "b", ttl)
-    kill_leader(world)
-    world.stays_held(ttl, lease)
-    world.cluster.release(held)
-    world.stays_held(0, lease, request.lease())
+    held, request = wait_behind_rival(testbed, driver, "b", ttl)
+    kill_leader(testbed)
+    testbed.stays_held(ttl, lease)
+    testbed.cluster.release(held)
+    testbed.stays_held(0, lease, request.lease())
 
 
 @scenario(17)
-def the_first_check_after_a_long_pause_fails(world):
-    driver = world.start_driver()
+def the_first_check_after_a_long_pause_fails(testbed):
+    driver = testbed.start_driver()
     lease = driver.acquire("a")
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
     driver.pause()
-    world.rival.acquire("a")
+    testbed.rival.acquire("a")
     check = lease.send("check")
     driver.signal(signal.SIGCONT)
     expect(lease.check(check) is None, "`check` succeeds while the rival holds the resource")
@@ -326,88 +326,88 @@ def the_first_check_after_a_long_pause_fails(world):
 
 
 @scenario(18)
-def a_suspension_counts_for_check_and_for_the_watcher(world):
-    driver = world.start_driver()
+def a_suspension_counts_for_check_and_for_the_watcher(testbed):
+    driver = testbed.start_driver()
     # A `check` without the clock passes if the watcher happens to come first, so this is repeated.
     for number in range(5):
         lease = driver.acquire(f"checked/{number}", HOUR)
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
         driver.suspend(HOUR)
         expect(lease.check() is None, "`check` succeeds after a suspension for a whole ttl")
 
     lease = driver.acquire("watched", HOUR)
-    world.stays_held(500, lease)
+    testbed.stays_held(500, lease)
     driver.suspend(HOUR)
     lease.wait_for_loss()
 
 
 @scenario(19)
-def only_the_release_of_a_valid_lease_skips_the_lock_delay(world):
-    driver = world.start_driver()
+def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
+    driver = testbed.start_driver()
 
     def acquire(resource):
         lease = driver.acquire(resource, HOUR, lock_delay=HOUR)
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
         return lease
 
     acquire("released").send("release").succeeds()
     acquire("abandoned").send("abandon").succeeds()
     lease = acquire("lost")
     driver.suspend(HOUR)
-    world.wait_for_count("lost", "holders", 0)
+    testbed.wait_for_count("lost", "holders", 0)
     lease.send("release").fails("LOST")
     lease = acquire("released-too-late")
     driver.suspend(HOUR)
     lease.send("release").fails("LOST")
-    world.wait_for_count("released-too-late", "holders", 0)
+    testbed.wait_for_count("released-too-late", "holders", 0)
 
     for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
-        expect(world.cluster.count(resource, "inLockDelay") == count, f"{resource!r} must have {count} lock-delays")
-    driver.ask("lost").fails("IN_LOCK_DELAY")
+        expect(testbed.cluster.count(resource, "inLockDelay") == count, f"{resource!r} must have {count} lock-delays")
+    driver.start_acquire("lost").fails("IN_LOCK_DELAY")
 
 
 @scenario(20, settings='[cluster]\nended_memory = "2s"\n')
-def a_lease_that_the_cluster_has_ended_is_reported_as_lost(world):
+def a_lease_that_the_cluster_has_ended_is_reported_as_lost(testbed):
     ttl = 24_000
-    lease = world.start_driver().acquire("forced", ttl)
-    world.stays_held(0, lease)
+    lease = testbed.start_driver().acquire("forced", ttl)
+    testbed.stays_held(0, lease)
     lease.expect_end()
-    world.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+    testbed.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
     expect_early_loss(lease)
 
     # The cluster forgets the request id and grants a late copy of the Acquire. So a renewal finds another token.
-    recording = world.on_next_request(lambda connection: bytes(connection.recording), "granted-twice")
-    lease = world.start_driver().acquire("granted-twice", ttl)
-    world.stays_held(0, lease)
-    world.hold(REQUESTS)
+    recording = testbed.on_next_request(lambda connection: bytes(connection.recording), "granted-twice")
+    lease = testbed.start_driver().acquire("granted-twice", ttl)
+    testbed.stays_held(0, lease)
+    testbed.hold(REQUESTS)
     lease.expect_end()
-    world.cluster.call("Release", resource="granted-twice", token=str(lease.token))
-    wait_for(lambda: world.replay(recording(), "granted-twice"), "a second grant")
-    world.resume()
+    testbed.cluster.call("Release", resource="granted-twice", token=str(lease.token))
+    wait_for(lambda: testbed.rerun_events(recording(), "granted-twice"), "a second grant")
+    testbed.resume()
     expect_early_loss(lease)
 
 
 @scenario(21, size=3)
-def a_client_stays_with_its_cluster_when_another_takes_the_addresses(world):
-    other, driver = world.start_cluster("other"), world.connected_driver()
+def a_client_stays_with_its_cluster_when_another_takes_the_addresses(testbed):
+    other, driver = testbed.start_cluster("other"), testbed.connected_driver()
     new_holder = other.acquire("a")
     # With a lease that outlives the scenario, the client may never follow the other cluster.
     lease, _ = driver.acquire("a"), driver.acquire("long", HOUR)
     # This client has no reason to call a node before its next acquire.
-    unsuspecting = world.connected_driver()
+    unsuspecting = testbed.connected_driver()
     unsuspecting.acquire("quiet", HOUR)
 
     def take_over(relay):
         relay.target = other.addresses[0]
         relay.reset()
 
-    world.on_next_request(lambda connection: take_over(connection.relay))()
-    world.stays_held(TTL, lease)
+    testbed.on_next_request(lambda connection: take_over(connection.relay))()
+    testbed.stays_held(TTL, lease)
 
-    for relay in world.cluster.relays:
+    for relay in testbed.cluster.relays:
         take_over(relay)
-    requests = [driver.ask("b"), unsuspecting.ask("d")]
-    world.start_driver(CLUSTER_ID="test-0123456789abcdef").ask("c").fails("OTHER_CLUSTER")
+    requests = [driver.start_acquire("b"), unsuspecting.start_acquire("d")]
+    testbed.start_driver(CLUSTER_ID="test-0123456789abcdef").start_acquire("c").fails("OTHER_CLUSTER")
     lease.wait_for_loss()
     for request in requests:
         request.fails()
@@ -416,225 +416,225 @@ def a_client_stays_with_its_cluster_when_another_takes_the_addresses(world):
 
 
 @scenario(22, is_secure=True)
-def certificates_and_bearer_tokens_work_and_errors_name_their_cause(world):
-    certs, strangers = world.cluster.certs, world.folder / "strangers"
-    testkit.run(world.binary, "certs", strangers)
-    (world.folder / "token").write_text(f"{BEARER_TOKEN}\n")
-    (world.folder / "wrong-token").write_text("wrong\n")
+def certificates_and_bearer_tokens_work_and_errors_name_their_cause(testbed):
+    certs, strangers = testbed.cluster.certs, testbed.directory / "strangers"
+    testkit.run(testbed.binary, "certs", strangers)
+    (testbed.directory / "token").write_text(f"{BEARER_TOKEN}\n")
+    (testbed.directory / "wrong-token").write_text("wrong\n")
     identity = {"CERT": certs / "worker.pem", "KEY": certs / "worker.key"}
-    wrong_ca = world.start_driver(CA=strangers / "ca.pem", **identity).ask("allowed/a")
-    wrong_token = world.start_driver(CA=certs / "ca.pem", BEARER_FILE=world.folder / "wrong-token").ask("allowed/a")
+    wrong_ca = testbed.start_driver(CA=strangers / "ca.pem", **identity).start_acquire("allowed/a")
+    wrong_token = testbed.start_driver(CA=certs / "ca.pem", BEARER_FILE=testbed.directory / "wrong-token").start_acquire("allowed/a")
 
-    worker = world.start_driver(CA=certs / "ca.pem", **identity)
-    bearer = world.start_driver(CA=certs / "ca.pem", BEARER_FILE=world.folder / "token")
+    worker = testbed.start_driver(CA=certs / "ca.pem", **identity)
+    bearer = testbed.start_driver(CA=certs / "ca.pem", BEARER_FILE=testbed.directory / "token")
     leases = {"cn:worker": worker.acquire("allowed/worker"), "bearer:ci": bearer.acquire("allowed/bearer")}
-    world.stays_held(TTL, *leases.values())
+    testbed.stays_held(TTL, *leases.values())
     for principal, lease in leases.items():
-        expect(world.cluster.get(lease.resource).get("principal") == principal, f"{principal} must own its lease")
+        expect(testbed.cluster.get(lease.resource).get("principal") == principal, f"{principal} must own its lease")
 
     # These clients may not inspect the resource.
-    worker.ask("allowed/worker", wait=1).fails("WAIT_OVER", naming="this client")
-    hidden = bearer.ask("allowed/worker", wait=1)
+    worker.start_acquire("allowed/worker", wait=1).fails("WAIT_OVER", naming="this client")
+    hidden = bearer.start_acquire("allowed/worker", wait=1)
     hidden.fails("WAIT_OVER")
     expect(str(leases["cn:worker"].token) not in hidden.answer["message"], f"the holder is shown: {hidden.answer}")
-    worker.ask("forbidden").fails("NOT_ALLOWED", naming="forbidden")
+    worker.start_acquire("forbidden").fails("NOT_ALLOWED", naming="forbidden")
     wrong_token.fails("NOT_AUTHENTICATED")
     wrong_ca.fails(naming="certificate")
 
 
 @scenario(23, size=3)
-def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(world):
-    observer = world.start_driver()
+def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(testbed):
+    observer = testbed.start_driver()
 
     def wait_for_leader(*leader):
         wait_for(lambda: observer.leaders[-1:] == [leader], f"the observer to yield {leader}")
 
     observer.send("observe", resource="a").succeeds()
     wait_for_leader(0, None)
-    lease = world.start_driver().acquire("a", HOUR, wait=FOREVER, note="first")
+    lease = testbed.start_driver().acquire("a", HOUR, wait=FOREVER, note="first")
     wait_for_leader(lease.token, "first")
-    world.rival.acquire("a/not-observed")
+    testbed.rival.acquire("a/not-observed")
     lease.send("set_note", note="second").succeeds()
     wait_for_leader(lease.token, "second")
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
 
-    kill_leader(world)
+    kill_leader(testbed)
     lease.send("set_note", note="third").succeeds()
     wait_for_leader(lease.token, "third")
 
     # The observer is cut off during these changes.
-    world.hold(ANSWERS)
+    testbed.hold(RESPONSES)
     lease.send("release")
-    successor = world.rival.acquire("a")
-    world.cluster.call("SetNote", requestId=successor["requestId"], note="last")
-    wait_for(world.withheld, "an answer in the relay")
-    world.reset()
+    successor = testbed.rival.acquire("a")
+    testbed.cluster.call("SetNote", requestId=successor["requestId"], note="last")
+    wait_for(testbed.withheld, "an answer in the relay")
+    testbed.reset()
     wait_for_leader(int(successor["token"]), "last")
-    world.cluster.release(successor)
+    testbed.cluster.release(successor)
     wait_for_leader(0, None)
     tokens = [token for token, _ in observer.leaders if token]
     expect(tokens == sorted(tokens) and len(set(tokens)) == 2, f"the observer has yielded {observer.leaders}")
 
 
 @scenario(24)
-def close_ends_a_lease_and_a_waiter(world):
-    driver = world.start_driver()
+def close_ends_a_lease_and_a_waiter(testbed):
+    driver = testbed.start_driver()
     lease = driver.acquire("a", HOUR, lock_delay=HOUR)
-    wait_behind_rival(world, driver, "b", HOUR)
-    world.stays_held(0, lease)
+    wait_behind_rival(testbed, driver, "b", HOUR)
+    testbed.stays_held(0, lease)
     lease.expect_end()
-    # The requests are lost once, so a client that does not wait for its answers leaves both claims behind.
-    world.hold(REQUESTS)
+    # The requests are lost once, so a client that does not wait for its responses leaves both claims behind.
+    testbed.hold(REQUESTS)
     close = driver.send("close")
-    wait_for(world.withheld, "a request in the relay")
-    world.reset()
+    wait_for(testbed.withheld, "a request in the relay")
+    testbed.reset()
     close.succeeds()
     driver.wait_for_exit()
-    expect(world.cluster.count("a", "inLockDelay") == 1, "the lease must have ended, and its lock-delay must apply")
-    expect(world.cluster.count("b", "queueLength") == 0, "the claim still waits")
+    expect(testbed.cluster.count("a", "inLockDelay") == 1, "the lease must have ended, and its lock-delay must apply")
+    expect(testbed.cluster.count("b", "queueLength") == 0, "the claim still waits")
 
 
 @scenario(25, runs_alone=True, size=3)
-def ten_thousand_leases_survive_the_death_of_the_leader(world):
+def ten_thousand_leases_survive_the_death_of_the_leader(testbed):
     # With a ttl of 10 s, a driver with a race detector needs a whole CPU for the renewals.
-    driver, ttl = world.start_driver(), 20_000
+    driver, ttl = testbed.start_driver(), 20_000
     leases = acquire_many(driver, 10_000, ttl)
-    kill_leader(world)
-    world.stays_held(ttl, leases[0], leases[-1])
-    expect_all_held(world, driver, leases)
+    kill_leader(testbed)
+    testbed.stays_held(ttl, leases[0], leases[-1])
+    expect_all_held(testbed, driver, leases)
 
 
 @scenario(26)
-def notice_comes_before_the_end_and_a_renewal_does_not_undo_it(world):
-    driver = world.connected_driver()
-    driver.ask("a", HOUR, notice=HOUR // 2).fails("BAD_FIELD")
+def notice_comes_before_the_end_and_a_renewal_does_not_undo_it(testbed):
+    driver = testbed.connected_driver()
+    driver.start_acquire("a", HOUR, notice=HOUR // 2).fails("BAD_FIELD")
     usual, early = driver.acquire("usual", HOUR), driver.acquire("early", HOUR, notice=HOUR // 4)
-    world.hold(REQUESTS)
+    testbed.hold(REQUESTS)
     driver.suspend(HOUR * 88 // 100)
     expect(early.wait_for_notice() > 0, "notice came only with the loss")
     expect(not usual.should_stop(), "notice came with more than a tenth of the ttl left")
     driver.suspend(HOUR * 3 // 100)
     expect(usual.wait_for_notice() > 0, "notice came only with the loss")
-    wait_for(world.withheld, "a renewal in the relay")
-    world.resume()
+    wait_for(testbed.withheld, "a renewal in the relay")
+    testbed.resume()
     wait_for(lambda: (usual.check() or 0) > HOUR / 2, "a renewal after the notice")
     expect(usual.should_stop(), "a renewal has undone the notice")
-    world.stays_held(0, usual, early)
+    testbed.stays_held(0, usual, early)
     usual.send("release").succeeds()
 
 
 @scenario(27)
-def the_first_question_after_a_suspension_gets_notice(world):
-    driver = world.start_driver()
+def the_first_query_after_a_suspension_gets_notice(testbed):
+    driver = testbed.start_driver()
     # An answer without the clock is right if a timer happens to come first, so this is repeated.
     for number in range(5):
         lease = driver.acquire(f"a/{number}", HOUR)
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
         expect(not lease.should_stop(), "a new lease has notice")
         driver.suspend(HOUR * 95 // 100)
         expect(lease.should_stop(), "there is no notice after a suspension")
 
 
 @scenario(28)
-def a_release_reports_a_loss_and_its_own_retry_is_none(world):
-    driver = world.connected_driver()
+def a_release_reports_a_loss_and_its_own_retry_is_not_a_loss(testbed):
+    driver = testbed.connected_driver()
     # Only the release can show the loss, because the relay holds the event. A reset causes a retry.
-    for op, go_on in [("release", world.resume), ("abandon", world.resume), ("release", world.reset)]:
+    for op, resume in [("release", testbed.resume), ("abandon", testbed.resume), ("release", testbed.reset)]:
         lease = driver.acquire("forced", HOUR)
-        world.stays_held(0, lease)
+        testbed.stays_held(0, lease)
         lease.expect_end()
-        world.hold(ANSWERS)
-        world.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
-        has_sent = world.on_next_request(lambda _: True)
+        testbed.hold(RESPONSES)
+        testbed.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+        has_sent = testbed.on_next_request(lambda _: True)
         release = lease.send(op)
         has_sent()
-        go_on()
+        resume()
         release.fails("LOST")
 
     lease = driver.acquire("retried", HOUR)
-    world.hold(ANSWERS)
+    testbed.hold(RESPONSES)
     release = lease.send("release")
-    world.wait_for_count("retried", "holders", 0)
-    world.reset()
+    testbed.wait_for_count("retried", "holders", 0)
+    testbed.reset()
     release.succeeds()
 
 
 @scenario(29)
-def after_max_hold_a_lease_has_notice_and_is_not_renewed(world):
-    driver = world.start_driver()
+def after_max_hold_a_lease_has_notice_and_is_not_renewed(testbed):
+    driver = testbed.start_driver()
     lease = driver.acquire("saves", HOUR, max_hold=HOUR // 10)
     expect(not lease.should_stop(), "notice came before max_hold")
     driver.suspend(HOUR // 10)
     lease.wait_for_notice()
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
     lease.send("release").succeeds()
 
     lease = driver.acquire("hangs", max_hold=500)
     lease.wait_for_loss()
     lease.send("release").fails("LOST")
-    world.rival.acquire("hangs")
+    testbed.rival.acquire("hangs")
 
 
 @scenario(30)
-def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(world):
+def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(testbed):
     # In the queue, these claims would expire only after 30 s.
-    dead = world.start_driver()
+    dead = testbed.start_driver()
     kept = dead.acquire("kept", HOUR)
-    wait_behind_rival(world, dead, "dead", HOUR)
+    wait_behind_rival(testbed, dead, "dead", HOUR)
     dead.signal(signal.SIGKILL)
-    world.drivers.remove(dead)
-    world.wait_for_count("dead", "queueLength", 0)
-    expect(world.cluster.token("kept") == kept.token, "a lease has ended with its connection")
+    testbed.drivers.remove(dead)
+    testbed.wait_for_count("dead", "queueLength", 0)
+    expect(testbed.cluster.token("kept") == kept.token, "a lease has ended with its connection")
 
-    late = world.start_driver()
-    held, request = wait_behind_rival(world, late, "late", HOUR)
+    late = testbed.start_driver()
+    held, request = wait_behind_rival(testbed, late, "late", HOUR)
     late.pause()
-    world.reset()
-    world.wait_for_count("late", "queueLength", 0)
+    testbed.reset()
+    testbed.wait_for_count("late", "queueLength", 0)
     late.signal(signal.SIGCONT)
-    world.wait_for_count("late", "queueLength", 1)
+    testbed.wait_for_count("late", "queueLength", 1)
 
     # It also queues again if an operator ends its grant before that has arrived.
-    world.hold(ANSWERS)
-    world.cluster.release(held)
-    world.cluster.call("Release", resource="late", token=str(world.wait_for_holder("late")))
-    world.reset()
-    world.stays_held(0, request.lease())
+    testbed.hold(RESPONSES)
+    testbed.cluster.release(held)
+    testbed.cluster.call("Release", resource="late", token=str(testbed.wait_for_holder("late")))
+    testbed.reset()
+    testbed.stays_held(0, request.lease())
 
 
 @scenario(31)
-def a_failed_wait_names_the_holder_and_says_if_it_is_the_same_client(world):
-    driver = world.start_driver()
-    world.stays_held(0, driver.acquire("own", HOUR))
-    driver.ask("own", wait=100).fails("WAIT_OVER", naming="this client")
+def a_failed_wait_names_the_holder_and_says_if_it_is_the_same_client(testbed):
+    driver = testbed.start_driver()
+    testbed.stays_held(0, driver.acquire("own", HOUR))
+    driver.start_acquire("own", wait=100).fails("WAIT_OVER", naming="this client")
 
     def named():
-        request = driver.ask("other", wait=100)
+        request = driver.start_acquire("other", wait=100)
         request.fails("WAIT_OVER")
         expect("this client" not in request.answer["message"], f"the wrong holder: {request.answer}")
         return "the-rival" in request.answer["message"]
 
     # A library leaves the name out if its read is slow.
-    world.rival.acquire("other")
+    testbed.rival.acquire("other")
     wait_for(named, "the holder's name in the error")
 
 
 @scenario(32)
-def hold_at_least_outlasts_a_release_and_its_refusal_invites_no_retry(world):
-    driver = world.start_driver()
-    driver.ask("job", wait=1_000, hold_at_least=HOUR).fails("BAD_FIELD")
-    driver.ask("job", shared=True, hold_at_least=HOUR).fails("BAD_FIELD")
+def hold_at_least_outlasts_a_release_and_its_refusal_invites_no_retry(testbed):
+    driver = testbed.start_driver()
+    driver.start_acquire("job", wait=1_000, hold_at_least=HOUR).fails("BAD_FIELD")
+    driver.start_acquire("job", shared=True, hold_at_least=HOUR).fails("BAD_FIELD")
     lease = driver.acquire("job", HOUR, hold_at_least=HOUR)
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
     lease.send("release").succeeds()
-    driver.ask("job").fails("IN_LOCK_DELAY")
-    refusal = world.cluster.call("Acquire", ["IN_LOCK_DELAY"], resource="job", requestId="A" * 21 + "Q==", ttl="1s")
+    driver.start_acquire("job").fails("IN_LOCK_DELAY")
+    refusal = testbed.cluster.call("Acquire", ["IN_LOCK_DELAY"], resource="job", requestId="A" * 21 + "Q==", ttl="1s")
     expect("retryAfter" not in refusal, f"a client that obeys this runs the job twice: {refusal}")
 
 
 @scenario(33)
-def acquire_all_takes_all_in_byte_order_or_none(world):
-    driver = world.start_driver()
+def acquire_all_takes_all_in_byte_order_or_none(testbed):
+    driver = testbed.start_driver()
 
     def ask(wait):
         return driver.send("acquire_all", resources=["set/b", "set/a", "set/b"], ttl=HOUR, wait=wait, lock_delay=HOUR)
@@ -643,37 +643,37 @@ def acquire_all_takes_all_in_byte_order_or_none(world):
         listed = driver.send("list", prefix="set/").succeeds()["resources"]
         expect(listed == list(names), f"the list must be {names}, but is {listed}")
 
-    world.stays_held(0, driver.acquire("unlisted", HOUR))
-    held = world.rival.acquire("set/b")
+    testbed.stays_held(0, driver.acquire("unlisted", HOUR))
+    held = testbed.rival.acquire("set/b")
     ask(0).fails("HELD")
     expect_listed("set/b")
     request = ask(FOREVER)
-    world.wait_for_count("set/b", "queueLength", 1)
-    first = world.cluster.token("set/a")
-    world.cluster.release(held)
+    testbed.wait_for_count("set/b", "queueLength", 1)
+    first = testbed.cluster.token("set/a")
+    testbed.cluster.release(held)
     tokens = [int(token) for token in request.succeeds()["tokens"]]
-    expect(tokens == [first, world.cluster.token("set/b")], f"wrong tokens or order: {tokens}")
+    expect(tokens == [first, testbed.cluster.token("set/b")], f"wrong tokens or order: {tokens}")
     expect_listed("set/a", "set/b")
 
 
 @scenario(34)
-def an_observer_says_when_it_cannot_follow_and_then_goes_on(world):
-    driver = world.start_driver()
+def an_observer_says_when_it_cannot_follow_and_then_resumes(testbed):
+    driver = testbed.start_driver()
     lease = driver.acquire("a", HOUR, note="leads")
-    world.stays_held(0, lease)
+    testbed.stays_held(0, lease)
     first = driver.send("observe", resource="a")
     wait_for(lambda: driver.leaders, "the leader")
-    world.hold(REQUESTS, ANSWERS)
-    wait_for(lambda: first.id in driver.outages, "the report of a node that answers only pings", 2 * PATIENCE)
+    testbed.hold(REQUESTS, RESPONSES)
+    wait_for(lambda: first.id in driver.outages, "the report of a node that answers only pings", 2 * WAIT_TIMEOUT)
     driver.leaders.clear()
-    world.reset()
+    testbed.reset()
     wait_for(lambda: (lease.token, "leads") in driver.leaders, "the same leader after the outage")
 
 
 @scenario(35, settings="[limits]\nwatches_max = 1\n")
-def an_observer_says_when_the_node_has_no_room_for_its_watch(world):
-    driver = world.start_driver()
-    world.stays_held(0, driver.acquire("a", HOUR))
+def an_observer_says_when_the_node_has_no_room_for_its_watch(testbed):
+    driver = testbed.start_driver()
+    testbed.stays_held(0, driver.acquire("a", HOUR))
     for resource in "a", "b":
         driver.send("observe", resource=resource)
-    wait_for(lambda: driver.outages, "the report of the observer without a watch", 2 * PATIENCE)
+    wait_for(lambda: driver.outages, "the report of the observer without a watch", 2 * WAIT_TIMEOUT)

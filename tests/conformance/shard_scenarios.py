@@ -3,60 +3,60 @@
 The default ttl is an hour, so no expiry can hide a missing release. A lock-delay of an hour shows an abandoned shard.
 """
 
-from cluster import PATIENCE, wait_for
+from cluster import WAIT_TIMEOUT, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
-from relay import ANSWERS
+from relay import RESPONSES
 from scenarios import scenario
 
 
-def force_release(world, resource, token):
-    expect(world.cluster.call("Release", resource=resource, token=str(token)).get("wasHeld"), f"{token} had ended")
+def force_release(testbed, resource, token):
+    expect(testbed.cluster.call("Release", resource=resource, token=str(token)).get("wasHeld"), f"{token} had ended")
 
 
 @scenario(36)
-def a_worker_in_a_crash_loop_keeps_no_shard_from_the_healthy_workers(world):
-    group, driver = Group(world, "orders", 6, ttl=TTL), world.start_driver()
+def a_worker_in_a_crash_loop_keeps_no_shard_from_the_healthy_workers(testbed):
+    group, driver = Group(testbed, "orders", 6, ttl=TTL), testbed.start_driver()
     a, b = group.start(driver, "a"), group.start(driver, "b")
     group.wait_for_shares({a: 3, b: 3})
-    # The rival plays the first process, because its lease can be short.
-    world.cluster.acquire("orders/workers/crasher", ttl=1)
-    crasher = group.start(world.start_driver(), "crasher")
+    # The rival stands in for the first process, because its lease can be short.
+    testbed.cluster.acquire("orders/workers/crasher", ttl=1)
+    crasher = group.start(testbed.start_driver(), "crasher")
     group.wait_for_shares({a: 2, b: 2, crasher: 2})
     starts = len(group.work())
     crasher.kill()
     group.wait_for_shares({a: 3, b: 3})
 
     crasher = group.start(driver, "crasher")
-    group.wait_for_shares({a: 2, b: 2, crasher: 2}, PATIENCE + 4 * TTL / 1000)
+    group.wait_for_shares({a: 2, b: 2, crasher: 2}, WAIT_TIMEOUT + 4 * TTL / 1000)
     waited = crasher.work()[0].started_at - crasher.request.sent_at
     expect(waited > 3.9 * TTL / 1000, "a worker in a crash loop has got shards before four ttls")
     group.expect_starts(starts + 4)
 
 
 @scenario(37, settings="[limits]\nwatches_max = 1\n")
-def a_second_worker_with_the_same_name_warns_and_takes_over_only_after_a_crash(world):
-    group, driver = Group(world, "orders", 2), world.start_driver()
-    # The observer takes the node's only watch, so the workers must do with listings.
+def a_second_worker_with_the_same_name_warns_and_takes_over_only_after_a_crash(testbed):
+    group, driver = Group(testbed, "orders", 2), testbed.start_driver()
+    # The observer takes the node's only watch, so the workers must fall back to polling.
     driver.send("observe", resource="orders#0").succeeds()
     wait_for(lambda: driver.leaders, "the observer's start")
-    first = group.start(world.start_driver(), "twin", ttl=TTL)
+    first = group.start(testbed.start_driver(), "twin", ttl=TTL)
     group.wait_for_shares({first: 2})
     second = group.start(driver, "twin", ttl=TTL)
     second.wait_for_warning("twin")
     second.leave().succeeds()
-    expect(world.cluster.count(first.resource, "queueLength") == 0, "the worker has left, but its claim still waits")
+    expect(testbed.cluster.count(first.resource, "queueLength") == 0, "the worker has left, but its claim still waits")
 
     successor = group.start(driver, "twin")
-    world.wait_for_count(first.resource, "queueLength", 1)
+    testbed.wait_for_count(first.resource, "queueLength", 1)
     first.kill()
     group.wait_for_shares({successor: 2})
     group.expect_starts(4)
 
 
 @scenario(38)
-def a_worker_with_another_count_fails_and_takes_and_moves_nothing(world):
-    cluster, driver, group = world.cluster, world.start_driver(), Group(world, "orders", 13)
+def a_worker_with_another_count_fails_and_takes_and_moves_nothing(testbed):
+    cluster, driver, group = testbed.cluster, testbed.start_driver(), Group(testbed, "orders", 13)
 
     def expect_refusal(worker, other):
         wait_for(lambda: worker.request.answer or worker.work(), "the refusal of another count")
@@ -71,9 +71,9 @@ def a_worker_with_another_count_fails_and_takes_and_moves_nothing(world):
         expect(cluster.call("List")["nextToken"] == token, "a worker with another count has joined")
         cluster.release(other)
 
-    # The other count appears after the first check. A lease without a count is no worker.
+    # The other count appears after the first check. A lease without a count is not a worker.
     obstacle, late = cluster.acquire("orders/workers/late"), group.start(driver, "late", slots=17)
-    world.wait_for_count(late.resource, "queueLength", 1)
+    testbed.wait_for_count(late.resource, "queueLength", 1)
     elder = group.start(driver, "elder")
     group.wait_for_shares({elder: 13})
     cluster.release(obstacle)
@@ -86,13 +86,13 @@ def a_worker_with_another_count_fails_and_takes_and_moves_nothing(world):
 
 
 @scenario(39, has_store=True)
-def work_saves_after_notice_and_callers_find_the_next_owner(world):
-    group = Group(world, "orders", 2, work="count", lock_delay=HOUR)
-    driver = world.start_driver()
+def work_saves_after_notice_and_callers_find_the_next_owner(testbed):
+    group = Group(testbed, "orders", 2, work="count", lock_delay=HOUR)
+    driver = testbed.start_driver()
 
     def expect_owner(worker):
         [token] = [work.token for work in worker.running() if work.shard == 1]
-        lease, note = world.cluster.get("orders#1").get("lease", {}), worker.request.fields["note"]
+        lease, note = testbed.cluster.get("orders#1").get("lease", {}), worker.request.fields["note"]
         found = [lease.get(field) for field in ("token", "holder", "note")]
         expect(found == [str(token), worker.name, note], f"Get must name {worker.name}, but got {lease}")
         wait_for(lambda: driver.leaders[-1:] == [(token, note)], f"the observer to yield {note}")
@@ -107,7 +107,7 @@ def work_saves_after_notice_and_callers_find_the_next_owner(world):
     group.wait_for_shares({b: 2})
     expect_owner(b)
     b.leave().succeeds()
-    expect(not world.cluster.call("List").get("resources"), "the workers have left, but a claim or lock-delay remains")
+    expect(not testbed.cluster.call("List").get("resources"), "the workers have left, but a claim or lock-delay remains")
     expect(all(work.has_saved for work in group.work()), "work could not save after its notice")
     wait_for(lambda: driver.leaders[-1] == (0, None), "the observer to yield no owner")
     tokens = {work.token for work in group.work() if work.shard == 1} | {0}
@@ -115,84 +115,84 @@ def work_saves_after_notice_and_callers_find_the_next_owner(world):
 
 
 @scenario(40)
-def a_shard_whose_work_hangs_is_never_released(world):
-    group, driver = Group(world, "orders", 2), world.start_driver()
+def a_shard_whose_work_hangs_is_never_released(testbed):
+    group, driver = Group(testbed, "orders", 2), testbed.start_driver()
     stuck = group.start(driver, "stuck", work="hang", ttl=TTL)
     group.wait_for_shares({stuck: 2})
     other = group.start(driver, "other")
     wait_for(lambda: any(work.is_hanging for work in stuck.work()), "notice for a shard")
     request = stuck.leave()
-    world.wait_for_count("orders", "queueLength", 2)
-    world.wait_for_ttl(TTL * 3 // 2)
+    testbed.wait_for_count("orders", "queueLength", 2)
+    testbed.wait_for_ttl(TTL * 3 // 2)
     expect(not other.work() and not request.answer, "a shard was released while its work ran")
     stuck.wait_for_warning("notice")
     for work in stuck.work():
-        force_release(world, "orders", work.token)
+        force_release(testbed, "orders", work.token)
     request.succeeds()
     group.wait_for_shares({other: 2})
 
 
 @scenario(41)
-def work_that_fails_or_returns_unasked_backs_off_and_is_abandoned(world):
-    driver = world.start_driver()
+def work_that_fails_or_returns_unasked_backs_off_and_is_abandoned(testbed):
+    driver = testbed.start_driver()
     for kind in "fail", "return":
-        Group(world, f"{kind}-delayed", 1, work=kind, lock_delay=HOUR).start(driver, "a")
-        worker = Group(world, kind, 1, work=kind).start(driver, "a")
+        Group(testbed, f"{kind}-delayed", 1, work=kind, lock_delay=HOUR).start(driver, "a")
+        worker = Group(testbed, kind, 1, work=kind).start(driver, "a")
         wait_for(lambda: len(worker.work()) >= 3, "the third attempt")
         # A busy machine only makes this time longer.
         expect(worker.work()[2].started_at - worker.request.sent_at > 2.9, "the backoffs must be 1 s and then 2 s")
-        wait_for(lambda: world.cluster.token(f"{kind}#0"), "a lease that is kept during its backoff")
+        wait_for(lambda: testbed.cluster.token(f"{kind}#0"), "a lease that is kept during its backoff")
         worker.leave().succeeds()
-        world.wait_for_count(f"{kind}-delayed", "inLockDelay", 1)
+        testbed.wait_for_count(f"{kind}-delayed", "inLockDelay", 1)
 
 
 @scenario(42)
-def a_cancelled_claim_that_was_just_granted_starts_no_work(world):
-    group = Group(world, "orders", 1, lock_delay=HOUR)
-    held = world.cluster.acquire("orders", kind="LEASE_KIND_SLOT", slots=1)
-    worker = group.start(world.start_driver(), "a")
-    world.wait_for_count("orders", "queueLength", 1)
-    world.hold(ANSWERS)
-    world.cluster.release(held)
-    world.wait_for_holder("orders#0")
-    wait_for(world.withheld, "the grant in the relay")
+def a_cancelled_claim_that_was_just_granted_starts_no_work(testbed):
+    group = Group(testbed, "orders", 1, lock_delay=HOUR)
+    held = testbed.cluster.acquire("orders", kind="LEASE_KIND_SLOT", slots=1)
+    worker = group.start(testbed.start_driver(), "a")
+    testbed.wait_for_count("orders", "queueLength", 1)
+    testbed.hold(RESPONSES)
+    testbed.cluster.release(held)
+    testbed.wait_for_holder("orders#0")
+    wait_for(testbed.withheld, "the grant in the relay")
     request = worker.leave()
-    world.wait_for_count(worker.resource, "holders", 0)
-    world.resume()
+    testbed.wait_for_count(worker.resource, "holders", 0)
+    testbed.resume()
     request.succeeds()
-    expect(not world.cluster.call("List").get("resources"), "the worker has left, but a claim or lock-delay remains")
+    expect(not testbed.cluster.call("List").get("resources"), "the worker has left, but a claim or lock-delay remains")
     group.expect_starts(0)
 
 
 @scenario(43)
-def a_worker_keeps_its_shards_if_its_watch_breaks_and_joins_again_if_it_loses_its_lease(world):
-    group, direct = Group(world, "orders", 4), world.start_driver(ENDPOINTS=world.cluster.addresses[0])
-    a = group.start(world.start_driver(), "a")
+def a_worker_keeps_its_shards_if_its_watch_breaks_and_joins_again_if_it_loses_its_lease(testbed):
+    group, direct = Group(testbed, "orders", 4), testbed.start_driver(ENDPOINTS=testbed.cluster.addresses[0])
+    a = group.start(testbed.start_driver(), "a")
     group.wait_for_shares({a: 4})
 
     # The event of this join is lost with the watch.
-    world.hold(ANSWERS)
+    testbed.hold(RESPONSES)
     b = group.start(direct, "b", ttl=TTL)
-    world.wait_for_count("orders", "queueLength", 2)
-    wait_for(world.withheld, "the event in the relay")
-    world.reset()
+    testbed.wait_for_count("orders", "queueLength", 2)
+    wait_for(testbed.withheld, "the event in the relay")
+    testbed.reset()
     group.wait_for_shares({a: 2, b: 2})
     group.expect_starts(6)
 
-    obstacle = world.rival.enqueue(b.resource)
-    force_release(world, b.resource, world.cluster.token(b.resource))
+    obstacle = testbed.rival.enqueue(b.resource)
+    force_release(testbed, b.resource, testbed.cluster.token(b.resource))
     group.wait_for_shares({a: 4, b: 0})
-    world.cluster.release(obstacle.result())
+    testbed.cluster.release(obstacle.result())
     group.wait_for_shares({a: 2, b: 2})
 
 
 @scenario(44, is_secure=True)
-def workers_need_exactly_the_documented_permissions_and_keep_to_at_most(world):
-    certs, group = world.cluster.certs, Group(world, "orders", 7)
-    driver = world.start_driver(CA=certs / "ca.pem", CERT=certs / "worker.pem", KEY=certs / "worker.key")
+def workers_need_exactly_the_documented_permissions_and_keep_to_at_most(testbed):
+    certs, group = testbed.cluster.certs, Group(testbed, "orders", 7)
+    driver = testbed.start_driver(CA=certs / "ca.pem", CERT=certs / "worker.pem", KEY=certs / "worker.key")
     for name in "abcd":
-        Group(world, name, 1).start(driver, "denied").request.fails("NOT_ALLOWED")
-    expect(not world.cluster.tokens(), "a worker has failed, but still has a lease")
+        Group(testbed, name, 1).start(driver, "denied").request.fails("NOT_ALLOWED")
+    expect(not testbed.cluster.tokens(), "a worker has failed, but still has a lease")
 
     small = group.start(driver, "small", at_most=2)
     group.wait_for_shares({small: 2})
@@ -204,22 +204,22 @@ def workers_need_exactly_the_documented_permissions_and_keep_to_at_most(world):
 
 
 @scenario(45)
-def a_healthy_worker_takes_the_share_of_one_whose_work_always_fails(world):
-    group, driver = Group(world, "orders", 4), world.start_driver()
+def a_healthy_worker_takes_the_share_of_one_whose_work_always_fails(testbed):
+    group, driver = Group(testbed, "orders", 4), testbed.start_driver()
     healthy = group.start(driver, "healthy")
     group.wait_for_shares({healthy: 4})
     broken = group.start(driver, "broken", work="fail")
     wait_for(lambda: len(healthy.work()) == 6, "the healthy worker to take over")
     group.wait_for_shares({healthy: 4, broken: 0})
     attempts = len(broken.work())
-    wait_for(lambda: len(broken.work()) > attempts, "the broken worker's next attempt", PATIENCE + 30)
+    wait_for(lambda: len(broken.work()) > attempts, "the broken worker's next attempt", WAIT_TIMEOUT + 30)
 
 
 @scenario(46)
-def a_worker_with_a_full_quota_offers_its_share_to_the_others_and_keeps_trying(world):
-    cluster, group = world.cluster, Group(world, "orders", 4)
+def a_worker_with_a_full_quota_offers_its_share_to_the_others_and_keeps_trying(testbed):
+    cluster, group = testbed.cluster, Group(testbed, "orders", 4)
     cluster.run("cluster", "set", "claims_per_client_max", "3")
-    worker = group.start(world.start_driver(), "a")
+    worker = group.start(testbed.start_driver(), "a")
     group.wait_for_shares({worker: 2})
     wait_for(lambda: cluster.get(worker.resource)["lease"]["note"] == "shards=4 failing", "the word `failing`")
     cluster.run("cluster", "set", "claims_per_client_max", "5")

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays joins, departures and faults in one group of workers on three nodes, and prints the moves and their times.
+"""Runs joins, departures and faults in one group of workers on three nodes, and prints the moves and their times.
 
     tests/conformance/shards.py --work count target/go-driver "python3 my_driver.py"
     tests/conformance/shards.py --shards 1024 --workers 20 target/go-driver
@@ -21,11 +21,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import testkit
-from cluster import PATIENCE, wait_for
+from cluster import WAIT_TIMEOUT, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
 from scenarios import kill_leader
-from testbed import World
+from testbed import Testbed
 
 ROW = "{:<32}{:>6}{:>8}{:>22}{:>19}{:>17}"
 
@@ -42,19 +42,19 @@ def tcp_connections(pid):
             yield (int(fields[1][-4:], 16), int(fields[2][-4:], 16)), f"socket:[{inode}]" in files
 
 
-class Table:
+class ShardBenchmark:
     """The group and its events. `workers` are those that must have shards now, in the order of their joins."""
 
-    def __init__(self, world, options):
-        self.world, self.options, self.commands = world, options, itertools.cycle(options.drivers)
-        self.group = Group(world, "orders", options.shards, ttl=options.ttl, work=options.work)
+    def __init__(self, testbed, options):
+        self.testbed, self.options, self.commands = testbed, options, itertools.cycle(options.drivers)
+        self.group = Group(testbed, "orders", options.shards, ttl=options.ttl, work=options.work)
         self.workers, self.starts, self.moves, self.commit = [], 0, 0, self.measure_commit()
 
     def measure_commit(self):
         """The median time of an acquire in seconds, through the same relays and pipes as the other times."""
-        driver, times = self.world.start_driver(), []
+        driver, times = self.testbed.start_driver(), []
         for number in range(50):
-            request = driver.ask(f"commit/{number}", HOUR)
+            request = driver.start_acquire(f"commit/{number}", HOUR)
             request.succeeds()
             times.append(time.monotonic() - request.sent_at)
         driver.send("close").succeeds()
@@ -64,7 +64,7 @@ class Table:
         """Waits for even shares. Fails unless exactly `moves` shards have started since the last call."""
         share, rest = divmod(self.options.shards, len(self.workers))
         shares = {worker: share + (rank < rest) for rank, worker in enumerate(self.workers)}
-        self.group.wait_for_shares(shares, PATIENCE + self.options.ttl / 1000)
+        self.group.wait_for_shares(shares, WAIT_TIMEOUT + self.options.ttl / 1000)
         self.starts += moves
         self.group.expect_starts(self.starts)
 
@@ -73,7 +73,7 @@ class Table:
         self.settle(self.options.shards // len(self.workers))
 
     def join(self, name):
-        self.add(self.group.start(self.world.start_driver(next(self.commands)), name))
+        self.add(self.group.start(self.testbed.start_driver(next(self.commands)), name))
 
     def remove_oldest(self, action):
         """Calls `action` with the oldest worker, waits until the others run its shards, and returns it."""
@@ -93,15 +93,15 @@ class Table:
                     known.update(tcp_connections(worker.driver.process.pid))
                 return known.get(connection.ports)
 
-        for relay in self.world.cluster.relays:
+        for relay in self.testbed.cluster.relays:
             relay.is_cut = is_cut
 
     def heal(self):
-        for relay in self.world.cluster.relays:
+        for relay in self.testbed.cluster.relays:
             relay.is_cut = lambda connection: False
 
     def has_expiries(self):
-        history = json.loads(self.world.cluster.run("--output", "json", "history", "--prefix", "orders"))
+        history = json.loads(self.testbed.cluster.run("--output", "json", "history", "--prefix", "orders"))
         return any(claim["state"] == "expired" for claim in history["claims"])
 
     @contextmanager
@@ -112,7 +112,7 @@ class Table:
         if self.options.work == "count":
             counts = {work: len(work.values) for worker in self.workers for work in worker.running()}
             wait_for(lambda: all(len(work.values) > count for work, count in counts.items()), "each shard to count")
-            self.group.judge()
+            self.group.verify()
         stopped_at, idle = {}, []
         for index, work in enumerate(self.group.work()):
             if index >= earlier:
@@ -132,43 +132,43 @@ def leave_and_exit(worker):
     worker.driver.process.stdin.close()
 
 
-def play(table, options):
+def run_events(benchmark, options):
     for number in range(options.workers):
-        table.join(f"worker-{number}")
-    with table.row("a worker joins"):
-        table.join("newcomer")
-    with table.row("a worker leaves"):
-        table.remove_oldest(leave_and_exit)
-    with table.row("rolling restart"):
+        benchmark.join(f"worker-{number}")
+    with benchmark.row("a worker joins"):
+        benchmark.join("newcomer")
+    with benchmark.row("a worker leaves"):
+        benchmark.remove_oldest(leave_and_exit)
+    with benchmark.row("rolling restart"):
         for _ in range(options.workers):
-            table.join(table.remove_oldest(leave_and_exit).name)
-    expect(not table.has_expiries(), "a lease has expired without a fault")
+            benchmark.join(benchmark.remove_oldest(leave_and_exit).name)
+    expect(not benchmark.has_expiries(), "a lease has expired without a fault")
     if options.work == "count":
-        stopped = [work for work in table.group.work() if work.stopped_at < math.inf]
+        stopped = [work for work in benchmark.group.work() if work.stopped_at < math.inf]
         expect(all(work.has_saved for work in stopped), "work could not save after its notice")
 
-    with table.row("a worker is killed", is_fault=True):
-        killed = table.remove_oldest(lambda worker: worker.kill())
-    wait_for(table.has_expiries, "the killed worker's leases in the history")
-    with table.row("  and starts again"):
-        table.join(killed.name)
-    with table.row("a worker is paused", is_fault=True):
-        paused = table.remove_oldest(lambda worker: worker.driver.pause())
-    with table.row("  and continues"):
+    with benchmark.row("a worker is killed", is_fault=True):
+        killed = benchmark.remove_oldest(lambda worker: worker.kill())
+    wait_for(benchmark.has_expiries, "the killed worker's leases in the history")
+    with benchmark.row("  and starts again"):
+        benchmark.join(killed.name)
+    with benchmark.row("a worker is paused", is_fault=True):
+        paused = benchmark.remove_oldest(lambda worker: worker.driver.pause())
+    with benchmark.row("  and continues"):
         paused.driver.signal(signal.SIGCONT)
-        table.add(paused)
-    with table.row("a worker is cut off", is_fault=True):
-        isolated = table.remove_oldest(table.cut_off)
+        benchmark.add(paused)
+    with benchmark.row("a worker is cut off", is_fault=True):
+        isolated = benchmark.remove_oldest(benchmark.cut_off)
         wait_for(lambda: not isolated.running(), "the isolated worker to stop its work")
-    with table.row("  and is connected again"):
-        table.heal()
-        table.add(isolated)
-    with table.row("the cluster's leader is killed"):
-        kill_leader(table.world)
-        table.world.wait_for_ttl(options.ttl)
-        table.settle(0)
-    with table.row("  and a worker joins"):
-        table.join("latecomer")
+    with benchmark.row("  and is connected again"):
+        benchmark.heal()
+        benchmark.add(isolated)
+    with benchmark.row("the cluster's leader is killed"):
+        kill_leader(benchmark.testbed)
+        benchmark.testbed.wait_for_ttl(options.ttl)
+        benchmark.settle(0)
+    with benchmark.row("  and a worker joins"):
+        benchmark.join("latecomer")
 
 
 def main():
@@ -187,19 +187,19 @@ def main():
         parser.error(f"got {options.workers} workers; use at least 2, and fewer than the {options.shards} shards")
     for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
         del os.environ[name]
-    # The folder ends first, because after a failure it prints the logs of the processes that still run.
-    with ExitStack() as stack, testkit.temporary_folder() as folder:
+    # The directory's context exits first, because after a failure it prints the logs of the processes that still run.
+    with ExitStack() as stack, testkit.temporary_directory() as directory:
         has_store = options.work == "count"
-        world = World(stack, folder / "shards", options.leasehold, options.drivers[0], size=3, has_store=has_store)
-        table = Table(world, options)
+        testbed = Testbed(stack, directory / "shards", options.leasehold, options.drivers[0], size=3, has_store=has_store)
+        benchmark = ShardBenchmark(testbed, options)
         print(f"{options.shards} shards, {options.workers} workers, ttl {options.ttl} ms, "
-              f"commit {table.commit * 1000:.2f} ms")
+              f"commit {benchmark.commit * 1000:.2f} ms")
         print(ROW.format("event", "moves", "shares", "idle p50 / max, ms", "in commits", "max - ttl, ms"), flush=True)
-        play(table, options)
-        world.end_drivers()
+        run_events(benchmark, options)
+        testbed.end_drivers()
     if options.json:
-        increments = sum(len(work.values) for work in table.group.work())
-        options.json.write_text(json.dumps({"moves": table.moves, "acknowledged_increments": increments}))
+        increments = sum(len(work.values) for work in benchmark.group.work())
+        options.json.write_text(json.dumps({"moves": benchmark.moves, "acknowledged_increments": increments}))
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ def seconds(value):
 
 
 def channel(address):
-    """With TLS if LEASEHOLD_CA is set, as the command does it."""
+    """With TLS if LEASEHOLD_CA is set, like the CLI."""
     if "LEASEHOLD_CA" not in os.environ:
         return grpc.insecure_channel(address)
     files = [pathlib.Path(os.environ[name]).read_bytes() for name in ("LEASEHOLD_CA", "LEASEHOLD_KEY", "LEASEHOLD_CERT")]

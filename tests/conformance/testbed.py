@@ -1,4 +1,4 @@
-"""What a scenario works with: a cluster, its relays, drivers, and the rival with its oracle."""
+"""The testbed of a scenario: a cluster, its relays, drivers, and the rival with its oracle."""
 
 import itertools
 import random
@@ -7,7 +7,7 @@ import time
 from concurrent.futures import Future
 from contextlib import suppress
 
-from cluster import PATIENCE, Cluster, wait_for
+from cluster import WAIT_TIMEOUT, Cluster, wait_for
 from driver import Driver, expect
 from relay import connect
 
@@ -31,14 +31,14 @@ def in_background(function, *arguments):
 
 
 class Rival:
-    """A client that tries to take the drivers' leases. It calls the nodes over HTTP/JSON, past the relays."""
+    """A client that tries to take the drivers' leases. It calls the nodes over HTTP/JSON, bypassing the relays."""
 
     def __init__(self, cluster, leases):
         self.cluster, self.leases, self.grants, self.attempts = cluster, leases, [], 0
         self.is_over = threading.Event()
         self.attack = in_background(self._attack)
 
-    def acquire(self, resource, wait=PATIENCE, refusals=()):
+    def acquire(self, resource, wait=WAIT_TIMEOUT, refusals=()):
         lease = self.cluster.acquire(resource, wait, refusals)
         if lease:
             self.grants.append((resource, int(lease["token"]), time.monotonic()))
@@ -47,7 +47,7 @@ class Rival:
     def enqueue(self, resource):
         """Waits for the resource in the background. Returns the `Future` of the lease, once the claim is queued."""
         length = self.cluster.count(resource, "queueLength")
-        lease = in_background(self.acquire, resource, 10 * PATIENCE)
+        lease = in_background(self.acquire, resource, 10 * WAIT_TIMEOUT)
         wait_for(lambda: self.cluster.count(resource, "queueLength") > length, "the rival's place in the queue")
         return lease
 
@@ -63,7 +63,7 @@ class Rival:
             for lease in random.sample(self.leases, min(len(self.leases), 3)):
                 self.try_to_take(lease)
 
-    def judge(self):
+    def verify(self):
         """The oracle. A busy machine makes grants later and promises shorter, so it causes no false alarm."""
         self.is_over.set()
         self.attack.result()
@@ -75,17 +75,17 @@ class Rival:
                        f"{lease.token} for another {overlap:.3f} s")
 
 
-class World:
+class Testbed:
     """The processes of one scenario. They end with `stack`."""
 
-    def __init__(self, stack, folder, binary, command, **cluster):
-        folder.mkdir()
-        self.stack, self.folder, self.binary, self.command = stack, folder, binary, command
+    def __init__(self, stack, directory, binary, command, **cluster):
+        directory.mkdir()
+        self.stack, self.directory, self.binary, self.command = stack, directory, binary, command
         self.cluster, self.drivers, self.leases = self.start_cluster("cluster", **cluster), [], []
         self.rival, self.groups, self.driver_numbers = Rival(self.cluster, self.leases), [], itertools.count()
 
     def start_cluster(self, name, **options):
-        return Cluster(self.stack, self.folder / name, self.binary, **options)
+        return Cluster(self.stack, self.directory / name, self.binary, **options)
 
     def start_driver(self, command=None, **variables):
         """`variables` are named without LEASEHOLD_. The driver has not connected yet."""
@@ -93,7 +93,7 @@ class World:
         if self.cluster.store:
             variables["STORE"] = self.cluster.store
         name = f"driver-{next(self.driver_numbers)}"
-        driver = Driver(self.stack, self.folder, name, command or self.command, variables, self.leases)
+        driver = Driver(self.stack, self.directory, name, command or self.command, variables, self.leases)
         self.drivers.append(driver)
         return driver
 
@@ -104,7 +104,7 @@ class World:
             driver.wait_for_exit()
 
     def connected_driver(self):
-        """A driver that has had quick answers, and whose next request needs no handshake."""
+        """A driver that has had quick responses, and whose next request needs no handshake."""
         driver = self.start_driver()
         driver.acquire("warm-up").send("release").succeeds()
         return driver
@@ -123,9 +123,9 @@ class World:
             relay.reset()
         self.resume()
 
-    def delay_answers(self, duration):
+    def delay_responses(self, duration):
         for relay in self.cluster.relays:
-            relay.answer_delay = duration / 1000
+            relay.response_delay = duration / 1000
 
     def withheld(self):
         return sum(relay.withheld for relay in self.cluster.relays)
@@ -142,7 +142,7 @@ class World:
             relay.on_request = on_request
         return lambda: wait_for(lambda: results, "the client's next request")[0]
 
-    def replay(self, recording, resource):
+    def rerun_events(self, recording, resource):
         """Delivers the recording of an Acquire, like a late copy of it. Returns whether it was granted."""
         answers = bytearray()
 
@@ -167,7 +167,7 @@ class World:
     def wait_for_ttl(self, ttl):
         """Waits until the cluster has expired each lease with this ttl that gets no more renewals."""
         self.cluster.acquire("timer", ttl=ttl / 1000)
-        wait_for(lambda: not self.cluster.token("timer"), "the expiry of a lease", PATIENCE + ttl / 1000)
+        wait_for(lambda: not self.cluster.token("timer"), "the expiry of a lease", WAIT_TIMEOUT + ttl / 1000)
 
     def stays_held(self, duration, *leases):
         """Checks the leases for `duration` and at least once. Returns the most time that was left."""

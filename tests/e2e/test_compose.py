@@ -30,13 +30,13 @@ def addresses():
 
 
 @pytest.fixture(scope="module", autouse=True)
-def deploy(module_folder, addresses):
+def deploy(module_directory, addresses):
     """Changes into a copy of deploy/ in which only the published ports differ."""
     if (plugin := ROOT / "target" / "tools" / "bin" / "docker-compose").exists():
-        (module_folder / "cli-plugins").mkdir()
-        (module_folder / "cli-plugins" / plugin.name).symlink_to(plugin)
-        os.environ["DOCKER_CONFIG"] = str(module_folder)
-    deploy = shutil.copytree(ROOT / "deploy", module_folder / "deploy")
+        (module_directory / "cli-plugins").mkdir()
+        (module_directory / "cli-plugins" / plugin.name).symlink_to(plugin)
+        os.environ["DOCKER_CONFIG"] = str(module_directory)
+    deploy = shutil.copytree(ROOT / "deploy", module_directory / "deploy")
     for file in deploy.glob("*.yml"):
         text = file.read_text()
         for port in (7300, 7600):
@@ -88,7 +88,7 @@ def shell(script):
 
 
 def documented(words):
-    """The one block of commands with these words in the head of the compose file."""
+    """The one block of commands with these words in the header comment of the compose file."""
     [commands] = [it for it in re.findall(r"(?:^#   .*\n)+", Path("docker-compose.yml").read_text(), re.M) if words in it]
     return commands.replace("#   ", "").replace("deploy_", f"{PROJECT}_")
 
@@ -212,10 +212,10 @@ class TestWithTls:
     compose_file = "docker-compose.yml:docker-compose.tls.yml"
 
     @pytest.fixture(autouse=True)
-    def credentials(self, client, folder, monkeypatch):
-        compose("cp", "lease-1:/certs", folder)
+    def credentials(self, client, directory, monkeypatch):
+        compose("cp", "lease-1:/certs", directory)
         for name, file in ("CA", "ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key"):
-            monkeypatch.setenv(f"LEASEHOLD_{name}", f"{folder}/certs/{file}")
+            monkeypatch.setenv(f"LEASEHOLD_{name}", f"{directory}/certs/{file}")
 
     def test_tls_admits_only_clients_with_a_certificate(self, client):
         assert "without TLS" not in compose("exec", "-T", "lease-1", "leasehold", "status")

@@ -67,8 +67,8 @@ def sql_without_stamp(token):
 class SQLite(Database):
     statements, without_stamp = 4, sql_without_stamp(":token")
 
-    def __init__(self, folder):
-        self.options = {"path": folder / "bank.db"}
+    def __init__(self, directory):
+        self.options = {"path": directory / "bank.db"}
         sql(self.connect(), TABLE)
 
     def before_each_statement(self, connection, hook):
@@ -79,16 +79,16 @@ class SQLite(Database):
 class MySQL(Database):
     statements, without_stamp, sending_method = 4, sql_without_stamp("%(token)s"), "query"
 
-    def __init__(self, folder):
-        socket, setup = folder / "mysql.socket", folder / "setup.sql"
+    def __init__(self, directory):
+        socket, setup = directory / "mysql.socket", directory / "setup.sql"
         self.options = {"unix_socket": str(socket), "user": "root", "database": "bank", "ssl_disabled": True}
         setup.write_text(f"create database bank;\nuse bank;\n{TABLE}")
         # The options after the first line only save time.
-        command = [SERVERS / "mysqld", "--no-defaults", "--user=root", f"--datadir={folder / 'mysql'}",
+        command = [SERVERS / "mysqld", "--no-defaults", "--user=root", f"--datadir={directory / 'mysql'}",
                    "--skip-log-bin", "--performance-schema=off", "--innodb-flush-method=nosync", "--innodb-doublewrite=off",
                    "--innodb-flush-log-at-trx-commit=0", "--auto-generate-certs=off", "--tls-version="]
         run(*command, "--initialize-insecure", f"--init-file={setup}", timeout=TIMEOUT)
-        server = Process(folder, "mysql", [*command, "--skip-networking", "--mysqlx=off", f"--socket={socket}"])
+        server = Process(directory, "mysql", [*command, "--skip-networking", "--mysqlx=off", f"--socket={socket}"])
         wait_for(lambda: "ready for connections" in server.output(), "MySQL", server)
 
 
@@ -97,10 +97,10 @@ class Redis(Database):
     without_stamp = [("redis.call('HSET', KEYS[1], 'fence', token)", ""), ("ARGV[2]", "ARGV[2], 'fence', ARGV[1]"),
                      ("redis.call('HGET', KEYS[1], 'fence') ~=", "(redis.call('HGET', KEYS[1], 'fence') or '0') >")]
 
-    def __init__(self, folder):
-        socket = folder / "redis.socket"
+    def __init__(self, directory):
+        socket = directory / "redis.socket"
         self.options = {"unix_socket_path": str(socket), "socket_timeout": TIMEOUT}
-        server = Process(folder, "redis", [SERVERS / "redis-server", "--port", 0, "--unixsocket", socket, "--dir", folder])
+        server = Process(directory, "redis", [SERVERS / "redis-server", "--port", 0, "--unixsocket", socket, "--dir", directory])
         wait_for(lambda: "Ready to accept connections" in server.output(), "Redis", server)
 
     def delete(self, row):
@@ -108,18 +108,18 @@ class Redis(Database):
 
 
 @pytest.fixture(scope="module")
-def sqlite(module_folder):
-    return SQLite(module_folder)
+def sqlite(module_directory):
+    return SQLite(module_directory)
 
 
 @pytest.fixture(scope="module")
-def mysql(module_folder):
-    return MySQL(module_folder)
+def mysql(module_directory):
+    return MySQL(module_directory)
 
 
 @pytest.fixture(scope="module")
-def redis(module_folder):
-    return Redis(module_folder)
+def redis(module_directory):
+    return Redis(module_directory)
 
 
 @pytest.fixture(params=["sqlite", "mysql", "redis"])
@@ -128,21 +128,21 @@ def database(request):
 
 
 @pytest.fixture(scope="module")
-def tokens(module_folder):
+def tokens(module_directory):
     """Runs the document's program under `leasehold dev`. Returns two tokens that are equal if they are rounded to 14 digits."""
-    folder = module_folder / "deposit"
-    folder.mkdir()
-    sqlite = SQLite(folder)
+    directory = module_directory / "deposit"
+    directory.mkdir()
+    sqlite = SQLite(directory)
     program = block(DOCUMENT, "# deposit.py")
-    (folder / "deposit.py").write_text(program)
-    (folder / "fenced_sqlite.py").write_text(sqlite.source())
-    (folder / "leasehold").symlink_to(LEASEHOLD)
-    environment = os.environ | {"PATH": f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    (directory / "deposit.py").write_text(program)
+    (directory / "fenced_sqlite.py").write_text(sqlite.source())
+    (directory / "leasehold").symlink_to(LEASEHOLD)
+    environment = os.environ | {"PATH": f"{directory}:{Path(sys.executable).parent}:{os.environ['PATH']}"}
     script = "leasehold lock account/7 --wait 1m -- printenv LEASEHOLD_TOKEN >>tokens\n" * 3 + program.splitlines()[0].split(": ")[1]
-    run(LEASEHOLD, "dev", "--nodes", 1, "--", "sh", "-ec", script, cwd=folder, env=environment, timeout=TIMEOUT)
-    tokens = (folder / "tokens").read_text().split()
+    run(LEASEHOLD, "dev", "--nodes", 1, "--", "sh", "-ec", script, cwd=directory, env=environment, timeout=TIMEOUT)
+    tokens = (directory / "tokens").read_text().split()
     assert [len(token) for token in tokens] == [16] * 3, f"the tokens {tokens} must have 16 digits"
-    late = attempt(sys.executable, "deposit.py", cwd=folder, env=environment | {"LEASEHOLD_TOKEN": tokens[-1]})
+    late = attempt(sys.executable, "deposit.py", cwd=directory, env=environment | {"LEASEHOLD_TOKEN": tokens[-1]})
     assert "a later holder" in late.stderr, f"deposit.py has not refused an old token: {late}"
     assert sql(sqlite.connect(), "select balance from accounts") == [1], "deposit.py must have added 1"
     return next((old, new) for old, new in itertools.pairwise(map(int, tokens)) if f"{old:.14g}" == f"{new:.14g}")

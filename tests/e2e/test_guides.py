@@ -14,8 +14,8 @@ from testkit import LEASEHOLD, ROOT, Cluster, Process, attempt, block, run, wait
 
 
 @pytest.fixture(scope="module")
-def cluster(module_folder):
-    return Cluster(module_folder, with_store=True)
+def cluster(module_directory):
+    return Cluster(module_directory, with_store=True)
 
 
 def is_free(cluster):
@@ -36,8 +36,8 @@ def test_curl_works_over_tls_with_each_version_of_http_and_plain_http_gets_a_hin
     assert re.search(r'"clusterId".*\n1\.1\..*"clusterId".*\n2\..*use https://', output), output
 
 
-def test_buf_curl_watches_and_calls_with_reflection_or_with_the_proto_files(folder, cluster):
-    watch = Process(folder, "buf", ["bash", "-c", "exec " + block("clients.md", "buf curl")], env=cluster.environment())
+def test_buf_curl_watches_and_calls_with_reflection_or_with_the_proto_files(directory, cluster):
+    watch = Process(directory, "buf", ["bash", "-c", "exec " + block("clients.md", "buf curl")], env=cluster.environment())
     wait_for(lambda: "revision" in watch.output(), "the start of the watch", watch)
     url = f"http://{cluster.endpoints[0]}/leasehold.lease.v1.LeaseService/Acquire"
     request = '{"resource":"jobs/buf","requestId":"AAAAAAAAAAAAAAAAAAAAAQ==","ttl":"1s"}'
@@ -47,38 +47,38 @@ def test_buf_curl_watches_and_calls_with_reflection_or_with_the_proto_files(fold
     assert refused.returncode and "invalid_argument" in refused.stderr, refused.stderr
 
 
-def test_plain_grpc_works_with_only_the_packages_that_the_document_names(folder, cluster):
+def test_plain_grpc_works_with_only_the_packages_that_the_document_names(directory, cluster):
     pins = tomllib.loads((ROOT / "tests" / "pyproject.toml").read_text())["project"]["dependencies"]
-    (folder / "pins.txt").write_text("\n".join(pin for pin in pins if pin.startswith("grpcio")))
-    (folder / "proto").symlink_to(ROOT / "proto")
-    (folder / "example.py").write_text(block("clients.md", "lease_pb2_grpc"))
+    (directory / "pins.txt").write_text("\n".join(pin for pin in pins if pin.startswith("grpcio")))
+    (directory / "proto").symlink_to(ROOT / "proto")
+    (directory / "example.py").write_text(block("clients.md", "lease_pb2_grpc"))
     script = f"python3 -m venv venv; . venv/bin/activate\n{block('clients.md', 'grpc_tools.protoc')}python example.py"
-    variables = {"PIP_CONSTRAINT": str(folder / "pins.txt")}
-    run("bash", "-ec", script, cwd=folder, env=cluster.environment() | variables)
+    variables = {"PIP_CONSTRAINT": str(directory / "pins.txt")}
+    run("bash", "-ec", script, cwd=directory, env=cluster.environment() | variables)
     for options in [], ["--tls"]:
-        run(LEASEHOLD, "dev", *options, "--", folder / "venv/bin/python", ROOT / "tests/conformance/smoke.py")
+        run(LEASEHOLD, "dev", *options, "--", directory / "venv/bin/python", ROOT / "tests/conformance/smoke.py")
 
 
-def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_signal(folder, cluster):
-    steps, gate = folder / "steps", folder / "gate"
+def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_signal(directory, cluster):
+    steps, gate = directory / "steps", directory / "gate"
     step = "printf $LEASEHOLD_TOKEN > token; echo $1 >> steps; until [ -e gate ]; do sleep 0.05; done"
-    (folder / "step.sh").write_text(f"#!/bin/sh\n{step}\n")
-    (folder / "step.sh").chmod(0o755)
+    (directory / "step.sh").write_text(f"#!/bin/sh\n{step}\n")
+    (directory / "step.sh").chmod(0o755)
     script = ["bash", "-c", block("recipes.md", "# with-curl.sh")]
 
     def in_first_step(name, fault):
         """Returns the exit status and the steps that have run."""
         steps.write_text("")
         gate.unlink(missing_ok=True)
-        job = Process(folder, name, script, cwd=folder, env=cluster.environment())
+        job = Process(directory, name, script, cwd=directory, env=cluster.environment())
         wait_for(steps.read_text, "the first step", job)
-        assert attempt(*script, cwd=folder, env=cluster.environment()).returncode == 75, "a rival was not refused"
+        assert attempt(*script, cwd=directory, env=cluster.environment()).returncode == 75, "a rival was not refused"
         fault(job)
         gate.touch()
         return job.wait(), steps.read_text().split()
 
     def force_release(_):
-        cluster.run("force-release", "jobs/report", "--token", (folder / "token").read_text(), "--reason", "test")
+        cluster.run("force-release", "jobs/report", "--token", (directory / "token").read_text(), "--reason", "test")
 
     outcome = in_first_step("lost", force_release)
     assert outcome == (76, ["1"]), f"after a loss: {outcome}"
@@ -96,10 +96,10 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
     assert outcome == (0, ["1", "2", "3"]) and is_free(cluster), f"with a silent node: {outcome}"
 
 
-def test_the_nodejs_program_skips_a_dead_node_and_is_refused_as_a_rival_and_as_a_late_writer(folder, cluster):
-    (folder / "report.mjs").write_text(block("recipes.md", "// report.mjs"))
+def test_the_nodejs_program_skips_a_dead_node_and_is_refused_as_a_rival_and_as_a_late_writer(directory, cluster):
+    (directory / "report.mjs").write_text(block("recipes.md", "// report.mjs"))
     environment = cluster.environment() | {"LEASEHOLD_ENDPOINTS": ",".join(["127.0.0.1:2", *cluster.endpoints])}
-    program = ["node", folder / "report.mjs"]
+    program = ["node", directory / "report.mjs"]
     run(*program, env=environment)
     assert cluster.run("data", "get", "jobs/report", "progress").strip() == "step 3" and is_free(cluster), "not done"
     rival = attempt(LEASEHOLD, "lock", "jobs/report", "--", *program, env=environment)

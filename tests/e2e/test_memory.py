@@ -13,8 +13,8 @@ def peak_mib(node):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
 
 
-def test_a_restart_and_a_catch_up_by_snapshot_need_at_most_a_quarter_more_memory_than_running(folder):
-    cluster = Cluster(folder, settings="[snapshots]\nbytes = 25000000\nkeep = 10\n")
+def test_a_restart_and_a_catch_up_by_snapshot_need_at_most_a_quarter_more_memory_than_running(directory):
+    cluster = Cluster(directory, settings="[snapshots]\nbytes = 25000000\nkeep = 10\n")
     node = cluster.follower()
 
     def highest(field):
@@ -26,7 +26,7 @@ def test_a_restart_and_a_catch_up_by_snapshot_need_at_most_a_quarter_more_memory
         load.stop(signal.SIGKILL)
 
     def snapshots():
-        return {(file, file.stat().st_mtime_ns) for file in folder.glob("*/snapshot")}
+        return {(file, file.stat().st_mtime_ns) for file in directory.glob("*/snapshot")}
 
     def start(what):
         index = highest("applied_index")

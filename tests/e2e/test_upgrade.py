@@ -16,7 +16,7 @@ from testkit import ROOT, Cluster, run, wait_for
 NEW = ROOT / "target" / "debug" / "leasehold-next"
 LEASES = 20
 
-# Each text stands exactly once in its file.
+# Each text occurs exactly once in its file.
 CHANGES = [
     ("crates/core/src/version.rs", "pub const NEWEST: Self = Self(1);", "pub const NEWEST: Self = Self(2);"),
     (
@@ -32,29 +32,29 @@ CHANGES = [
 
 
 @pytest.fixture(scope="module", autouse=True)
-def build_next_version(module_folder):
-    """Builds the next version in the target folder of these sources, where the quick tests have built most libraries.
+def build_next_version(module_directory):
+    """Builds the next version in the target directory of these sources, where the quick tests have built most libraries.
 
     The build replaces nothing there. Its binary has another name, and cargo keeps a library of another optimisation level in
-    another file. That also holds for each library that depends on such a one.
+    another file. The same holds for the libraries that depend on it.
     """
     for name in run("git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=ROOT).split("\0"):
         if (ROOT / name).is_file():
-            (module_folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(ROOT / name, module_folder / name)
+            (module_directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(ROOT / name, module_directory / name)
     for name, old, new in CHANGES:
-        text = (module_folder / name).read_text()
+        text = (module_directory / name).read_text()
         assert text.count(old) == 1, f"cannot patch {name}: this text must occur exactly once: {old}"
-        (module_folder / name).write_text(text.replace(old, new))
-    with open(module_folder / "crates" / "cli" / "Cargo.toml", "a") as manifest:
+        (module_directory / name).write_text(text.replace(old, new))
+    with open(module_directory / "crates" / "cli" / "Cargo.toml", "a") as manifest:
         manifest.write(f'[[bin]]\nname = "{NEW.name}"\npath = "src/main.rs"\n')
     run("cargo", "build", "--quiet", "--features=test-build", f"--bin={NEW.name}", f"--target-dir={ROOT / 'target'}",
-        "--config=profile.dev.package.leasehold-core.opt-level=0", cwd=module_folder)
+        "--config=profile.dev.package.leasehold-core.opt-level=0", cwd=module_directory)
 
 
 @pytest.fixture
-def cluster(folder):
-    return Cluster(folder, OLD)
+def cluster(directory):
+    return Cluster(directory, OLD)
 
 
 def diverging_revisions(cluster):
@@ -88,7 +88,7 @@ class Load:
 
     def __init__(self, cluster):
         self.cluster, self.is_over, self.requests = cluster, False, 0
-        # Each holder ends when its standard input is closed.
+        # Each holder exits when its standard input is closed.
         lock = lambda name: cluster.spawn(name, "lock", name, "--ttl", "6s", "--", "sh", "-c", "echo holding; cat", stdin=subprocess.PIPE)
         self.holders = [lock(f"kept-{number}") for number in range(LEASES)]
         wait_for(lambda: all("holding" in holder.output() for holder in self.holders), "all leases", *self.holders)
@@ -132,7 +132,7 @@ def test_a_rolling_upgrade_with_one_rollback_loses_no_lease_and_no_request(clust
 
 
 def test_a_member_that_is_down_keeps_the_log_at_the_old_version(cluster):
-    """The new nodes have never heard the version of the third one."""
+    """The upgraded nodes have never learned the version of the third node."""
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.stop()
@@ -144,8 +144,8 @@ def test_a_member_that_is_down_keeps_the_log_at_the_old_version(cluster):
     assert_same_state(cluster, "the old member is back")
 
 
-def test_a_new_cluster_starts_with_the_newest_version_and_refuses_an_old_node(folder):
-    cluster = Cluster(folder, NEW)
+def test_a_new_cluster_starts_with_the_newest_version_and_refuses_an_old_node(directory):
+    cluster = Cluster(directory, NEW)
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "10s")
     assert not uses_new_data(cluster), "the cluster was initialised with the old version, and has changed to the new one"
     old = cluster.new_node("node-4").start(OLD)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from leasehold_client import Client
 
-from testkit import Cluster, Process, temporary_folder, wait_for
+from testkit import Cluster, Process, temporary_directory, wait_for
 
 PRELUDE = """\
 import math, os, signal, sys, threading, time
@@ -55,15 +55,15 @@ class Program(Process):
         wait_for(lambda: line in self.output().splitlines() or self.poll() is not None, repr(line), pause=0.01)
         assert line in self.output().splitlines(), self.output()
 
-    def go_on(self):
+    def resume(self):
         self.stdin.write(b"\n")
         self.stdin.flush()
 
 
 @pytest.fixture(scope="session", autouse=True)
 def cluster():
-    with temporary_folder() as folder:
-        cluster = TestCluster(folder, with_store=True)
+    with temporary_directory() as directory:
+        cluster = TestCluster(directory, with_store=True)
         os.environ.update(cluster.environment())
         yield cluster
 
@@ -80,19 +80,19 @@ def client():
 
 
 @pytest.fixture
-def folder():
-    with temporary_folder() as folder:
-        yield folder
+def directory():
+    with temporary_directory() as directory:
+        yield directory
 
 
 @pytest.fixture
-def start(folder, resource):
-    """Starts a `Program` from its source, in `folder`."""
+def start(directory, resource):
+    """Starts a `Program` from its source, in `directory`."""
 
     def start(source, name="program", **variables):
-        (folder / f"{name}.py").write_text(PRELUDE + textwrap.dedent(source))
+        (directory / f"{name}.py").write_text(PRELUDE + textwrap.dedent(source))
         environment = os.environ | {"RESOURCE": resource} | variables
         command = [sys.executable, "-u", f"{name}.py"]
-        return Program(folder, name, command, stdin=subprocess.PIPE, cwd=folder, env=environment)
+        return Program(directory, name, command, stdin=subprocess.PIPE, cwd=directory, env=environment)
 
     return start

@@ -92,7 +92,7 @@ def test_a_cancelled_block_abandons_its_lease(client, resource):
         client.acquire(resource)
 
 
-def test_a_cancelled_release_goes_on(client, resource):
+def test_a_cancelled_release_continues(client, resource):
     async def main():
         lease = await AsyncClient().acquire(resource, ttl=300, lock_delay=600)
         asyncio.current_task().cancel()

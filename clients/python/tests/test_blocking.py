@@ -36,7 +36,7 @@ def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
     assert client.acquire(resource).token > lease.token
 
 
-def test_an_exception_abandons_the_lease_and_passes(client, resource):
+def test_an_exception_abandons_the_lease_and_propagates(client, resource):
     with pytest.raises(ZeroDivisionError), client.acquire(resource, lock_delay=600):
         raise ZeroDivisionError
     with pytest.raises(Held, check=lambda refusal: refusal.reason == "IN_LOCK_DELAY"):
@@ -230,7 +230,7 @@ def test_the_exit_completes_a_release_and_ends_no_other_lease(cluster, client, r
     """)
     program.expect("held")
     with cluster.frozen():
-        program.go_on()
+        program.resume()
         program.expect("exiting")
         with pytest.raises(TimeoutExpired):
             program.wait(0.5)

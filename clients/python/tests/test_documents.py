@@ -17,36 +17,36 @@ def python_blocks(*documents):
     return [code for document in documents for code in blocks(document, "python")]
 
 
-def copy_recipe(folder, file):
+def copy_recipe(directory, file):
     [recipe] = [block for block in python_blocks("recipes.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
-    (folder / file).write_text(recipe)
+    (directory / file).write_text(recipe)
 
 
-def test_the_examples_run_and_have_strict_types(folder):
+def test_the_examples_run_and_have_strict_types(directory):
     examples = {block for block in python_blocks("../README.md", "clients.md", GUIDE) if "leasehold_client" in block}
     # A block that begins with the name of its file has a test of its own.
     examples = {block for block in examples if not block.startswith("# ")}
     assert len(examples) >= 2
     for number, example in enumerate(sorted(examples)):
-        (folder / f"example_{number}.py").write_text(example)
-        run(sys.executable, f"example_{number}.py", cwd=folder)
+        (directory / f"example_{number}.py").write_text(example)
+        run(sys.executable, f"example_{number}.py", cwd=directory)
     for file in ("consumer.py", "async_consumer.py", "owner.py"):
-        copy_recipe(folder, file)
-    run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=folder)
+        copy_recipe(directory, file)
+    run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=directory)
 
 
-def test_the_test_of_the_guide_passes_with_the_fence_and_fails_without_it(folder):
-    copy_recipe(folder, "report.py")
-    copy_recipe(folder, "test_report.py")
-    place = {"cwd": folder, "env": {name: os.environ[name] for name in ("PATH", "LEASEHOLD_BINARY")}}
+def test_the_test_of_the_guide_passes_with_the_fence_and_fails_without_it(directory):
+    copy_recipe(directory, "report.py")
+    copy_recipe(directory, "test_report.py")
+    place = {"cwd": directory, "env": {name: os.environ[name] for name in ("PATH", "LEASEHOLD_BINARY")}}
     assert "2 passed" in run(sys.executable, "-m", "pytest", **place)
-    lines = (folder / "report.py").read_text().splitlines()
-    (folder / "report.py").write_text("\n".join(line for line in lines if "# the fence" not in line))
+    lines = (directory / "report.py").read_text().splitlines()
+    (directory / "report.py").write_text("\n".join(line for line in lines if "# the fence" not in line))
     assert "assert ('old',) == ('new',)" in attempt(sys.executable, "-m", "pytest", "-x", **place).stdout
 
 
-def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(folder, start):
-    copy_recipe(folder, "tasks.py")
+def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(directory, start):
+    copy_recipe(directory, "tasks.py")
     start("""
         from tasks import app, client, import_feed, store
         app.conf.task_always_eager = True
@@ -58,8 +58,8 @@ def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(folde
     """).finish()
 
 
-def test_the_gevent_service_leads_again_after_a_loss(cluster, folder, client, start):
-    copy_recipe(folder, "service.py")
+def test_the_gevent_service_leads_again_after_a_loss(cluster, directory, client, start):
+    copy_recipe(directory, "service.py")
     service = start("import service")
     service.expect("leader: 10.0.0.7:8080")
     cluster.run("force-release", "api", "--token", client.get("api")[0].token, "--reason", "test")
@@ -68,23 +68,23 @@ def test_the_gevent_service_leads_again_after_a_loss(cluster, folder, client, st
 
 
 @pytest.mark.parametrize("file", ["consumer.py", "async_consumer.py"])
-def test_a_consumer_of_shards_resumes_at_its_position_and_leaves_at_sigterm(client, folder, file):
-    copy_recipe(folder, file)
-    copy_recipe(folder, "owner.py")
+def test_a_consumer_of_shards_resumes_at_its_position_and_leaves_at_sigterm(client, directory, file):
+    copy_recipe(directory, file)
+    copy_recipe(directory, "owner.py")
     store = Store(timeout=60)
     with client.acquire("orders", slots=64) as lease:
         store.fenced(lease).write(Mutation.put("position", "1"), Mutation.put("total", "1000"))
-    consumer = Process(folder, "consumer", [sys.executable, file, "host-1"], cwd=folder)
+    consumer = Process(directory, "consumer", [sys.executable, file, "host-1"], cwd=directory)
     wait_for(lambda: store.get("orders#0", "position") == b"3" and client.get("orders#63"), "all shards", consumer)
-    assert run(sys.executable, "owner.py", cwd=folder).split() == ["host-1", "host-1:8080"]
+    assert run(sys.executable, "owner.py", cwd=directory).split() == ["host-1", "host-1:8080"]
     consumer.terminate()
     consumer.finish()
     assert store.get("orders#0", "total") == b"1050" and not client.list("orders")
 
 
-def test_a_scheduled_job_runs_once_although_one_timer_fires_late(folder, client, start):
-    copy_recipe(folder, "schedule.py")
-    (folder / "reports.py").write_text("def send_report(): print('sent')")
+def test_a_scheduled_job_runs_once_although_one_timer_fires_late(directory, client, start):
+    copy_recipe(directory, "schedule.py")
+    (directory / "reports.py").write_text("def send_report(): print('sent')")
     source = """
         from datetime import datetime
         from apscheduler.events import EVENT_JOB_EXECUTED
@@ -100,26 +100,26 @@ def test_a_scheduled_job_runs_once_although_one_timer_fires_late(folder, client,
     for worker in workers:
         worker.expect("ready")
     for worker in punctual:
-        worker.go_on()
+        worker.resume()
     for worker in punctual:
         worker.expect("fired")
     assert not client.get("jobs/hourly-report")
-    late.go_on()
+    late.resume()
     late.expect("fired")
     assert sum(worker.output().count("sent") for worker in workers) == 1
 
 
-def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, folder, client, start):
-    database = start_primary(folder)
+def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, directory, client, start):
+    database = start_primary(directory)
     database.sql(
         "create role app login",
         "create table accounts (id int primary key, balance int); insert into accounts values (7, 0)",
         "create table visits (id int); grant all on accounts, visits to app",
         *recipe_statements(),
     )
-    copy_recipe(folder, "payments.py")
-    (folder / "bank").mkdir()
-    (folder / "bank/models.py").write_text(textwrap.dedent("""
+    copy_recipe(directory, "payments.py")
+    (directory / "bank").mkdir()
+    (directory / "bank/models.py").write_text(textwrap.dedent("""
         from django.db import models
         class Account(models.Model):
             balance = models.IntegerField()
@@ -130,7 +130,7 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, folder, cli
         import django
         from django.conf import settings
         from django.db import DatabaseError, connection, transaction
-        database = dict(NAME="postgres", USER="app", HOST="{folder}", PORT={database.port})
+        database = dict(NAME="postgres", USER="app", HOST="{directory}", PORT={database.port})
         database["ENGINE"] = "django.db.backends.postgresql"
         settings.configure(INSTALLED_APPS=["bank"], DATABASES=dict(default=database))
         django.setup()
@@ -153,6 +153,6 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, folder, cli
         raises(RuntimeError, transaction.atomic(lambda: pay(7, 10)))
         raises(DatabaseError, lambda: Account.objects.update(balance=100))
     """).finish()
-    late.go_on()
+    late.resume()
     late.finish()
     assert database.sql("select balance, (select count(*) from visits) from accounts") == [(1, 0)]

@@ -151,12 +151,12 @@ def test_a_child_does_not_keep_the_lease_of_its_dead_parent(client, resource, st
     """)
     wait_for(lambda: "held" in program.output(), "the child")
     client.acquire(resource, wait=100)
-    program.go_on()
+    program.resume()
     wait_for(lambda: "alive" in program.output(), "the child")
 
 
-def test_a_child_looks_up_a_name_whose_look_up_hangs_in_its_parent(cluster, folder, start):
-    (folder / "slow.c").write_text(textwrap.dedent("""
+def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, directory, start):
+    (directory / "slow.c").write_text(textwrap.dedent("""
         #include <dlfcn.h>
         #include <unistd.h>
         static int has_begun;
@@ -166,7 +166,7 @@ def test_a_child_looks_up_a_name_whose_look_up_hangs_in_its_parent(cluster, fold
                 (name, service, hints, found);
         }
     """))
-    run("cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-o", "slow.so", "slow.c", "-ldl", cwd=folder)
+    run("cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-o", "slow.so", "slow.c", "-ldl", cwd=directory)
     source = """
         client = Client(os.environ["LEASEHOLD_ENDPOINTS"].replace("127.0.0.1", "localhost"))
         threading.Thread(target=client.acquire, args=[resource], kwargs={"wait": math.inf}, daemon=True).start()
@@ -175,15 +175,15 @@ def test_a_child_looks_up_a_name_whose_look_up_hangs_in_its_parent(cluster, fold
             os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
         client.acquire(resource + "/child").release()
     """
-    program = start(source, LD_PRELOAD=str(folder / "slow.so"))
+    program = start(source, LD_PRELOAD=str(directory / "slow.so"))
     program.expect("hangs")
-    program.go_on()
+    program.resume()
     program.finish()
 
 
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
-def test_the_workers_of_gunicorn_share_a_preloaded_client(folder, resource, kind):
-    (folder / "counter.py").write_text(textwrap.dedent(f"""
+def test_the_workers_of_gunicorn_share_a_preloaded_client(directory, resource, kind):
+    (directory / "counter.py").write_text(textwrap.dedent(f"""
         import os
         from leasehold_client import Client, Store
         client, store = Client(), Store()
@@ -203,7 +203,7 @@ def test_the_workers_of_gunicorn_share_a_preloaded_client(folder, resource, kind
     address = f"127.0.0.1:{free_port()}"
     command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "-k", kind, "--bind", address]
     command += ["--no-control-socket", "counter"]
-    server = Process(folder, "gunicorn", command, ending=signal.SIGINT, cwd=folder)
+    server = Process(directory, "gunicorn", command, stop_signal=signal.SIGINT, cwd=directory)
     wait_for(lambda: "Booting worker" in server.output(), "gunicorn", server)
     answers = []
 

@@ -11,33 +11,33 @@ from urllib.request import Request, urlopen
 import pytest
 from leasehold_client import AsyncClient, Client, Store, Unavailable
 
-from testkit import LEASEHOLD, Daemon, free_port, run, temporary_folder, wait_for
+from testkit import LEASEHOLD, Daemon, free_port, run, temporary_directory, wait_for
 
 
 @pytest.fixture(scope="module")
 def secured():
     """The addresses of a node and a store with TLS and grant keys, and the arguments for their clients."""
-    with temporary_folder() as folder:
-        certs, keys = folder / "certs", folder / "grant.keys"
+    with temporary_directory() as directory:
+        certs, keys = directory / "certs", directory / "grant.keys"
         run(LEASEHOLD, "certs", certs, "--client", "app")
         keys.touch(0o600)
         keys.write_text(os.urandom(32).hex())
         settings = f"""grant_keys = "{keys}"
             tls = {{ ca = "{certs}/ca.pem", certificate = "{certs}/server.pem", key = "{certs}/server.key" }}"""
-        node, store = new_node(folder, settings), Daemon(folder, "store", "store", settings).start(LEASEHOLD)
+        node, store = new_node(directory, settings), Daemon(directory, "store", "store", settings).start(LEASEHOLD)
         tls = {"ca": certs / "ca.pem", "cert": certs / "app.pem", "key": certs / "app.key"}
         options = [f"--{name}={file}" for name, file in tls.items()]
         run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node.address, "--store", store.address, *options)
         yield node.address, store.address, tls
 
 
-def new_node(folder, settings=""):
+def new_node(directory, settings=""):
     names = f'cluster_name = "other"\nname = "node"\npeer_listen = "127.0.0.1:{free_port()}"\n'
-    return Daemon(folder, "node", "server", names + settings).start(LEASEHOLD)
+    return Daemon(directory, "node", "server", names + settings).start(LEASEHOLD)
 
 
 def expect_error(call, *words):
-    """Repeats the call, because on a busy machine the cause can be "no answer"."""
+    """Retries the call, because on a busy machine the cause can be "no answer"."""
 
     def has_words():
         with pytest.raises(Unavailable) as raised:
@@ -71,8 +71,8 @@ def test_a_wrong_tls_setting_is_named(cluster, secured):
     expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "leave out `ca`")
 
 
-def test_each_wrong_address_is_named_with_its_cause(cluster, client, resource, folder):
-    dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(folder).address
+def test_each_wrong_address_is_named_with_its_cause(cluster, client, resource, directory):
+    dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(directory).address
     causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "belong to no cluster"]
     expect_error(lambda: Client([dead, cluster.store, empty], timeout=0.3).acquire(resource), *causes, "`endpoints`")
     for address, cause in ((dead, "connection refused"), (node, "it is a lease node, not a store")):

@@ -48,9 +48,9 @@ def interrupt(worker):
 
 
 @pytest.mark.parametrize("kind", WORKERS)
-def test_ctrl_c_lets_the_work_save_and_releases_its_shard(client, folder, resource, start, kind):
+def test_ctrl_c_lets_the_work_save_and_releases_its_shard(client, directory, resource, start, kind):
     interrupt(worker := start(WORKERS[kind]))
-    (folder / "save").touch()
+    (directory / "save").touch()
     assert worker.finish().split() == ["started", "notice"]
     with client.acquire(resource, slots=1) as lease:
         assert Store().fenced(lease).get("state") == b"saved"

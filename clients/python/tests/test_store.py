@@ -27,7 +27,7 @@ def test_a_write_with_a_wrong_version_changes_nothing(api, client, resource):
     assert (run(store.get(resource, "a")), run(store.get(resource, "b"))) == (b"12", None)
 
 
-def test_once_repeats_only_a_run_that_failed(api, client, resource):
+def test_once_retries_only_a_run_that_failed(api, client, resource):
     store, run = api
     work = (lambda: None) if isinstance(store, Store) else (lambda: asyncio.sleep(0))
     with client.acquire(resource) as lease:

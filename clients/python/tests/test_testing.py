@@ -1,4 +1,4 @@
-"""The test cluster. It runs in programs of their own, because it redirects all clients of its process."""
+"""The test cluster. It runs in separate processes, because it redirects all clients of its process."""
 
 from pathlib import Path
 
@@ -59,7 +59,7 @@ def test_a_killed_test_leaves_no_server_although_its_forked_child_lives(start):
     program.expect("started")
     servers = descendants(program.pid)
     assert len(servers) >= 4
-    program.go_on()
+    program.resume()
     wait_for(lambda: not any(Path(f"/proc/{pid}/exe").exists() for pid in servers), "the end of the servers")
     program.stdin.close()
 

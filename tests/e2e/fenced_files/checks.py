@@ -45,9 +45,9 @@ def one_pause(token, step, other):
     return test
 
 
-def check_paused_holder(folder, cluster, new_schedule, last_step, outcome):
+def check_paused_holder(directory, cluster, new_schedule, last_step, outcome):
     def holder(minutes, *options):
-        return Host(folder, minutes, [LEASEHOLD, "lock", "data", *options, "--"], cluster.environment())
+        return Host(directory, minutes, [LEASEHOLD, "lock", "data", *options, "--"], cluster.environment())
 
     with new_schedule() as schedule:
         paused = holder(5, "--ttl", "5s")

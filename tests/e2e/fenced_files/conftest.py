@@ -9,13 +9,13 @@ from testkit import Cluster
 
 
 @pytest.fixture(scope="module")
-def cluster(module_folder):
-    return Cluster(module_folder)
+def cluster(module_directory):
+    return Cluster(module_directory)
 
 
 @pytest.fixture(scope="module")
-def hosts(module_folder):
-    return [Host(module_folder, minutes) for minutes in (-4, 4, 0, -2, 2)]
+def hosts(module_directory):
+    return [Host(module_directory, minutes) for minutes in (-4, 4, 0, -2, 2)]
 
 
 @pytest.fixture(autouse=True)

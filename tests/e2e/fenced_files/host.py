@@ -33,7 +33,7 @@ def client():
     import botocore.auth
     from botocore.retries import quota, standard
 
-    # boto3 repeats at once, and however many faults it has seen.
+    # Let boto3 retry without backoff and without a retry quota.
     quota.RetryQuota.acquire = lambda *_: True
     standard.ExponentialBackoff.delay_amount = lambda *_: 0
     skew = datetime.timedelta(minutes=int(os.environ["CLOCK_MINUTES"]))
@@ -43,7 +43,7 @@ def client():
 
 
 def call_object(recipe, location, token, name, paused, fault=None):
-    """The fault hits the first attempt of the first three PUTs. A 409 comes in the place of the write, the other faults after it."""
+    """The fault hits the first attempt of the first three PUTs. A 409 comes instead of the write, the other faults after it."""
     from botocore.awsrequest import AWSResponse
     from botocore.exceptions import BotoCoreError
     from urllib3 import HTTPResponse

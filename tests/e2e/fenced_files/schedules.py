@@ -13,7 +13,7 @@ from pathlib import Path
 
 from testkit import TIMEOUT, Failure, Process, expect
 
-# As text or as signed numbers, these have another order.
+# These tokens sort differently as text or as signed integers.
 FIRST, EARLY, NEXT, LAST = 8, 9, 10, 2**64 - 1
 READER = None
 
@@ -30,8 +30,8 @@ def require(condition, what):
 class Host(Process):
     """Runs host.py, with a clock that is wrong by some minutes."""
 
-    def __init__(self, folder, minutes, prefix=(), env=os.environ):
-        super().__init__(folder, f"host{minutes:+}", [*prefix, sys.executable, Path(__file__).with_name("host.py")], bufsize=0,
+    def __init__(self, directory, minutes, prefix=(), env=os.environ):
+        super().__init__(directory, f"host{minutes:+}", [*prefix, sys.executable, Path(__file__).with_name("host.py")], bufsize=0,
                          stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env | {"CLOCK_MINUTES": str(minutes)})
         _, self.program, self.token = self.receive().split()
         self.call = None
@@ -153,7 +153,7 @@ def overtaken(new_schedule, only=""):
 
 
 def interleaved(new_schedule, only="", stride=1):
-    """Pauses a writer before each of its steps, and a second writer before each of its own. The first one goes on first."""
+    """Pauses a writer before each of its steps, and a second writer before each of its own. The first writer resumes first."""
     second_indexes = indexes(new_schedule, NEXT, [FIRST])
     for token in NEXT, EARLY:
         for index in indexes(new_schedule, EARLY, [FIRST], only):

@@ -12,8 +12,8 @@ from testkit import LEASEHOLD, attempt, block, run
 
 
 @pytest.fixture(scope="module")
-def recipe(module_folder):
-    return save(module_folder / "fenced-file", block("files.md", "# fenced-file:"))
+def recipe(module_directory):
+    return save(module_directory / "fenced-file", block("files.md", "# fenced-file:"))
 
 
 def test_the_example_counts_and_a_failed_command_changes_nothing(cluster, recipe):
@@ -41,8 +41,8 @@ def test_a_command_keeps_its_environment_and_all_its_output_is_published(new_sch
     require(run(schedule.recipe, schedule.location, "read", env=environment) == "ann\n", "the output is wrong")
 
 
-def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(folder, cluster, new_schedule):
-    check_paused_holder(folder, cluster, new_schedule, "ln", "unknown")
+def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(directory, cluster, new_schedule):
+    check_paused_holder(directory, cluster, new_schedule, "ln", "unknown")
 
 
 def test_a_call_can_be_overtaken_at_each_step(new_schedule):

@@ -19,19 +19,19 @@ from testkit import ROOT, Process, block, free_port, wait_for
 
 
 @pytest.fixture(scope="module", autouse=True)
-def s3(module_folder):
-    """Starts SeaweedFS with one bucket, and tells boto3 of it through the environment."""
-    folder, parts = module_folder, ["master", "volume", "filer", "s3"]
+def s3(module_directory):
+    """Starts SeaweedFS with one bucket, and configures boto3 through the environment."""
+    directory, parts = module_directory, ["master", "volume", "filer", "s3"]
     ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ["", ".grpc"]}
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
     os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{ports['s3.port']}", AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test",
                       AWS_DEFAULT_REGION="us-east-1", AWS_RETRY_MODE="standard", BUCKET="test", no_proxy="127.0.0.1")
-    server = Process(folder, "seaweedfs", [
-        ROOT / "target/seaweedfs/bin/weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={folder}", "-master.telemetry=false",
+    server = Process(directory, "seaweedfs", [
+        ROOT / "target/seaweedfs/bin/weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={directory}", "-master.telemetry=false",
         "-s3.port.iceberg=0", "-volume.minFreeSpace=0",
-        f"-filer.localSocket={folder}/filer", f"-s3.localSocket={folder}/s3", *(f"-{name}={port}" for name, port in ports.items()),
-    ], cwd=folder, env=os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"})
+        f"-filer.localSocket={directory}/filer", f"-s3.localSocket={directory}/s3", *(f"-{name}={port}" for name, port in ports.items()),
+    ], cwd=directory, env=os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"})
     for part in parts:
         atexit.register(Path(f"/tmp/seaweedfs-{part}-grpc-{ports[part + '.port.grpc']}.sock").unlink, missing_ok=True)
     s3 = boto3.client("s3")
@@ -48,8 +48,8 @@ def s3(module_folder):
 
 
 @pytest.fixture(scope="module")
-def recipe(module_folder):
-    return save(module_folder / "fenced_object.py", block("files.md", "# fenced_object.py:"))
+def recipe(module_directory):
+    return save(module_directory / "fenced_object.py", block("files.md", "# fenced_object.py:"))
 
 
 def test_one_of_three_racing_puts_wins_with_each_condition(s3):
@@ -120,8 +120,8 @@ def test_a_lost_response_is_overtaken_by_more_writes_than_the_object_remembers(n
     assert call.outcome == "unknown", f"the write was still remembered: {call}"
 
 
-def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(folder, cluster, new_schedule):
-    check_paused_holder(folder, cluster, new_schedule, "PUT", "refused")
+def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(directory, cluster, new_schedule):
+    check_paused_holder(directory, cluster, new_schedule, "PUT", "refused")
 
 
 def test_a_call_can_be_overtaken_at_each_step(new_schedule):

@@ -16,7 +16,7 @@ import tarfile
 from contextlib import suppress
 from pathlib import Path
 
-from testkit import ROOT, Failure, Process, attempt, run, temporary_folder, wait_for
+from testkit import ROOT, Failure, Process, attempt, run, temporary_directory, wait_for
 
 IP = "10.99.0.1"
 IMAGE = "leasehold:local"
@@ -30,9 +30,9 @@ CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "cronjob", "end
 
 
 def enter_namespaces():
-    """Runs this script again in new namespaces, and exits with its status. In there, returns a folder with the image."""
-    if folder := os.environ.get("KUBERNETES_TEST_FOLDER"):
-        return Path(folder)
+    """Runs this script again in new namespaces, and exits with its status. Inside the namespaces, returns a directory with the image."""
+    if directory := os.environ.get("KUBERNETES_TEST_DIRECTORY"):
+        return Path(directory)
     os.environ["PATH"] = f"{TOOLS}:{os.environ['PATH']}:/usr/sbin"
     needed = ["kubelet", "kube-apiserver", "kubectl", "helm", "etcd", "coredns", "containerd", "busybox", "nft", "/usr/lib/cni/bridge"]
     if missing := [program for program in needed if not shutil.which(program)]:
@@ -41,8 +41,8 @@ def enter_namespaces():
         raise Failure("this test needs root")
     for number in SIGNALS:
         signal.signal(number, exit_once)
-    with temporary_folder() as folder:
-        if attempt("docker", "save", "--output", folder / "leasehold.tar", IMAGE).returncode:
+    with temporary_directory() as directory:
+        if attempt("docker", "save", "--output", directory / "leasehold.tar", IMAGE).returncode:
             raise Failure(f"Docker has no image {IMAGE}; run deploy/build-image.sh")
         # The cgroups of the containers are the only thing that outlives the namespaces.
         earlier = {path for path in cgroups() if path.name != "k8s.io" or any(path.glob("*/"))}
@@ -50,7 +50,7 @@ def enter_namespaces():
             namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--mount-proc", "--kill-child"]
             # The shell is the first process, because that one must reap the orphans of containerd.
             command = ["unshare", *namespaces, "sh", "-c", '"$@"; exit', "sh", sys.executable, *sys.argv]
-            variables = os.environ | {"KUBERNETES_TEST_FOLDER": str(folder)}
+            variables = os.environ | {"KUBERNETES_TEST_DIRECTORY": str(directory)}
             sys.exit(subprocess.run(["setpriv", "--pdeathsig=KILL", *command], env=variables, check=False).returncode)
         finally:
             with suppress(Failure):
@@ -106,13 +106,13 @@ class Kubernetes:
     """Starts the cluster. Afterwards this process reaches Services by their names, and has the image's `leasehold` in its PATH."""
 
     def __init__(self, outside):
-        self.folder, self.volumes = outside / "node", 0
-        self.folder.mkdir()
-        run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", self.folder)
+        self.directory, self.volumes = outside / "node", 0
+        self.directory.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", self.directory)
         self.isolate()
         self.configure()
         self.write("bin/leasehold", file_of_image(outside / "leasehold.tar", "usr/bin/leasehold")).chmod(0o755)
-        os.environ["PATH"] = f"{self.folder / 'bin'}:{os.environ['PATH']}"
+        os.environ["PATH"] = f"{self.directory / 'bin'}:{os.environ['PATH']}"
         self.processes = []
         self.start("etcd")
         self.start("containerd", "--config=containerd.toml")
@@ -139,14 +139,14 @@ class Kubernetes:
         self.wait_for("getent", "hosts", "kubernetes.default.svc")
 
     def write(self, name, content):
-        path = self.folder / name
+        path = self.directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         content = json.dumps(content) if isinstance(content, dict) else content
         path.write_bytes(content.encode() if isinstance(content, str) else content)
         return path
 
     def start(self, *command):
-        self.processes.append(Process(self.folder, command[0], command, cwd=self.folder))
+        self.processes.append(Process(self.directory, command[0], command, cwd=self.directory))
 
     def wait_for(self, *command):
         wait_for(lambda: attempt(*command).returncode == 0, " ".join(command), *self.processes, pause=0.5)
@@ -165,7 +165,7 @@ class Kubernetes:
         for name in list(os.environ):
             if name.lower().endswith("_proxy") or name.startswith(("LEASEHOLD_", "HELM_", "KUBERNETES_SERVICE")):
                 del os.environ[name]
-        os.environ["HOME"] = str(self.folder)
+        os.environ["HOME"] = str(self.directory)
         os.environ["KUBECONFIG"] = str(self.write("config", {
             "kind": "Config", "apiVersion": "v1", "current-context": "test", "users": [{"name": "test", "user": {"token": "secret"}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
@@ -180,7 +180,7 @@ class Kubernetes:
             [plugins.'io.containerd.grpc.v1.cri']
             sandbox_image = 'pause:1'
             restrict_oom_score_adj = true
-            cni = {{bin_dir = '/usr/lib/cni', conf_dir = '{self.folder}/cni'}}""")
+            cni = {{bin_dir = '/usr/lib/cni', conf_dir = '{self.directory}/cni'}}""")
         self.write("kubelet.json", {
             "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1", "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
             "oomScoreAdj": 0, "failSwapOn": False, "evictionHard": {"nodefs.available": "1%"}, "imageGCHighThresholdPercent": 100,
@@ -190,7 +190,7 @@ class Kubernetes:
         self.write("Corefile", ". {\nkubernetes cluster.local {\nkubeconfig config test\nttl 30\n}\ncache 30\n}")
 
     def add_image(self, name, files, *entrypoint):
-        """Makes an image of busybox and these files."""
+        """Builds an image of busybox and these files."""
         layer = archive({"bin/busybox": Path(shutil.which("busybox")).read_bytes()} | files)
         config = {"architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
                   "config": {"Entrypoint": entrypoint, "Env": ["PATH=/bin:/usr/bin"], "User": "65532"},
@@ -200,12 +200,12 @@ class Kubernetes:
         run("ctr", "--namespace=k8s.io", "images", "import", self.write("image.tar", image))
 
     def add_volumes(self, count):
-        """Each is used once. Like a new disk, it belongs to root and has a folder lost+found."""
+        """Creates single-use volumes. Like a new disk, each belongs to root and has a directory lost+found."""
         names = [f"volume-{number}" for number in range(self.volumes, self.volumes + count)]
         self.volumes += count
         for name in names:
-            (self.folder / name / "lost+found").mkdir(parents=True, mode=0o700)
+            (self.directory / name / "lost+found").mkdir(parents=True, mode=0o700)
         here = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
         create(*({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
-            "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(self.folder / name)},
+            "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(self.directory / name)},
             "storageClassName": "local", "nodeAffinity": {"required": here}}} for name in names))

@@ -7,7 +7,7 @@ import pytest
 
 from cluster import Kubernetes, enter_namespaces, kubectl
 from release import Release
-from testkit import ROOT, attempt, temporary_folder
+from testkit import ROOT, attempt, temporary_directory
 
 VOLUMES_PER_TEST = 20
 NAMESPACES = (f"test-{number}" for number in itertools.count())
@@ -15,7 +15,7 @@ NAMESPACES = (f"test-{number}" for number in itertools.count())
 
 @pytest.fixture(scope="session")
 def kubernetes():
-    if "KUBERNETES_TEST_FOLDER" not in os.environ:
+    if "KUBERNETES_TEST_DIRECTORY" not in os.environ:
         pytest.fail("these tests need their own Linux namespaces; start them with tests/e2e/kubernetes/run.py")
     return Kubernetes(enter_namespaces())
 
@@ -28,9 +28,9 @@ def release(kubernetes):
     kubectl("label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
     kubectl("config", "set-context", "--current", f"--namespace={namespace}")
     kubernetes.add_volumes(max(1, VOLUMES_PER_TEST - kubectl("get", "pv").count("Available")))
-    with temporary_folder(kubernetes.folder) as folder:
-        (folder / "deploy").symlink_to(ROOT / "deploy")
-        yield Release(kubernetes, folder, namespace)
+    with temporary_directory(kubernetes.directory) as directory:
+        (directory / "deploy").symlink_to(ROOT / "deploy")
+        yield Release(kubernetes, directory, namespace)
     # pytest shows this output only if the test has failed.
     logs = ["logs", "--selector=app.kubernetes.io/name=leasehold", "--prefix", "--ignore-errors", "--tail=3"]
     for command in ["get", "events", "--field-selector=type=Warning"], logs, ["get", "pods"]:

@@ -20,10 +20,10 @@ def assert_fails(done, *words):
 
 
 class Release:
-    """Its namespace must be the current one of kubectl."""
+    """A Helm release. Its namespace must be kubectl's current namespace."""
 
-    def __init__(self, kubernetes, folder, namespace, name="leasehold"):
-        self.kubernetes, self.folder, self.namespace, self.name = kubernetes, folder, namespace, name
+    def __init__(self, kubernetes, directory, namespace, name="leasehold"):
+        self.kubernetes, self.directory, self.namespace, self.name = kubernetes, directory, namespace, name
         self.endpoint, self.leases = self.address(name), []
 
     def address(self, service, port=7100):
@@ -34,7 +34,7 @@ class Release:
         return block(document, words, language).replace(".default.svc", f".{self.namespace}.svc")
 
     def shell(self, script):
-        return run("bash", "-ec", script, cwd=self.folder)
+        return run("bash", "-ec", script, cwd=self.directory)
 
     def run_block(self, words):
         return self.shell(self.block(words))
@@ -118,9 +118,9 @@ class ContendedLease:
         self.statuses, self.has_two_holders, self.is_over = [], False, threading.Event()
 
     def __enter__(self):
-        # The program ends when its standard input is closed.
+        # The program exits when its standard input is closed.
         command = self.release.client(*self.options, "lock", "held", f"--ttl={self.ttl}", "--wait=1m", "--", "sh", "-c", "echo holding; cat")
-        self.holder = Process(self.release.folder, "holder", command, stdin=subprocess.PIPE)
+        self.holder = Process(self.release.directory, "holder", command, stdin=subprocess.PIPE)
         wait_for(lambda: "holding" in self.holder.output(), "the holder's lease", self.holder)
         self.rival = threading.Thread(target=self.compete, daemon=True)
         self.rival.start()

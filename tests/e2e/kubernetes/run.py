@@ -24,9 +24,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--shell", action="store_true", help="open a shell with an empty cluster, to try the chart by hand")
     options, pytest_arguments = parser.parse_known_args()
-    folder = enter_namespaces()
+    directory = enter_namespaces()
     if options.shell:
-        Kubernetes(folder).add_volumes(60)
+        Kubernetes(directory).add_volumes(60)
         sys.exit(subprocess.call("bash"))
     sys.exit(pytest.main([str(Path(__file__).parent), *pytest_arguments]))
 

@@ -51,9 +51,9 @@ def test_a_bad_value_is_refused_with_its_remedy(release):
         assert_fails(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
     for name in "a" * 33, "1st", "a.b":
         assert_fails(attempt("helm", "template", name, CHART), "Choose another name")
-    (release.folder / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
-    rendered = release.helm("template", "--set=store.enabled=false", "--values", release.folder / "values.yaml")
-    variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.folder}"'))
+    (release.directory / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
+    rendered = release.helm("template", "--set=store.enabled=false", "--values", release.directory / "values.yaml")
+    variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.directory}"'))
     config = run("leasehold", "server", "--check", env=os.environ | {name: json.loads(value) for name, value in variables})
     assert "claims_max = 5000000" in config and '"b/"' in config, config
 
@@ -80,7 +80,7 @@ def fetch(url):
 
 
 def check_web_ui(release):
-    forward = Process(release.folder, "port-forward", ["bash", "-c", "exec " + release.block("port-forward deployment")])
+    forward = Process(release.directory, "port-forward", ["bash", "-c", "exec " + release.block("port-forward deployment")])
     wait_for(lambda: "Leasehold" in (fetch("http://127.0.0.1:7600") or ""), "the web UI", forward, pause=0.5)
     forward.stop()
 
@@ -183,7 +183,7 @@ def test_a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
 
 
 def tls_options(release):
-    return [f"--{option}={release.folder}/certs/{file}" for option, file in [("ca", "ca.pem"), ("cert", "operator.pem"), ("key", "operator.key")]]
+    return [f"--{option}={release.directory}/certs/{file}" for option, file in [("ca", "ca.pem"), ("cert", "operator.pem"), ("key", "operator.key")]]
 
 
 def served_certificate(release, service, port):
@@ -203,7 +203,7 @@ def test_with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replace
     with ContendedLease(release, "10s", *tls_options(release)) as lease:
         release.lose_volumes(1)
         release.shell("rm certs/server.* certs/peer.*\n" + release.block("leasehold certs"))
-        pods, new = release.uids(), (release.folder / "certs" / "server.pem").read_text()
+        pods, new = release.uids(), (release.directory / "certs" / "server.pem").read_text()
         for service, port in ("leasehold-0", 7100), ("leasehold-store", 7300):
             release.wait(lambda: served_certificate(release, service, port) == new, f"the new certificate of {service}")
         release.wait_until_healthy()
@@ -249,7 +249,7 @@ def test_with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninst
     release.shell("helm get values leasehold --output=yaml > values.yaml; helm uninstall leasehold --wait")
     kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
     release.run_block("image: busybox")
-    release.helm("install", "--values", release.folder / "values.yaml", "--set=init=false")
+    release.helm("install", "--values", release.directory / "values.yaml", "--set=init=false")
     release.wait_for_status("belong to no cluster")
     release.shell(release.block("cluster restore").replace("2m", "1s"))
     check_restore(release)
@@ -281,17 +281,17 @@ def test_the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and
     check_restore(release)
 
 
-def start_postgresql(folder):
+def start_postgresql(directory):
     """A server without a standby. Returns the environment of the guide's commands."""
-    programs, data = max(Path("/usr/lib/postgresql").glob("*/bin")), folder / "postgres"
+    programs, data = max(Path("/usr/lib/postgresql").glob("*/bin")), directory / "postgres"
     run("leasehold", "certs", data, "--host", IP)
-    shutil.copy(data / "ca.pem", folder / "database-ca.pem")
+    shutil.copy(data / "ca.pem", directory / "database-ca.pem")
     run("chown", "-R", "postgres", data)
     run(programs / "initdb", "-D", data / "data", "-A", "trust", "--no-sync", user="postgres", cwd=data)
     (data / "data" / "pg_hba.conf").write_text("host all postgres 127.0.0.1/32 trust\nhostssl all store all scram-sha-256\n")
     settings = ["listen_addresses=*", "unix_socket_directories=", "ssl=on", f"ssl_cert_file={data}/server.pem", f"ssl_key_file={data}/server.key"]
     command = [programs / "postgres", "-D", data / "data", *[f"--{it}" for it in settings]]
-    server = Process(folder, "postgres", command, user="postgres", ending=signal.SIGQUIT, cwd=data)
+    server = Process(directory, "postgres", command, user="postgres", stop_signal=signal.SIGQUIT, cwd=data)
     wait_for(lambda: "ready to accept" in server.output(), "PostgreSQL", server)
     admin, password = "postgresql://postgres@127.0.0.1/postgres", "a$(POD),[b"
     run("psql", admin, "-c", f"create role store login password '{password}'")
@@ -300,7 +300,7 @@ def start_postgresql(folder):
 
 @pytest.mark.long
 def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(release):
-    release.shell(start_postgresql(release.folder) + release.block("install-sql").rstrip() + " --set store.settings.postgres.single=true")
+    release.shell(start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.single=true")
     release.wait_until_healthy()
     assert "refused with 73" in release.run_block("status late"), "the late write was accepted"
     old = release.uids("pods", "store")
@@ -333,10 +333,10 @@ def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
                         "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in labels.items()}})
     job = {"job_name": "pods", "scrape_interval": "1s", "static_configs": targets, "relabel_configs": endpoint["relabelings"]}
     config = json.dumps({"rule_files": ["rules.json"], "scrape_configs": [job]}).replace("sourceL", "source_l").replace("targetL", "target_l")
-    (release.folder / "rules.json").write_text(json.dumps(rules))
-    (release.folder / "prometheus.json").write_text(config)
+    (release.directory / "rules.json").write_text(json.dumps(rules))
+    (release.directory / "prometheus.json").write_text(config)
     command = ["prometheus", "--config.file=prometheus.json", "--storage.tsdb.path=tsdb"]
-    prometheus = Process(release.folder, "prometheus", command, cwd=release.folder)
+    prometheus = Process(release.directory, "prometheus", command, cwd=release.directory)
     ask = lambda path: fetch(f"http://127.0.0.1:9090/api/v1/{path}") or ""
     for job, pod in [("node", "0"), ("node", "1"), ("node", "2"), ("store", "store-0")]:
         query = f'leasehold_ready{{job="leasehold-{job}", instance="leasehold-{pod}", cluster="{release.namespace}/leasehold"}}'
@@ -346,7 +346,7 @@ def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
 
 @pytest.mark.long
 def test_the_pods_of_the_recipe_lead_one_after_another(release):
-    """Each leader appends its name to a log in the store, again and again."""
+    """Each leader appends its name to a log in the store, in a loop."""
     release.install()
     path = release.block("COPY --from", "recipes.md", "dockerfile").split()[-1]
     work = b'#!/bin/busybox sh\nwhile leasehold data append services/worker log "$HOSTNAME "; do busybox sleep 0.3; done'

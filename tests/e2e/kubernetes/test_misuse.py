@@ -1,6 +1,6 @@
-"""The tests that use the chart without reading. Each error must say what to do, and nothing may give two holders.
+"""Tests that misuse the chart. Each error must say what to do, and nothing may give two holders.
 
-A holder with a ttl of an hour does not ask the cluster during a test. So it relies on its lease even after the cluster is lost.
+A holder with a ttl of an hour does not contact the cluster during a test. So it relies on its lease even after the cluster is lost.
 """
 
 import re
@@ -45,7 +45,7 @@ def test_a_second_install_upgrade_or_release_changes_no_lease(release):
         pods = release.uids()
         assert "initialises no cluster" in release.helm("upgrade", "--install", "--set=init=true", "--wait"), "the notes are silent"
         assert release.uids() == pods, "the nodes were restarted"
-        other = Release(release.kubernetes, release.folder, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
+        other = Release(release.kubernetes, release.directory, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
         other.install("--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
                       "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null")
         other.run("acquire", "held")

@@ -23,7 +23,7 @@ PREFIXES = 'prefixes = ["jobs/", "billing/"]\n'
 # One client gets half of the claims. The timeouts are long, because a busy machine must cause no election and no SlowMember.
 CLAIMS_MAX = 8
 NODE_SETTINGS = f'[cluster]\nclaims_max = {CLAIMS_MAX}\n[timing]\nelection_min = "4s"\nelection_max = "5s"\n'
-# Seconds. Prometheus scrapes once a second, so only a test that fails waits so long.
+# Seconds. Prometheus scrapes once a second, so only a failing test waits this long.
 SCRAPE_TIMEOUT = 60
 
 
@@ -36,8 +36,8 @@ def http_get(url, ca=None):
 class MonitoredCluster(Cluster):
     """Three nodes and a store with TLS. The HTTP ports of the nodes use TLS, too."""
 
-    def __init__(self, folder):
-        self.folder, self.binary, self.certs = folder, LEASEHOLD, folder / "certs"
+    def __init__(self, directory):
+        self.directory, self.binary, self.certs = directory, LEASEHOLD, directory / "certs"
         run(LEASEHOLD, "certs", self.certs, "--host", "127.0.0.1")
         self.ca = self.certs / "ca.pem"
         self.nodes = [self.start_node(f"node-{number}") for number in (1, 2, 3)]
@@ -60,7 +60,7 @@ class MonitoredCluster(Cluster):
     def start_daemon(self, name, subcommand, settings, scheme):
         target = f"127.0.0.1:{free_port()}"
         http = f'[http]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
-        daemon = Daemon(self.folder, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
+        daemon = Daemon(self.directory, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
         daemon.target, daemon.url = target, f"{scheme}://{target}"
         return daemon.start(LEASEHOLD)
 
@@ -83,14 +83,14 @@ class Prometheus:
     """A Prometheus with the example config, in which only the addresses, the intervals and TLS differ."""
 
     def __init__(self, cluster):
-        folder, address = cluster.folder, f"127.0.0.1:{free_port()}"
+        directory, address = cluster.directory, f"127.0.0.1:{free_port()}"
         config = (MONITORING / "prometheus.yml").read_text().replace("15s", "1s").replace("[alerts.yml]", f"[{MONITORING}/alerts.yml]")
         for example, daemon in zip(re.findall(r"10\.0\.0\.\d:\d+", config), cluster.nodes + cluster.stores, strict=True):
             config = config.replace(example, daemon.target)
         job = "job_name: leasehold-node\n"
-        (folder / "prometheus.yml").write_text(config.replace(job, f"{job}    scheme: https\n    tls_config: {{ca_file: {cluster.ca}}}\n"))
-        options = [f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/tsdb", f"--web.listen-address={address}"]
-        self.url, self.process = f"http://{address}/api/v1", Process(folder, "prometheus", ["prometheus", *options])
+        (directory / "prometheus.yml").write_text(config.replace(job, f"{job}    scheme: https\n    tls_config: {{ca_file: {cluster.ca}}}\n"))
+        options = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb", f"--web.listen-address={address}"]
+        self.url, self.process = f"http://{address}/api/v1", Process(directory, "prometheus", ["prometheus", *options])
 
         def has_scraped_all():
             with suppress(OSError):
@@ -117,8 +117,8 @@ class Prometheus:
 
 
 @pytest.fixture(scope="module")
-def cluster(module_folder):
-    return MonitoredCluster(module_folder)
+def cluster(module_directory):
+    return MonitoredCluster(module_directory)
 
 
 @pytest.fixture(scope="module")
@@ -202,7 +202,7 @@ def test_each_metric_and_label_value_that_a_rule_selects_exists(prometheus):
 def test_after_both_backups_only_the_late_write_and_the_limit_raise_an_alert(cluster, prometheus):
     for kind in "cluster", "data":
         assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached", "BackupOld"})
-        cluster.run(kind, "backup", cluster.folder)
+        cluster.run(kind, "backup", cluster.directory)
     assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached"})
     assert {rule["health"] for rule in prometheus.rules()} == {"ok"}
 

@@ -7,7 +7,7 @@ import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
-from testkit import Failure, Process, attempt, run, temporary_folder, wait_for
+from testkit import Failure, Process, attempt, run, temporary_directory, wait_for
 
 OPERATOR = "here"
 
@@ -25,23 +25,23 @@ class Machine:
     def __init__(self, network, name):
         self.name, self.cgroup = name, network.cgroup / name
         self.cgroup.mkdir()
-        (network.folder / name).mkdir(exist_ok=True)
-        self.process = Process(network.folder, name, [
+        (network.directory / name).mkdir(exist_ok=True)
+        self.process = Process(network.directory, name, [
             "sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', self.cgroup,
             "unshare", "--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup", "--kill-child",
-            Path(__file__).with_name("boot"), network.folder / name, name])
+            Path(__file__).with_name("boot"), network.directory / name, name])
 
     def wait_for_start(self):
         self.init = wait_for(lambda: first_child(self.process), f"the first process of {self.name}", self.process)
         self.root = Path(f"/proc/{self.init}/root")
         self.home = self.root / "root"
-        # Before that, a command would run among the real files of this machine.
+        # Until systemd runs, a command would still see the host's file system.
         wait_for(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", f"systemd on {self.name}", self.process)
         wait_for(lambda: self.attempt("systemctl is-active test.target systemd-journald").stdout == "active\nactive\n",
                  f"the start of {self.name}", self.process)
 
     def attempt(self, commands):
-        """Runs commands as root, until one fails. Exported variables last."""
+        """Runs commands as root, until one fails. Exported variables persist between calls."""
         script = f"set -euo pipefail\ncd\n[ ! -f .variables ] || . .variables\n{commands}\nexport -p > ~/.variables"
         return attempt("nsenter", f"--target={self.init}", "--all", "bash", "-c", script, stdin=subprocess.DEVNULL, timeout=300,
                        env={"PATH": "/usr/sbin:/usr/bin", "HOME": f"/{self.home.relative_to(self.root)}"})
@@ -53,25 +53,25 @@ class Machine:
             raise Failure(f"on {self.name}, this ended with {done.returncode}:\n{commands}\n{done.stdout}{done.stderr}\n{journal}")
         return done.stdout.strip()
 
-    def receive(self, *files, folder=""):
-        (self.home / folder).mkdir(parents=True, exist_ok=True)
+    def receive(self, *files, directory=""):
+        (self.home / directory).mkdir(parents=True, exist_ok=True)
         for file in files:
-            shutil.copy(file, self.home / folder)
+            shutil.copy(file, self.home / directory)
 
     def destroy(self):
         self.process.stop(signal.SIGKILL)
         wait_for(lambda: "populated 0" in (self.cgroup / "cgroup.events").read_text(), f"the end of {self.name}")
-        for folder, _, _ in os.walk(self.cgroup, topdown=False):
-            os.rmdir(folder)
+        for directory, _, _ in os.walk(self.cgroup, topdown=False):
+            os.rmdir(directory)
 
 
 class Network:
-    """A bridge in a network namespace, and the machines at it."""
+    """A bridge in a network namespace, and the machines attached to it."""
 
-    def __init__(self, folder):
-        self.folder, self.machines, self.links = folder, {}, 0
-        self.cgroup = Path(run("findmnt", "--noheadings", "--first-only", "--types=cgroup2", "--output=TARGET").strip()) / folder.name
-        self.bridge = Process(folder, "bridge", ["unshare", "--net", "sh", "-c", "ip link add bridge0 up type bridge && echo up && exec sleep inf"])
+    def __init__(self, directory):
+        self.directory, self.machines, self.links = directory, {}, 0
+        self.cgroup = Path(run("findmnt", "--noheadings", "--first-only", "--types=cgroup2", "--output=TARGET").strip()) / directory.name
+        self.bridge = Process(directory, "bridge", ["unshare", "--net", "sh", "-c", "ip link add bridge0 up type bridge && echo up && exec sleep inf"])
         wait_for(self.bridge.output, "the bridge", self.bridge)
 
     def connect(self, machine):
@@ -95,8 +95,8 @@ class Network:
 
 @contextmanager
 def network():
-    with temporary_folder() as folder:
-        machines = Network(folder)
+    with temporary_directory() as directory:
+        machines = Network(directory)
         machines.cgroup.mkdir()
         try:
             yield machines

@@ -33,14 +33,14 @@ def release_file(pattern):
     return found[0]
 
 
-def newer_package(folder, name):
+def newer_package(directory, name):
     """The released files in a package with a higher version."""
     variables = {"VERSION": "999.0.0", "ARCH": run("dpkg", "--print-architecture").strip()}
-    run("target/nfpm/bin/nfpm", "package", "--config=deploy/packages/nfpm.yaml", f"--target={folder / name}", cwd=ROOT, env=os.environ | variables)
-    return folder / name
+    run("target/nfpm/bin/nfpm", "package", "--config=deploy/packages/nfpm.yaml", f"--target={directory / name}", cwd=ROOT, env=os.environ | variables)
+    return directory / name
 
 
-def the_checksums_cover_every_file():
+def test_the_checksums_cover_every_file():
     checked = re.findall(r"(.*): OK", run("sha256sum", "--check", "--strict", "SHA256SUMS", cwd=DIST, env=os.environ | {"LC_ALL": "C"}))
     assert {*checked, "SHA256SUMS"} == {file.name for file in DIST.iterdir()}, checked
 
@@ -50,13 +50,13 @@ def test_a_tag_of_another_version_is_refused():
     assert done.returncode == 1 and "the tag is v999.0.0" in done.stderr, done
 
 
-def test_the_archive_has_licences_and_valid_man_pages(folder):
-    run("tar", "-xf", release_file("leasehold-*-linux-*.tar.gz"), "--strip-components=1", cwd=folder)
-    notices = (folder / "doc" / "NOTICES").read_text()
+def test_the_archive_has_licences_and_valid_man_pages(directory):
+    run("tar", "-xf", release_file("leasehold-*-linux-*.tar.gz"), "--strip-components=1", cwd=directory)
+    notices = (directory / "doc" / "NOTICES").read_text()
     for part in ["GNU LESSER GENERAL PUBLIC LICENSE", "\nopenraft ", "\ntokio-postgres ", "===== ring"]:
         assert part in notices, f"NOTICES lacks {part!r}"
-    run("gunzip", "--recursive", folder / "man")
-    pages = sorted((folder / "man").iterdir())
+    run("gunzip", "--recursive", directory / "man")
+    pages = sorted((directory / "man").iterdir())
     assert {"leasehold.1", "leasehold-server.1", "leasehold-cluster-init.1"} <= {page.name for page in pages}, pages
     run("mandoc", "-T", "lint", "-W", "error", *pages)
 
@@ -72,27 +72,27 @@ def test_the_chart_and_the_compose_files_name_the_released_image():
         assert named == {image}, f"expected only {image}, but found {named}"
 
 
-def test_the_libraries_have_their_licences_and_need_no_checkout(folder):
+def test_the_libraries_have_their_licences_and_need_no_checkout(directory):
     # The suite `python` installs and tests this wheel.
     names = zipfile.ZipFile(release_file("*-abi3-manylinux*.whl")).namelist()
     assert any(name.endswith("/LICENSE-MIT") for name in names), names
     assert "/LICENSE-MIT\n" in run("tar", "-tf", release_file("leasehold_client-*.tar.gz")), "the sdist has no licence"
-    run("tar", "-xf", release_file("leasehold-go-*"), "--strip-components=1", cwd=folder)
-    assert (folder / "LICENSE-MIT").exists(), "the Go module has no licence"
-    run("go", "list", "-deps", "./...", cwd=folder)
+    run("tar", "-xf", release_file("leasehold-go-*"), "--strip-components=1", cwd=directory)
+    assert (directory / "LICENSE-MIT").exists(), "the Go module has no licence"
+    run("go", "list", "-deps", "./...", cwd=directory)
 
 
-def test_the_two_wheels_start_a_test_cluster_in_an_environment_that_is_not_activated(folder):
-    python = folder / "bin" / "python"
-    run(sys.executable, "-m", "venv", "--without-pip", folder)
+def test_the_two_wheels_start_a_test_cluster_in_an_environment_that_is_not_activated(directory):
+    python = directory / "bin" / "python"
+    run(sys.executable, "-m", "venv", "--without-pip", directory)
     wheels = release_file("leasehold_client-*.whl"), release_file("leasehold_cli-*.whl")
     run(ROOT / "target/python-client/bin/pip", "--python", python, "install", "--no-index", *wheels)
     source = """import os, leasehold_client.testing
 with leasehold_client.testing.Cluster() as cluster:
     cluster.take_over("a")
     print(os.environ["LEASEHOLD_BINARY"])"""
-    found = run(python, "-c", source, cwd=folder, env={"PATH": os.defpath}).strip()
-    assert found == str(folder / "bin" / "leasehold"), found
+    found = run(python, "-c", source, cwd=directory, env={"PATH": os.defpath}).strip()
+    assert found == str(directory / "bin" / "leasehold"), found
 
 
 class GuideRunner:
@@ -113,7 +113,7 @@ class GuideRunner:
         # The first block of each machine, with its copied files.
         self.installations = {}
         self.operator = machines.boot(OPERATOR)
-        self.operator.receive(release_file("*.deb"), folder="target/dist")
+        self.operator.receive(release_file("*.deb"), directory="target/dist")
 
     def machine(self, name):
         if name not in self.network.machines:
@@ -150,14 +150,14 @@ class GuideRunner:
     def run(self, names, first, commands, copied, before=""):
         commands = re.sub(r"^deploy/release .*", "", commands, flags=re.M)
         commands = commands.replace("--grace-period 2m", "--grace-period 11s").replace("leasehold-7f3c9a12e04b55d1", self.cluster)
-        # On a busy machine, a node can be late with its answer.
+        # On a busy machine, a node can respond too late.
         commands = re.sub(r"^leasehold status", "leasehold status || leasehold status || leasehold status", commands, flags=re.M)
         for name in names:
             self.blocks_run += 1
             self.operator.run(before)
             for file in self.operator.run(f"echo {copied}").split():
                 assert not file.endswith("ca.key"), f"the guide copies {file} to {name}"
-                self.machine(name).receive(self.operator.home / file, folder=Path(file).parent)
+                self.machine(name).receive(self.operator.home / file, directory=Path(file).parent)
             output = self.machine(name).run(commands.replace(first, name).replace(f"10.0.0.{host_number(first)}:", f"10.0.0.{host_number(name)}:"))
             self.cluster = [self.cluster, *re.findall(r"^cluster (\S+):", output, re.M)][-1]
 
@@ -220,12 +220,12 @@ def check_the_backup_unit(machine):
     assert machine.run(f"{state} Result") == "success" and kinds() == ["cluster", "store"], machine.run("journalctl -u leasehold-backup")
 
 
-def test_every_command_of_the_operating_and_security_guides_works_and_an_upgrade_keeps_a_lease(folder, machines):
+def test_every_command_of_the_operating_and_security_guides_works_and_an_upgrade_keeps_a_lease(directory, machines):
     guide = GuideRunner(machines)
     operator = guide.operator
     guide.follow(until="until leasehold status")
     token, options = acquire_and_write(operator)
-    newer = newer_package(folder, "leasehold_999.0.0.deb")
+    newer = newer_package(directory, "leasehold_999.0.0.deb")
     servers = [guide.machine(name) for name in ["lease-1", "lease-3", "lease-4", "lease-6", "store-9"]]
     for machine in servers:
         machine.run("rm leasehold_*.deb")
@@ -300,14 +300,14 @@ def test_a_restored_cluster_waits_for_leases_that_are_missing_from_the_backup(ma
 
 
 def install_keys(machine):
-    """Makes the files that the packaged configs name, for a node, a store and an operator on one machine."""
+    """Creates the files that the packaged configs name, for a node, a store and an operator on one machine."""
     machine.run(block("operating.md", "leasehold certs certs --host").replace("--client", "--host named --client", 1))
     machine.run("install -m 640 -g leasehold certs/* /etc/leasehold/\n"
                 "export LEASEHOLD_CA=certs/ca.pem LEASEHOLD_CERT=certs/operator.pem LEASEHOLD_KEY=certs/operator.key")
 
 
 def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
-    """Takes a node and a store through a package's life. A removal appends `saved` to the name of a changed config."""
+    """Takes a node and a store through install, upgrade and removal. A removal appends `saved` to the name of a changed config."""
     machine.run(install)
     assert machine.attempt(f"systemctl is-active {UNITS} {TIMER}").stdout.split() == ["inactive"] * 3, "the package has started a unit"
     assert machine.run("stat --format '%a %G' /etc/leasehold/store.toml") == "640 leasehold", "other users can read the store's password"
@@ -327,7 +327,7 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
     before = [main_pid(machine, unit) for unit in UNITS.split()]
     assert "systemctl restart leasehold-server" in machine.run(upgrade), "the upgrade does not say what is left to do"
     assert before == [main_pid(machine, unit) for unit in UNITS.split()], "the upgrade has stopped or restarted a unit"
-    assert runs_a_replaced_binary(machine, "leasehold-server"), "the upgrade has not replaced the command"
+    assert runs_a_replaced_binary(machine, "leasehold-server"), "the upgrade has not replaced the binary"
     machine.run(f"systemctl is-enabled leasehold-server; systemctl is-active {TIMER}")
     expect_edits()
 
@@ -345,17 +345,17 @@ def expect_lease_and_data(machine):
     assert machine.run("leasehold data get kept value") == "old", "the store has lost its data"
 
 
-def test_the_deb_keeps_data_and_configs_and_a_purge_keeps_the_data(folder, machines):
+def test_the_deb_keeps_data_and_configs_and_a_purge_keeps_the_data(directory, machines):
     machine = machines.boot("lease-1")
-    machine.receive(release_file("*.deb"), newer_package(folder, "newer.deb"))
+    machine.receive(release_file("*.deb"), newer_package(directory, "newer.deb"))
     package_keeps_data_and_configs(machine, "apt install -y ./leasehold_*.deb", "apt install -y ./newer.deb", "apt remove -y leasehold")
     machine.run(f"apt purge -y leasehold\ntest ! -e /etc/leasehold/store.toml\napt install -y ./newer.deb\nsystemctl start {UNITS}")
     expect_lease_and_data(machine)
 
 
-def test_the_rpm_keeps_data_and_configs(folder, machines):
+def test_the_rpm_keeps_data_and_configs(directory, machines):
     machine = machines.boot("lease-1")
-    machine.receive(release_file("*.rpm"), newer_package(folder, "newer.rpm"))
+    machine.receive(release_file("*.rpm"), newer_package(directory, "newer.rpm"))
     # On Debian, the database of rpm knows no shell and no groupadd.
     rpm = "rpm --nodeps"
     package_keeps_data_and_configs(machine, f"{rpm} -i leasehold-*.rpm", f"{rpm} -U newer.rpm", f"{rpm} -e leasehold", saved=".rpmsave")

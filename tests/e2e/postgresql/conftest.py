@@ -5,25 +5,25 @@ Needs PostgreSQL 15 or later, PgBouncer, and a binary with the feature `postgres
 
 import pytest
 
-from servers import Server, add_standby, give_to_postgres, start_primary
+from servers import Server, add_standby, chown_to_postgres, start_primary
 from stores import bind
-from testkit import LEASEHOLD, Cluster, Daemon, run, temporary_folder
+from testkit import LEASEHOLD, Cluster, Daemon, run, temporary_directory
 
 
 @pytest.fixture(scope="session")
 def template():
     """A data directory with the fence installed. Copying it is faster than `initdb`."""
-    with temporary_folder() as folder:
-        server = start_primary(folder)
+    with temporary_directory() as directory:
+        server = start_primary(directory)
         server.stop()
         yield server.data
 
 
 @pytest.fixture
-def primary(template, folder):
-    give_to_postgres(folder)
-    run("cp", "--archive", template, folder / "primary")
-    return Server(folder, "primary").start()
+def primary(template, directory):
+    chown_to_postgres(directory)
+    run("cp", "--archive", template, directory / "primary")
+    return Server(directory, "primary").start()
 
 
 @pytest.fixture
@@ -33,11 +33,11 @@ def standby(primary):
 
 
 @pytest.fixture
-def cluster(folder):
-    return Cluster(folder)
+def cluster(directory):
+    return Cluster(directory)
 
 
 @pytest.fixture
-def embedded(folder):
+def embedded(directory):
     """The address of a store with the embedded engine."""
-    return bind(Daemon(folder, "embedded", "store", "").start(LEASEHOLD).address)
+    return bind(Daemon(directory, "embedded", "store", "").start(LEASEHOLD).address)

@@ -5,16 +5,16 @@
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
     tests/e2e/postgresql/measure.py
 
-Prints three tables. Each figure is the median of --rounds rounds, in which all take turns.
+Prints three tables. Each figure is the median of --rounds rounds, each of which measures all variants.
 """
 
 import argparse
 import json
 import statistics
 
-from servers import programs, start_pair
+from servers import bin_directory, start_pair
 from stores import bind, replicas
-from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_folder
+from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_directory
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
 UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance = balance + 1 where id = :id;\ncommit;\n"
@@ -30,7 +30,7 @@ def through_a_store(address, clients):
 
 def plain(way, server, clients):
     """The better of one and two connections."""
-    load = [PEERS, "load", way, "store", "--endpoints", f"{server.folder}:{server.port}", "--clients", str(clients),
+    load = [PEERS, "load", way, "store", "--endpoints", f"{server.directory}:{server.port}", "--clients", str(clients),
             "--seconds", str(options.seconds), "--warmup", options.warmup]
     return max(json.loads(run(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
@@ -42,10 +42,10 @@ def busy_resource(*stores):
 
 
 def transactions(server, fence, clients):
-    script = server.folder / "transaction.sql"
+    script = server.directory / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
-    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(options.seconds), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
-    return float(run(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
+    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(options.seconds), "-h", server.directory, "-p", str(server.port), "-U", "postgres"]
+    return float(run(bin_directory() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
 
 
 def arguments():
@@ -59,13 +59,13 @@ def arguments():
 
 
 def main():
-    with temporary_folder() as folder:
-        primary, _ = start_pair(folder, fsync=True)
-        embedded = Daemon(folder, "embedded", "store", "").start(LEASEHOLD)
+    with temporary_directory() as directory:
+        primary, _ = start_pair(directory, fsync=True)
+        embedded = Daemon(directory, "embedded", "store", "").start(LEASEHOLD)
         bind(embedded.address)
         primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
                     "insert into accounts select g, 0 from generate_series(1, 1000) g")
-        with replicas(folder, primary.url(), primary.url()) as [store, second]:
+        with replicas(directory, primary.url(), primary.url()) as [store, second]:
             figures = {}
             for _ in range(options.rounds):
                 for clients in (1, 64, 512):

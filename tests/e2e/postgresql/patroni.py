@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The fence in a PostgreSQL cluster whose leader fails again and again.
+"""The fence in a PostgreSQL cluster whose leader fails repeatedly.
 
     pip install 'patroni[etcd3,psycopg3]==4.1.5'
     tests/e2e/postgresql/patroni.py --minutes 10
 
-Starts etcd and three PostgreSQL nodes under Patroni in a temporary folder. A commit waits for one of the two standbys. While clients
+Starts etcd and three PostgreSQL nodes under Patroni in a temporary directory. A commit waits for one of the two standbys. While clients
 write, the leader's postgres is killed, then the leader's whole node, and then both standbys are stopped for some seconds. In the end,
 each acknowledged write must be there exactly once, and no write may come after one with a newer token.
 """
@@ -28,9 +28,9 @@ from contextlib import ExitStack, contextmanager, suppress
 import grpc
 import psycopg
 
-from servers import fence, give_to_postgres, install, programs
+from servers import bin_directory, chown_to_postgres, fence, install
 from stores import append, log_of, replicas
-from testkit import Process, free_port, run_script, temporary_folder, wait_for
+from testkit import Process, free_port, run_script, temporary_directory, wait_for
 
 LOG_WRITERS, HISTORY_WRITERS = 32, 8
 LOG_TOKEN = 1000
@@ -42,21 +42,21 @@ LOG_TOKEN = 1000
 class Node:
     """A PostgreSQL server and the Patroni that runs it."""
 
-    def __init__(self, folder, etcd_port):
-        self.name, self.folder, self.data = folder.name, folder, folder / "data"
+    def __init__(self, directory, etcd_port):
+        self.name, self.directory, self.data = directory.name, directory, directory / "data"
         self.port, self.patroni_port = free_port(), free_port()
         # With `primary_start_timeout` 0, another node takes over after a crash of postgres. By default, postgres is restarted.
         settings = {"ttl": 20, "loop_wait": 2, "retry_timeout": 5, "primary_start_timeout": 0,
                     "synchronous_mode": "quorum", "synchronous_mode_strict": True}
-        folder.mkdir()
-        (folder / "patroni.json").write_text(json.dumps({
+        directory.mkdir()
+        (directory / "patroni.json").write_text(json.dumps({
             "scope": "leasehold",
             "name": self.name,
             "etcd3": {"host": f"127.0.0.1:{etcd_port}"},
             "restapi": {"listen": f"127.0.0.1:{self.patroni_port}"},
             "bootstrap": {"dcs": settings, "initdb": [{"auth": "trust"}, "data-checksums"]},
             "postgresql": {
-                "listen": f"127.0.0.1:{self.port}", "data_dir": str(self.data), "bin_dir": str(programs()), "use_pg_rewind": True,
+                "listen": f"127.0.0.1:{self.port}", "data_dir": str(self.data), "bin_dir": str(bin_directory()), "use_pg_rewind": True,
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "postgres"}},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
                 "parameters": {"unix_socket_directories": "", "wal_sender_timeout": "5s"},
@@ -67,14 +67,14 @@ class Node:
     def start(self):
         # PostgreSQL refuses to run as root. With the capability, its user can read a Python that belongs to root.
         user = "setpriv --reuid=postgres --regid=postgres --clear-groups --inh-caps=+dac_override --ambient-caps=+dac_override".split()
-        command = [*(user if os.getuid() == 0 else []), sys.executable, "-m", "patroni", self.folder / "patroni.json"]
-        self.patroni = Process(self.folder, self.name, command, cwd=self.folder)
+        command = [*(user if os.getuid() == 0 else []), sys.executable, "-m", "patroni", self.directory / "patroni.json"]
+        self.patroni = Process(self.directory, self.name, command, cwd=self.directory)
 
     def postgres(self):
         """The ids of PostgreSQL's programs that use the data of this node, and of their children."""
         lines = subprocess.check_output(["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], text=True).splitlines()
         processes = [(*line.split(maxsplit=2), "")[:3] for line in lines]
-        parents = {pid for pid, _, command in processes if command.startswith(str(programs())) and str(self.data) in command}
+        parents = {pid for pid, _, command in processes if command.startswith(str(bin_directory())) and str(self.data) in command}
         return {int(pid) for pid, parent, _ in processes if pid in parents or parent in parents}
 
     def signal(self, number, patroni=True):
@@ -142,7 +142,7 @@ class Cluster:
 
 
 @contextmanager
-def patroni_cluster(folder):
+def patroni_cluster(directory):
     """Three nodes and one etcd. In the end, all are killed."""
     etcd = shutil.which("etcd") or sys.exit("etcd is not in the PATH. Install Debian's etcd-server, or run "
                                             "`micromamba create -y -p DIR -c conda-forge etcd` and add DIR/bin to the PATH.")
@@ -150,13 +150,13 @@ def patroni_cluster(folder):
         sys.exit(f"Patroni is not installed. Run `{sys.executable} -m pip install 'patroni[etcd3,psycopg3]==4.1.5'`.")
     port, peer_port = free_port(), free_port()
     url, peer_url, nodes = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{peer_port}", []
-    command = [etcd, "--data-dir", folder / "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
+    command = [etcd, "--data-dir", directory / "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
                "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"default={peer_url}"]
-    Process(folder, "etcd", command)
-    give_to_postgres(folder)
+    Process(directory, "etcd", command)
+    chown_to_postgres(directory)
     try:
         for number in range(3):
-            nodes.append(Node(folder / f"node{number}", port))
+            nodes.append(Node(directory / f"node{number}", port))
         yield Cluster(nodes)
     finally:
         [node.signal(signal.SIGKILL) for node in nodes]
@@ -166,7 +166,7 @@ def patroni_cluster(folder):
 
 
 class Clients:
-    """Threads that write until `stopping`, half of those of the log through `leasehold store`. After each error they connect again."""
+    """Threads that write until `stopping`, and reconnect after errors. Half of the log writers use `leasehold store`."""
 
     def __init__(self, cluster, stores):
         self.cluster, self.stores, self.stopping = cluster, stores, False
@@ -239,7 +239,7 @@ def nothing_is_acknowledged_without_a_standby(cluster, clients):
             # its lock, and each store has at least one.
             expected = LOG_WRITERS // 2 + 3
             wait_for(lambda: count(waiting) >= expected, "commits that wait for a standby")
-            # The clients lose their connections and repeat their writes, which only the leader has committed.
+            # The clients lose their connections and retry their writes, which only the leader has committed.
             now, _ = admin.execute(f"select now(), count(pg_terminate_backend(pid)) {waiting}").fetchone()
             wait_for(lambda: count(f"{waiting} and backend_start > '{now}'") >= LOG_WRITERS // 2, "repeated commits that wait for a standby")
             # Patroni notices that the standbys are gone. It must not turn synchronous commits off.
@@ -278,12 +278,12 @@ def main():
     # psycopg logs a warning for each transaction that it cannot roll back, because the connection was lost.
     logging.getLogger("psycopg").setLevel(logging.ERROR)
 
-    with temporary_folder() as folder, patroni_cluster(folder) as cluster, ExitStack() as stack:
+    with temporary_directory() as directory, patroni_cluster(directory) as cluster, ExitStack() as stack:
         install(cluster.url())
         with cluster.connect(autocommit=True) as admin:
             admin.execute("create table log (id bigserial, writer int, number int)")
             admin.execute("create table history (id bigserial, token bigint)")
-        stores = stack.enter_context(replicas(folder, cluster.url(), cluster.url()))
+        stores = stack.enter_context(replicas(directory, cluster.url(), cluster.url()))
         clients = Clients(cluster, [store.stub() for store in stores])
         faults = [("killed the leader's postgres", cluster.kill_postgres),
                   ("killed the leader's node", cluster.kill_node),

@@ -1,4 +1,4 @@
-"""PostgreSQL servers for tests, in a temporary folder."""
+"""PostgreSQL servers for tests, in a temporary directory."""
 
 import os
 import pathlib
@@ -19,39 +19,39 @@ from testkit import LEASEHOLD, ROOT, Process, attempt, block, run, wait_for
 PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 
 
-def programs():
-    """The folder of initdb and pg_ctl, which Debian does not put into the PATH."""
+def bin_directory():
+    """The directory of initdb and pg_ctl, which Debian does not put into the PATH."""
     found = sorted(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
     return found[-1] if found else pathlib.Path(shutil.which("pg_ctl") or sys.exit("PostgreSQL is not installed")).parent
 
 
-def give_to_postgres(folder):
+def chown_to_postgres(directory):
     """PostgreSQL refuses to run as root."""
     if os.getuid() == 0:
-        shutil.chown(folder, "postgres", "postgres")
+        shutil.chown(directory, "postgres", "postgres")
 
 
 class Server:
     """One PostgreSQL server on a socket of its own. Without `fsync`, it survives its own crash, but not that of the machine."""
 
-    def __init__(self, folder, name, fsync=False):
-        self.folder, self.data, self.fsync = folder, folder / name, fsync
-        self.port = 5432 + len(list(folder.glob("*.port")))
-        (folder / f"{name}.port").touch()
+    def __init__(self, directory, name, fsync=False):
+        self.directory, self.data, self.fsync = directory, directory / name, fsync
+        self.port = 5432 + len(list(directory.glob("*.port")))
+        (directory / f"{name}.port").touch()
 
     def run(self, program, *arguments):
-        run(programs() / program, *arguments, user="postgres", cwd=self.folder)
+        run(bin_directory() / program, *arguments, user="postgres", cwd=self.directory)
 
     def create(self):
-        give_to_postgres(self.folder)
+        chown_to_postgres(self.directory)
         self.run("initdb", "-D", self.data, "-A", "trust", "-U", "postgres", "-E", "UTF8", "--no-sync")
         return self
 
     def start(self, *settings):
         settings = ["listen_addresses=", f"fsync={self.fsync}", *settings]
-        command = [programs() / "postgres", "-D", self.data, "-k", self.folder, "-p", self.port, *[f"--{one}" for one in settings]]
-        # With SIGQUIT, the server ends at once, and still removes its shared memory.
-        self.process = Process(self.folder, self.data.name, command, user="postgres", ending=signal.SIGQUIT, cwd=self.folder)
+        command = [bin_directory() / "postgres", "-D", self.data, "-k", self.directory, "-p", self.port, *[f"--{one}" for one in settings]]
+        # With SIGQUIT, the server exits immediately, and still removes its shared memory.
+        self.process = Process(self.directory, self.data.name, command, user="postgres", stop_signal=signal.SIGQUIT, cwd=self.directory)
         wait_for(lambda: "ready to accept" in self.process.output(), "PostgreSQL to start", self.process)
         return self
 
@@ -76,7 +76,7 @@ class Server:
         self.sql(f"alter system set synchronous_standby_names = '{names}'", "select pg_reload_conf()")
         wait_for(lambda: self.sql("show synchronous_standby_names") == [(names,)], "the new setting")
 
-    def commits_that_wait(self):
+    def waiting_commits(self):
         """The server processes whose commit waits for a standby."""
         return [pid for pid, in self.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")]
 
@@ -88,8 +88,8 @@ class Server:
             return done.fetchall() if done.description else []
 
     def url(self, user="postgres", *others, database="postgres"):
-        """With other servers of the same database, names all of them."""
-        hosts = [f"{quote(str(server.folder), safe='')}:{server.port}" for server in (self, *others)]
+        """The connection URL. It also lists `others`, which are servers of the same database."""
+        hosts = [f"{quote(str(server.directory), safe='')}:{server.port}" for server in (self, *others)]
         return f"postgresql://{user}@{','.join(hosts)}/{database}"
 
     def connect(self, user="postgres", **options):
@@ -98,8 +98,8 @@ class Server:
 
 def add_standby(primary, name):
     """From now on, the commits of the primary wait for this standby."""
-    standby = Server(primary.folder, name, primary.fsync)
-    primary.run("pg_basebackup", "-h", primary.folder, "-p", primary.port, "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
+    standby = Server(primary.directory, name, primary.fsync)
+    primary.run("pg_basebackup", "-h", primary.directory, "-p", primary.port, "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
                 "-c", "fast", "--no-sync")
     standby.start()
     primary.set_standby_names("*")
@@ -109,20 +109,20 @@ def add_standby(primary, name):
 
 @contextmanager
 def pooler(server, *settings):
-    """A PgBouncer before this server. Yields it as a server whose sessions belong to the user `store`."""
-    pool, config = Server(server.folder, f"pool-{time.monotonic_ns()}"), server.folder / "pool.ini"
-    config.write_text("\n".join(["[databases]", f"postgres = host={server.folder} port={server.port} user=store", "[pgbouncer]",
-                                 f"unix_socket_dir = {server.folder}", f"listen_port = {pool.port}", "auth_type = any", *settings]))
-    process = Process(server.folder, "pooler", [PGBOUNCER, config], user="postgres")
+    """A PgBouncer in front of this server. Yields it as a server whose sessions belong to the user `store`."""
+    pool, config = Server(server.directory, f"pool-{time.monotonic_ns()}"), server.directory / "pool.ini"
+    config.write_text("\n".join(["[databases]", f"postgres = host={server.directory} port={server.port} user=store", "[pgbouncer]",
+                                 f"unix_socket_dir = {server.directory}", f"listen_port = {pool.port}", "auth_type = any", *settings]))
+    process = Process(server.directory, "pooler", [PGBOUNCER, config], user="postgres")
     wait_for(lambda: "process up" in process.output(), "the pooler", process)
     yield pool
     process.stop(signal.SIGKILL)
 
 
 @contextmanager
-def distant(server, connect, round_trip):
+def slow_link(server, connect, round_trip):
     """A slow link to this server, with its delays in seconds. Yields it as a server."""
-    link = Server(server.folder, f"link-{time.monotonic_ns()}")
+    link = Server(server.directory, f"link-{time.monotonic_ns()}")
     start = lambda work, *arguments: threading.Thread(target=work, args=arguments, daemon=True).start()
 
     def copy(source, target, delay):
@@ -135,7 +135,7 @@ def distant(server, connect, round_trip):
     def serve(near):
         with near, socket.socket(socket.AF_UNIX) as far:
             time.sleep(connect)
-            far.connect(f"{server.folder}/.s.PGSQL.{server.port}")
+            far.connect(f"{server.directory}/.s.PGSQL.{server.port}")
             start(copy, near, far, 0)
             copy(far, near, round_trip)
 
@@ -144,7 +144,7 @@ def distant(server, connect, round_trip):
             while True:
                 start(serve, listener.accept()[0])
 
-    with socket.create_server(f"{server.folder}/.s.PGSQL.{link.port}", family=socket.AF_UNIX) as listener:
+    with socket.create_server(f"{server.directory}/.s.PGSQL.{link.port}", family=socket.AF_UNIX) as listener:
         start(accept)
         yield link
 
@@ -153,18 +153,18 @@ def install(url):
     run(LEASEHOLD, "data", "install-sql", url)
 
 
-def start_primary(folder, fsync=False):
-    """A server with the fence. The role `store` has only the rights that the head of the fence's file names."""
-    primary = Server(folder, "primary", fsync).create().start()
+def start_primary(directory, fsync=False):
+    """A server with the fence. The role `store` has only the privileges listed in the header of postgresql.sql."""
+    primary = Server(directory, "primary", fsync).create().start()
     install(primary.url())
     head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
     primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
     return primary
 
 
-def start_pair(folder, fsync=False):
+def start_pair(directory, fsync=False):
     """A primary whose commits wait for its standby."""
-    primary = start_primary(folder, fsync)
+    primary = start_primary(directory, fsync)
     return primary, add_standby(primary, "standby")
 
 

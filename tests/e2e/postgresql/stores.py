@@ -9,15 +9,15 @@ from testkit import LEASEHOLD, TIMEOUT, Process, json_rows, wait_for
 
 
 class Replica(Process):
-    """A store that keeps nothing."""
+    """A stateless store with the PostgreSQL engine."""
 
     numbers = itertools.count(1)
 
-    def __init__(self, folder, url, *settings):
-        config = folder / f"replica-{next(self.numbers)}.toml"
+    def __init__(self, directory, url, *settings):
+        config = directory / f"replica-{next(self.numbers)}.toml"
         config.write_text("\n".join(['engine = "postgres"', 'listen = "127.0.0.1:0"', f"postgres.url = {json.dumps(url)}", *settings,
                                      "[log]", 'format = "json"']))
-        super().__init__(folder, config.stem, [LEASEHOLD, "store", "--config", config])
+        super().__init__(directory, config.stem, [LEASEHOLD, "store", "--config", config])
 
     def address(self):
         lines = lambda: [row["fields"] for row in json_rows(self.output().rpartition("\n")[0])]
@@ -50,9 +50,9 @@ def bind(address, cluster_id="test"):
 
 
 @contextmanager
-def replicas(folder, *urls, settings=(), cluster_id="test"):
+def replicas(directory, *urls, settings=(), cluster_id="test"):
     """Stores that listen, and are bound unless `cluster_id` is None. In the end, each must stop without an error."""
-    started = [Replica(folder, url, *settings) for url in urls]
+    started = [Replica(directory, url, *settings) for url in urls]
     for address in [replica.address() for replica in started]:
         if cluster_id:
             bind(address, cluster_id)

@@ -32,8 +32,8 @@ def assert_pays(primary, cluster, *command):
     assert primary.sql("select balance from accounts where id = '7'") == [(2,)]
 
 
-def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(folder):
-    primary = Server(folder, "primary").create().start()
+def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(directory):
+    primary = Server(directory, "primary").create().start()
     # Many databases give the application all new objects.
     primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
     install(primary.url())
@@ -181,7 +181,7 @@ def test_a_protected_table_changes_only_after_a_fence_that_succeeded(primary, ac
             insert()
         assert fence(app, "protected/autocommit", 5)
         assert "autocommit" in refused("LH004", insert)
-        # A driver that goes on after the error, with a savepoint.
+        # A driver that continues after the error, with a savepoint.
         with app.transaction():
             with app.transaction(force_rollback=True):
                 refused("LH001", lambda: fence(app, "protected/7", 4))
@@ -223,12 +223,12 @@ def test_the_sql_file_is_installed_again_beside_an_open_transaction(primary):
 
 
 def test_a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
-    """The fifth wrong protocol answers a repeated write from the visible mark, although no standby has that mark."""
+    """A naive protocol acknowledges a retried write from the visible mark, although no standby has that mark."""
     def cancelled_while_it_waits(statement):
         thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
         thread.start()
-        wait_for(lambda: primary.commits_that_wait() or not thread.is_alive(), "a commit that waits or ends")
-        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
+        wait_for(lambda: primary.waiting_commits() or not thread.is_alive(), "a commit that waits or ends")
+        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.waiting_commits()]
         thread.join()
         return bool(cancelled)
 
@@ -259,7 +259,7 @@ def test_a_floor_is_seen_by_transactions_that_began_before_it(primary, accounts)
         refused("LH003", lambda: fence(early, "floor/early2", 999))
 
 
-def the_recipe_in_python_works(primary, cluster):
+def test_the_recipe_in_python_works(primary, accounts, cluster):
     assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", block("recipes.md", "# pay.py"))
 
 
@@ -275,7 +275,7 @@ def rust_programs():
     return {row["target"]["name"]: row["executable"] for row in json_rows(built) if row.get("executable")}
 
 
-def the_recipe_in_rust_works(primary, cluster, rust_programs):
+def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
     recipe = block("recipes.md", "leasehold.fence", "rust")
     assert recipe.split() == program[program.index("let lease"):program.index("Ok(())")].split(), "the document has another program"

@@ -1,4 +1,4 @@
-"""`leasehold store` with `engine = "postgres"`: two stores on one database, through gRPC and the command."""
+"""`leasehold store` with `engine = "postgres"`: two stores on one database, through gRPC and the CLI."""
 
 import itertools
 import os
@@ -18,7 +18,7 @@ import psycopg
 import pytest
 
 from conformance.smoke import channel, store_pb, store_rpc
-from servers import PGBOUNCER, Server, add_standby, distant, fence, install, pooler, programs, refused
+from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link
 from stores import Replica, append, log_of, reason, replicas
 from testkit import LEASEHOLD, ROOT, TIMEOUT, Client, attempt, free_port, run, wait_for
 
@@ -31,9 +31,9 @@ def cluster_id(cluster):
 
 
 @pytest.fixture
-def stores(folder, primary, standby):
+def stores(directory, primary, standby):
     """Two stores on one database."""
-    with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
+    with replicas(directory, *2 * [primary.url("store", standby)]) as stores:
         yield stores
 
 
@@ -44,14 +44,14 @@ def store(stores):
 
 
 @pytest.fixture
-def client(folder, primary, standby, cluster, cluster_id):
+def client(directory, primary, standby, cluster, cluster_id):
     """The CLI, with a cluster and a store that is bound to it."""
-    with replicas(folder, primary.url("store", standby), cluster_id=cluster_id) as [store]:
+    with replicas(directory, primary.url("store", standby), cluster_id=cluster_id) as [store]:
         yield Client(cluster.endpoints, store.address())
 
 
 def write_while_pending(calls, write):
-    """Makes more than ten writes while the calls wait, which are futures. Returns their results."""
+    """Makes more than ten writes while the futures `calls` are pending. Returns their results."""
     count = 0
     while wait(calls, timeout=0.05 if count > 10 else 0).not_done:
         count += 1
@@ -61,7 +61,7 @@ def write_while_pending(calls, write):
 
 
 def wait_for_error(words, client, *arguments):
-    """Repeats a command that must fail until its error has these words, because a busy machine can miss the short timeout."""
+    """Retries a command that must fail until its error has these words, because a busy machine can miss the short timeout."""
     def has_words():
         done = client.attempt("--timeout=1s", *arguments)
         assert done.returncode, done
@@ -70,7 +70,7 @@ def wait_for_error(words, client, *arguments):
     wait_for(has_words, f"an error with {words!r}")
 
 
-def test_a_store_says_why_it_cannot_use_a_database(folder, primary, standby):
+def test_a_store_says_why_it_cannot_use_a_database(directory, primary, standby):
     primary.sql("create database other", "create role owner login", "create database owned owner owner")
     owned = lambda user: primary.url(user, database="owned")
     install(owned("owner"))
@@ -83,18 +83,18 @@ def test_a_store_says_why_it_cannot_use_a_database(folder, primary, standby):
         (primary.url() + "?sslmode=require", "sslmode=disable"),
         ("postgresql://[", "postgres.url"),
     ]:
-        assert expected in (output := Replica(folder, url).refusal()), output
+        assert expected in (output := Replica(directory, url).refusal()), output
     primary.sql("create role maker login createrole")
     run("psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres"))
     for user in ["postgres", "maker"]:
-        assert "the role owner owns objects" in (output := Replica(folder, owned(user)).refusal()), output
-    assert Replica(folder, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
-    with replicas(folder, primary.url(), settings=["postgres.single = true"]) as [single]:
+        assert "the role owner owns objects" in (output := Replica(directory, owned(user)).refusal()), output
+    assert Replica(directory, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
+    with replicas(directory, primary.url(), settings=["postgres.single = true"]) as [single]:
         assert append(single.stub(), "single", 1, 1, "x").revision == 1
     primary.set_standby_names("*")
 
 
-def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(folder, primary, standby):
+def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(directory, primary, standby):
     version = re.search(r"(\d+)\.(\d+)", run(PGBOUNCER, "--version")).groups()
     manages_statements = tuple(map(int, version)) >= (1, 21)
     unmanaged = ["max_prepared_statements = 0"] * manages_statements
@@ -109,9 +109,9 @@ def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_i
         with pooler(primary, *settings) as pool:
             for _ in range(2):
                 if not works:
-                    assert "pooler" in (output := Replica(folder, pool.url()).refusal()), (settings, output)
+                    assert "pooler" in (output := Replica(directory, pool.url()).refusal()), (settings, output)
                     continue
-                with replicas(folder, pool.url()) as [store]:
+                with replicas(directory, pool.url()) as [store]:
                     exercise_all_paths(store, f"pooled/{time.monotonic_ns()}")
             # The pooler sets these two for each client.
             left = ("select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
@@ -120,8 +120,8 @@ def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_i
                 assert (found := pool.sql(left)) == [], (settings, found)
 
 
-def test_a_store_accepts_the_certificates_that_psql_accepts(folder):
-    server = Server(folder, "tls").create()
+def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
+    server = Server(directory, "tls").create()
     server.port = free_port()
     openssl = lambda line: run("openssl", *line.split(), user="postgres", cwd=server.data)
     for key in ("server", "ca"):
@@ -138,7 +138,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(folder):
     url = f"postgresql://postgres@localhost:{server.port}/postgres"
     server.start("listen_addresses=127.0.0.1")
     install(server.url())
-    store = lambda options: Replica(folder, url + options, "postgres.single = true")
+    store = lambda options: Replica(directory, url + options, "postgres.single = true")
     plain = store("")
     assert plain.address() and "not encrypted" in plain.output()
     plain.kill()
@@ -161,7 +161,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(folder):
         server.stop()
         server.start("listen_addresses=127.0.0.1", "ssl=on")
         options = f"?sslmode=verify-full&sslrootcert={server.data}/{ca}.crt"
-        by_psql = attempt(programs() / "psql", "-c", "", url + options)
+        by_psql = attempt(bin_directory() / "psql", "-c", "", url + options)
         assert (by_psql.returncode == 0) == is_accepted, (make, by_psql)
         replica = store(options)
         if is_accepted:
@@ -172,8 +172,8 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(folder):
             assert "invalid peer certificate" in replica.refusal(), make
 
 
-def test_a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(folder):
-    server = Server(folder, "hosted").create()
+def test_a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(directory):
+    server = Server(directory, "hosted").create()
     server.port, ca = free_port(), server.data / "server.crt"
     for name in ("server", "other"):
         request = f"req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=localhost -keyout {name}.key -out {name}.crt"
@@ -195,7 +195,7 @@ def test_a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(
         (f"{named}?sslcert=client.pem", "`sslcert`"),
     ]:
         with mock.patch.dict(os.environ, SSL_CERT_FILE=str(ca)):
-            store = Replica(folder, url, "postgres.single = true")
+            store = Replica(directory, url, "postgres.single = true")
         assert refusal in store.refusal() if refusal else store.address(), (url, store.output())
         assert "s3cret" not in store.output(), url
         store.kill()
@@ -208,40 +208,40 @@ def exercise_all_paths(replica, resource):
     store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
 
 
-def test_a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
-    with distant(primary, connect=5, round_trip=0.4) as slow, replicas(folder, slow.url("store", standby)) as [store]:
+def test_a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(directory, primary, standby):
+    with slow_link(primary, connect=5, round_trip=0.4) as slow, replicas(directory, slow.url("store", standby)) as [store]:
         exercise_all_paths(store, "distant")
         assert "the database is slow" in (output := store.output()), output
 
 
-def test_a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
+def test_a_store_does_not_depend_on_the_defaults_of_its_sessions(directory, primary, standby):
     defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
     primary.sql("create schema trap", "grant usage on schema trap to public", f"create function trap.current_setting(text) returns text {trap}",
                 f"create function trap.pg_backend_pid() returns int {trap}", f"create function trap.equal(text, text) returns boolean {trap}",
                 "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
                 *[f"alter role store set {default}" for default in defaults])
-    with replicas(folder, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
+    with replicas(directory, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
         exercise_all_paths(store, "defaults")
         with standby.frozen():
             answer = threads.submit(append, store.stub(), "defaults", 2, 1, "b")
-            wait_for(lambda: primary.commits_that_wait() or answer.done(), "a commit that waits or ends")
+            wait_for(lambda: primary.waiting_commits() or answer.done(), "a commit that waits or ends")
             assert not answer.done(), "it has not waited for the standby"
         answer.result()
     primary.sql("alter role store reset all")
 
 
-def test_a_daemon_aborts_a_shutdown_that_hangs(folder):
+def test_a_daemon_aborts_a_shutdown_that_hangs(directory):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(TIMEOUT)
-        store = Replica(folder, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
+        store = Replica(directory, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
         with silent.accept()[0]:
             store.terminate()
             assert store.wait(TIMEOUT) == 1 and "the shutdown has not ended" in store.output(), store.output()
 
 
-def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(folder, primary, standby):
-    with replicas(folder, primary.url("store")) as [replica]:
+def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(directory, primary, standby):
+    with replicas(directory, primary.url("store")) as [replica]:
         store, sequences = replica.stub(), itertools.count(1)
         write = lambda: reason(lambda: append(store, "frozen", 1, next(sequences), "x"))
         append(store, "frozen", 1, 0, "a")
@@ -258,8 +258,8 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(fold
             run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
 
 
-def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(folder, primary, standby, cluster, cluster_id):
-    with replicas(folder, primary.url("store"), cluster_id=None) as [replica]:
+def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(directory, primary, standby, cluster, cluster_id):
+    with replicas(directory, primary.url("store"), cluster_id=None) as [replica]:
         store, client = replica.stub(), Client(cluster.endpoints, replica.address())
         acquire = lambda resource: int(client.run("acquire", resource, "--ttl=1h"))
         late = acquire("order/late")
@@ -317,18 +317,18 @@ def test_no_loss_of_marks_lets_an_old_token_in(primary, client, cluster_id):
             client.run("data", "adopt", cluster_id)
 
 
-def test_a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(folder, primary, standby, cluster):
-    dump = run(programs() / "pg_dump", "--clean", primary.url())
+def test_a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(directory, primary, standby, cluster):
+    dump = run(bin_directory() / "pg_dump", "--clean", primary.url())
     status = lambda store: store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
     calls = [lambda store: append(store, "restored", 1 << 62, 0, "x"), lambda store: log_of(store, "restored"), status]
     # Each call has its own store, because the first failure closes a connection from before the restore.
-    with replicas(folder, *len(calls) * [primary.url("store")]) as stores:
+    with replicas(directory, *len(calls) * [primary.url("store")]) as stores:
         [call(store.stub()) for call, store in zip(calls, stores)]
-        run(programs() / "psql", "-q", primary.url(), input=dump)
+        run(bin_directory() / "psql", "-q", primary.url(), input=dump)
         assert [reason(lambda: call(store.stub())) for call, store in zip(calls, stores)] == len(calls) * ["DATABASE"]
         wait_for_error("raise_floor", Client(cluster.endpoints, stores[0].address()), "data", "get", "restored", "log")
     primary.sql("truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store")
-    assert "install-sql" in Replica(folder, primary.url("store")).refusal()
+    assert "install-sql" in Replica(directory, primary.url("store")).refusal()
 
 
 def test_two_stores_on_one_database_are_one_store(stores):
@@ -344,7 +344,7 @@ def test_two_stores_on_one_database_are_one_store(stores):
 
 @pytest.mark.parametrize("engine", ["embedded", "postgres"])
 def test_late_and_impatient_writers_leave_a_valid_history(request, engine):
-    """The same for every engine. Holders sleep past their successors, give up calls and repeat them, and delete the data."""
+    """Holders write after their successors, time out and retry, and delete the data."""
     addresses = [request.getfixturevalue("embedded")] if engine == "embedded" else [it.address() for it in request.getfixturevalue("stores")]
     stores = [store_rpc.StoreServiceStub(channel(address)) for address in addresses]
     tokens, acknowledged, stale, unanswered = itertools.count(1), set(), set(), set()
@@ -405,11 +405,11 @@ def test_an_operator_resets_a_mark_although_the_first_store_is_down(client):
     assert store.Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
 
 
-def test_a_copy_of_the_database_is_another_database(folder, primary, stores):
+def test_a_copy_of_the_database_is_another_database(directory, primary, stores):
     primary.sql("create database copy")
     url = primary.url(database="copy")
-    run(programs() / "psql", "-q", url, input=run(programs() / "pg_dump", primary.url()))
-    with replicas(folder, url) as [copy]:
+    run(bin_directory() / "psql", "-q", url, input=run(bin_directory() / "pg_dump", primary.url()))
+    with replicas(directory, url) as [copy]:
         put = [LEASEHOLD, "--store", f"{stores[0].address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
         assert "same database" in attempt(*put).stderr
 
@@ -544,7 +544,7 @@ def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(pri
 
 
 def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
-    """The fifth wrong protocol: it answers a repeated write from what is visible."""
+    """A naive store would acknowledge a retried write that is visible but not yet replicated."""
     stores = {"repeated": stores[0].stub(), "read": stores[1].stub()}
     answers = {}
 
@@ -559,13 +559,13 @@ def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
         return thread
 
     def two_commits_wait():
-        waiting = primary.commits_that_wait()
+        waiting = primary.waiting_commits()
         return len(waiting) == 2 and waiting
 
     [append(store, name, 1, 1, "a") for name, store in stores.items()]
     with standby.frozen():
         first = [call(name, lambda name=name, store=store: append(store, name, 1, 2, "b")) for name, store in stores.items()]
-        # What an administrator can do, and a client library that cancels slow queries.
+        # An administrator can do this, and so can a driver that cancels slow queries.
         for pid in wait_for(two_commits_wait, "commits that wait for the standby"):
             primary.sql(f"select pg_cancel_backend({pid})")
         [thread.join() for thread in first]
@@ -583,7 +583,7 @@ def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
 def test_a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
     with ThreadPoolExecutor() as threads, standby.frozen():
         answer = threads.submit(reason, lambda: append(store, "turned-off", 5000, 1, "a"))
-        wait_for(lambda: primary.commits_that_wait(), "a commit that waits for the standby")
+        wait_for(lambda: primary.waiting_commits(), "a commit that waits for the standby")
         primary.set_standby_names("")
         assert answer.result() == "OUTCOME_UNKNOWN"
     primary.set_standby_names("*")
@@ -595,14 +595,14 @@ def test_a_repeated_adoption_waits_for_the_standby(primary, standby, stores):
     with ThreadPoolExecutor() as threads, standby.frozen():
         for _ in range(2):
             answer = threads.submit(reason, adopt)
-            wait_for(lambda: primary.commits_that_wait() or answer.done(), "a commit that waits or ends")
-            [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
+            wait_for(lambda: primary.waiting_commits() or answer.done(), "a commit that waits or ends")
+            [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.waiting_commits()]
             assert answer.result() == "OUTCOME_UNKNOWN"
     adopt()
 
 
 def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, stores):
-    """32 writers go on through the failover, half of them with the fence in their own transactions. Old holders write late."""
+    """32 writers continue through the failover, half of them with the fence in their own transactions. Old holders write late."""
     url = primary.url("postgres", standby)
     written, accepted, stopping = [0] * 32, [], threading.Event()
     stubs = [replica.stub() for replica in stores]
@@ -613,7 +613,7 @@ def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, st
 
     def with_the_fence(writer):
         with psycopg.connect(f"{url}?target_session_attrs=read-write") as app:
-            # `fence` sets it back.
+            # `fence` must override this setting.
             app.execute("set synchronous_commit = off")
             app.commit()
 
@@ -642,14 +642,14 @@ def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, st
     [thread.start() for thread in threads]
     progress = lambda before, writers=range(32): all(written[writer] > before[writer] + 20 for writer in writers)
     wait_for(lambda: progress([0] * 32), "writes of all")
-    # At first, it keeps its connections, but does not answer any more.
+    # At first, the primary keeps its connections but stops responding.
     with primary.frozen():
         before = list(written)
         standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
         add_standby(standby, "successor")
         wait_for(lambda: progress(before, range(0, 32, 2)), "writes through the stores after the failover")
     # Then it wakes up, and believes that it still is the primary.
-    with replicas(primary.folder, url) as [late]:
+    with replicas(primary.directory, url) as [late]:
         append(late.stub(), "woken", SUCCESSOR, 1, "new")
         assert [log_of(store, "woken") for store in stubs] == ["new", "new"]
     primary.signal(signal.SIGKILL)

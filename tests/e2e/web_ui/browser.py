@@ -12,19 +12,19 @@ from contextlib import suppress
 from testkit import Failure, Process, free_port, wait_for
 
 ENTER, ESCAPE, TAB, LEFT, UP, DOWN = "\ue007", "\ue00c", "\ue004", "\ue012", "\ue013", "\ue015"
-# Seconds. Only a test that fails waits so long.
+# Seconds. Only a failing test waits this long.
 TIMEOUT = 60
 
 
 class Browser:
     """One window. Each name that ends in `.test` resolves to 127.0.0.1, as it would after DNS rebinding."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         self.port, self.path = free_port(), ""
-        environment = os.environ | {"TMPDIR": str(folder)}
-        self.driver = Process(folder, "chromedriver", ["chromedriver", f"--port={self.port}"], env=environment)
+        environment = os.environ | {"TMPDIR": str(directory)}
+        self.driver = Process(directory, "chromedriver", ["chromedriver", f"--port={self.port}"], env=environment)
         wait_for(self._listens, "chromedriver", self.driver)
-        # With the pipe, Chromium ends when chromedriver is killed.
+        # With the pipe, Chromium exits when chromedriver is killed.
         arguments = ["--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-dev-shm-usage",
                      "--disable-lcd-text", "--no-sandbox", "--no-proxy-server",
                      "--host-resolver-rules=MAP *.test 127.0.0.1"]
@@ -60,7 +60,7 @@ class Browser:
         return self.command("/goog/cdp/execute", cmd=method, params=parameters)
 
     def open(self, url):
-        """Loads the page anew, also if only the fragment of the URL differs."""
+        """Reloads the page, even if only the fragment of the URL differs."""
         self.command("/url", url="about:blank")
         self.command("/url", url=url)
 

@@ -24,8 +24,8 @@ def private_network():
 
 
 @pytest.fixture(scope="module")
-def chromium(module_folder):
-    with closing(Browser(module_folder)) as browser:
+def chromium(module_directory):
+    with closing(Browser(module_directory)) as browser:
         yield browser
 
 
@@ -41,8 +41,8 @@ def browser(chromium):
 
 
 @pytest.fixture(scope="module")
-def cluster(module_folder):
-    return SecureCluster(module_folder)
+def cluster(module_directory):
+    return SecureCluster(module_directory)
 
 
 @pytest.fixture(scope="module")

@@ -11,14 +11,14 @@ import time
 from contextlib import closing
 
 from browser import Browser
-from testkit import ROOT, Failure, run, run_script, temporary_folder
+from testkit import ROOT, Failure, run, run_script, temporary_directory
 from ui_cluster import SecureCluster
 
 BYTES_MAX = 200_000
 
 
-def write(browser, folder, path):
-    cluster = SecureCluster(folder, token_floor=None)
+def write(browser, directory, path):
+    cluster = SecureCluster(directory, token_floor=None)
     ui = cluster.start_ui()
     clients, tokens = {}, {}
 
@@ -81,16 +81,16 @@ def write(browser, folder, path):
     for second, step, *arguments in sorted(steps, key=lambda step: step[0]):
         time.sleep(max(0, start + second - time.monotonic()))
         step(*arguments)
-    (folder / "page.png").write_bytes(browser.screenshot())
-    run("pngquant", "--force", "--nofs", "--speed=1", "--output", path, folder / "page.png")
+    (directory / "page.png").write_bytes(browser.screenshot())
+    run("pngquant", "--force", "--nofs", "--speed=1", "--output", path, directory / "page.png")
     if path.stat().st_size > BYTES_MAX:
         raise Failure(f"the picture has {path.stat().st_size} bytes, but may have {BYTES_MAX}; lower its scale")
 
 
 def main():
     argparse.ArgumentParser(description=__doc__).parse_args()
-    with temporary_folder() as folder, closing(Browser(folder)) as browser:
-        write(browser, folder, ROOT / "docs" / "page.png")
+    with temporary_directory() as directory, closing(Browser(directory)) as browser:
+        write(browser, directory, ROOT / "docs" / "page.png")
 
 
 if __name__ == "__main__":

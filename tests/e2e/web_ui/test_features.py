@@ -8,8 +8,8 @@ from testkit import LEASEHOLD, Process, wait_for
 from ui_cluster import SecureCluster, UiServer
 
 
-def test_the_late_write_of_the_demo_appears(folder, browser):
-    ui = UiServer(Process(folder, "demo", [LEASEHOLD, "demo", "--ui"], ending=signal.SIGTERM))
+def test_the_late_write_of_the_demo_appears(directory, browser):
+    ui = UiServer(Process(directory, "demo", [LEASEHOLD, "demo", "--ui"], stop_signal=signal.SIGTERM))
     browser.open(ui.url)
     browser.wait_for_match("#panel", r"refused a late write\s+It had token \S+ of A, but the store had seen"
                                           r".*Granted to B.*The lease of A expired.*Granted to A")
@@ -18,9 +18,9 @@ def test_the_late_write_of_the_demo_appears(folder, browser):
     assert browser.console() == []
 
 
-def test_dev_serves_an_empty_cluster_with_a_command_to_try(folder, browser):
+def test_dev_serves_an_empty_cluster_with_a_command_to_try(directory, browser):
     command = [LEASEHOLD, "dev", "--", "sh", "-c", 'echo "$LEASEHOLD_UI"; exec sleep 600']
-    ui = UiServer(Process(folder, "dev", command, ending=signal.SIGTERM))
+    ui = UiServer(Process(directory, "dev", command, stop_signal=signal.SIGTERM))
     browser.open(ui.url)
     browser.wait_for_text("#state", "leasehold lock jobs/report")
     browser.wait_for_text("#verdict", "The cluster survives the loss of one node.")
@@ -33,7 +33,7 @@ def open_force_dialog(browser):
 
 
 def wait_for_refresh(browser):
-    """Waits until the time that a lease has left has been drawn again."""
+    """Waits until the remaining time of the lease is redrawn."""
     before = browser.text("#panel .holder")
     browser.wait(lambda: browser.text("#panel .holder") != before, "a refresh")
 
@@ -134,7 +134,7 @@ def test_the_queue_is_shown_in_its_order(browser, cluster, ui):
 
 def test_of_1024_shards_each_shows_its_owner_or_that_it_has_none(browser, cluster, ui):
     workers = ["<img src=x onerror=alert(1)>", "__proto__", *(f"worker-{number}" for number in range(10, 28))]
-    # An answer has the details of only 101 leases.
+    # A response has the details of only 101 leases.
     tokens = cluster.acquire_slots("orders", 1024, sorted(workers * 6))
     for slot in (24, 25, 26, 84):
         cluster.run("release", "orders", "--token", tokens[slot])
@@ -185,7 +185,7 @@ def test_a_phone_needs_no_horizontal_scrolling(browser, cluster, ui):
 
 def test_a_missing_permission_is_named_and_a_narrower_prefix_works(browser, cluster):
     cluster.acquire("billing/invoices", "worker")
-    browser.open(cluster.start_ui("--bearer-file", cluster.folder / "tenant").url)
+    browser.open(cluster.start_ui("--bearer-file", cluster.directory / "tenant").url)
     browser.wait_for_text("#state", "You need the right “inspect”")
     assert "narrower prefix" in browser.text("#state")
     browser.press("/", "billing/")
@@ -206,8 +206,8 @@ def test_the_web_ui_keeps_its_data_and_says_so_when_its_server_exits(browser, cl
     assert browser.resources() == ["kept"]
 
 
-def test_without_a_leader_the_history_stays_and_holders_are_outdated(folder, browser):
-    cluster = SecureCluster(folder)
+def test_without_a_leader_the_history_stays_and_holders_are_outdated(directory, browser):
+    cluster = SecureCluster(directory)
     ui = cluster.start_ui()
     cluster.run("release", "job", "--token", cluster.acquire("job", "earlier"))
     cluster.acquire("job", "later")
@@ -217,7 +217,7 @@ def test_without_a_leader_the_history_stays_and_holders_are_outdated(folder, bro
         if node is not survivor:
             node.stop(signal.SIGKILL)
     browser.wait_for_text("#verdict", "No leader")
-    # A web UI that starts now has no older answer to show.
+    # A web UI that starts now has no cached response to show.
     browser.show(ui, "job")
     browser.wait_for_text("#notices", "The cluster has no leader")
     assert "earlier released its lease" in browser.text("#panel")
@@ -226,8 +226,8 @@ def test_without_a_leader_the_history_stays_and_holders_are_outdated(folder, bro
     assert browser.texts("#servers .tag").count("no answer") == 2
 
 
-def test_of_100000_leases_the_web_ui_shows_100_and_finds_any_other(folder, browser):
-    cluster = SecureCluster(folder)
+def test_of_100000_leases_the_web_ui_shows_100_and_finds_any_other(directory, browser):
+    cluster = SecureCluster(directory)
     ui = cluster.start_ui()
     cluster.acquire("zebra", "last")
     cluster.run("force-release", "yak", "--token", cluster.acquire("yak", "lost"), "--reason", "a test")

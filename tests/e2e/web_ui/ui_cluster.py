@@ -41,25 +41,25 @@ sha256 = "{hashlib.sha256(TENANT.encode()).hexdigest()}"
 class SecureCluster(Cluster):
     """Three nodes and a store with TLS and an access file. Commands run as `bearer:oncall`."""
 
-    def __init__(self, folder, token_floor=TOKEN_FLOOR):
-        (folder / "access.toml").write_text(ACCESS)
-        (folder / "operator").write_text(OPERATOR)
-        (folder / "tenant").write_text(TENANT)
+    def __init__(self, directory, token_floor=TOKEN_FLOOR):
+        (directory / "access.toml").write_text(ACCESS)
+        (directory / "operator").write_text(OPERATOR)
+        (directory / "tenant").write_text(TENANT)
         # A client sends a bearer token only over TLS.
-        run(LEASEHOLD, "certs", folder, "--host", "127.0.0.1")
-        self.folder = folder
-        guarded = (f'access = "{folder}/access.toml"\n'
-                   f'[tls]\ncertificate = "{folder}/server.pem"\nkey = "{folder}/server.key"\n')
+        run(LEASEHOLD, "certs", directory, "--host", "127.0.0.1")
+        self.directory = directory
+        guarded = (f'access = "{directory}/access.toml"\n'
+                   f'[tls]\ncertificate = "{directory}/server.pem"\nkey = "{directory}/server.key"\n')
         self.settings = guarded + TIMING
         self.nodes = [self.new_node(f"node-{number}").start(LEASEHOLD) for number in (1, 2, 3)]
-        self.stores = [Daemon(folder, "store", "store", guarded).start(LEASEHOLD)]
+        self.stores = [Daemon(directory, "store", "store", guarded).start(LEASEHOLD)]
         Client.__init__(self, [node.address for node in self.nodes], self.stores[0].address)
         above = ["--above", token_floor] if token_floor else []
         self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", *above, *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     def environment(self):
-        files = {"LEASEHOLD_CA": f"{self.folder}/ca.pem", "LEASEHOLD_BEARER_FILE": f"{self.folder}/operator"}
+        files = {"LEASEHOLD_CA": f"{self.directory}/ca.pem", "LEASEHOLD_BEARER_FILE": f"{self.directory}/operator"}
         return super().environment() | files
 
     def acquire(self, resource, holder, *options, ttl="10m"):
@@ -68,7 +68,7 @@ class SecureCluster(Cluster):
 
     def acquire_slots(self, resource, slots, holders):
         """Acquires one slot for each holder over one connection, which is cheaper than the CLI. Returns the tokens."""
-        context = ssl.create_default_context(cafile=self.folder / "ca.pem")
+        context = ssl.create_default_context(cafile=self.directory / "ca.pem")
         headers = {"Authorization": f"Bearer {OPERATOR}", "Content-Type": "application/json"}
 
         def send(request):
@@ -87,12 +87,12 @@ class SecureCluster(Cluster):
         return token in self.attempt("get", resource).stdout
 
     def start_ui(self, *options):
-        return UiServer(Process(self.folder, "ui", [LEASEHOLD, "ui", *options], env=self.environment()))
+        return UiServer(Process(self.directory, "ui", [LEASEHOLD, "ui", *options], env=self.environment()))
 
     def start_shared_ui(self, *options):
         """A web UI for other machines. It has no bearer token of its own."""
         command = ["env", "--unset=LEASEHOLD_BEARER_FILE", LEASEHOLD, "ui", "--listen", "0.0.0.0:0", *options]
-        return UiServer(Process(self.folder, "ui", command, env=self.environment()))
+        return UiServer(Process(self.directory, "ui", command, env=self.environment()))
 
 
 class UiServer:

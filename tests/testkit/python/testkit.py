@@ -1,11 +1,11 @@
-"""The test kit of the Python scripts: free ports, processes that end with the script, waiting for states, and a cluster.
+"""The Python test kit: free ports, child processes that die with their parent, polling, and a cluster.
 
-    with temporary_folder() as folder:
-        cluster = Cluster(folder)
+    with temporary_directory() as directory:
+        cluster = Cluster(directory)
         cluster.leader().stop(signal.SIGKILL)
         token = cluster.run("acquire", "job", "--wait", "10s")
 
-Needs Linux and `setpriv` of util-linux. LEASEHOLD_BINARY names another build of the command.
+Needs Linux and `setpriv` of util-linux. LEASEHOLD_BINARY selects another binary.
 """
 
 import json
@@ -23,7 +23,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
-# Seconds. Only a test that fails waits so long.
+# Seconds. Only a failing test waits this long.
 TIMEOUT = 300
 STOP_TIMEOUT = 15
 # These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
@@ -33,7 +33,7 @@ _processes = []
 
 
 class Failure(Exception):
-    """Ends the script with a message and without a traceback."""
+    """A failed check. `run_script` prints it without a traceback."""
 
 
 def expect(condition, what):
@@ -62,7 +62,7 @@ def block(document, words, language=None):
 
 
 def run_script(main):
-    """Runs `main`. A signal ends it by an exception, so that temporary folders are deleted."""
+    """Runs `main`. A signal raises an exception, so that temporary directories are deleted."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     try:
@@ -71,7 +71,7 @@ def run_script(main):
         sys.exit(f"FAILED: {failure}")
 
 
-def _own_ports():
+def _reserve_ports():
     """The process that listens on the first port of a block owns the whole block, as in the kit for Rust."""
     listeners = []
     for first in PORTS[::BLOCK]:
@@ -80,7 +80,7 @@ def _own_ports():
             yield from range(first + 1, first + BLOCK)
 
 
-_unused_ports = _own_ports()
+_unused_ports = _reserve_ports()
 
 
 def free_port():
@@ -93,7 +93,7 @@ def free_port():
 
 
 def wait_for(condition, description, *processes, timeout=TIMEOUT, pause=0.05):
-    """Returns the first result of `condition` that is true. Fails early if one of the processes ends."""
+    """Returns the first result of `condition` that is true. Fails early if one of the processes exits."""
     deadline = time.monotonic() + timeout
     while not (result := condition()):
         for process in processes:
@@ -104,10 +104,10 @@ def wait_for(condition, description, *processes, timeout=TIMEOUT, pause=0.05):
     return result
 
 
-def _as_child(command, user=None, ending=signal.SIGKILL):
-    """The kernel sends `ending` to this command when the thread that started it ends. Only root changes to `user`."""
+def _as_child(command, user=None, stop_signal=signal.SIGKILL):
+    """The kernel sends `stop_signal` to this command when the thread that started it exits. Only root changes to `user`."""
     as_user = [f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user and os.getuid() == 0 else []
-    return ["setpriv", *as_user, "--pdeathsig", ending.name.removeprefix("SIG"), *map(str, command)]
+    return ["setpriv", *as_user, "--pdeathsig", stop_signal.name.removeprefix("SIG"), *map(str, command)]
 
 
 def attempt(*command, user=None, **options):
@@ -128,14 +128,14 @@ def json_rows(text):
 
 
 class Process(subprocess.Popen):
-    """A background process whose output is appended to NAME.log. It gets the signal `ending` when its `temporary_folder` ends."""
+    """A background process whose output is appended to NAME.log. It gets the signal `stop_signal` when its `temporary_directory` ends."""
 
-    def __init__(self, folder, name, command, user=None, ending=signal.SIGKILL, stdin=subprocess.DEVNULL, **options):
-        self.name, self.log, self.ending = name, folder / f"{name}.log", ending
+    def __init__(self, directory, name, command, user=None, stop_signal=signal.SIGKILL, stdin=subprocess.DEVNULL, **options):
+        self.name, self.log, self.stop_signal = name, directory / f"{name}.log", stop_signal
         with open(self.log, "ab") as log:
             self.log_start = log.tell()
             options.setdefault("stdout", log)
-            super().__init__(_as_child(command, user, ending), stdin=stdin, stderr=log, process_group=0, **options)
+            super().__init__(_as_child(command, user, stop_signal), stdin=stdin, stderr=log, process_group=0, **options)
         _processes.append(self)
 
     def output(self):
@@ -145,7 +145,7 @@ class Process(subprocess.Popen):
         return "".join(f"\n  {line}" for line in self.output().splitlines()[-count:])
 
     def check(self):
-        """Fails if the process has ended."""
+        """Fails if the process has exited."""
         if self.poll() is not None:
             raise Failure(f"{self.name} ended with {self.returncode}:{self.last_lines()}")
 
@@ -156,7 +156,7 @@ class Process(subprocess.Popen):
         return self.output()
 
     def stop(self, number=signal.SIGTERM):
-        """Sends a signal, and SIGKILL if the process does not end."""
+        """Sends a signal, and SIGKILL if the process does not exit."""
         self.send_signal(number)
         try:
             self.wait(STOP_TIMEOUT)
@@ -171,36 +171,36 @@ def recent_logs(first=0):
 
 
 @contextmanager
-def temporary_folder(parent=None):
-    """At the end of the block, its processes are stopped and the folder is deleted. After a failure, their logs are printed."""
+def temporary_directory(parent=None):
+    """At the end of the block, its processes are stopped and the directory is deleted. After a failure, their logs are printed."""
     earlier = len(_processes)
-    with tempfile.TemporaryDirectory(prefix="leasehold-test-", dir=parent, ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(prefix="leasehold-test-", dir=parent, ignore_cleanup_errors=True) as directory:
         # PostgreSQL runs as another user.
-        os.chmod(folder, 0o711)
+        os.chmod(directory, 0o711)
         try:
-            yield Path(folder)
+            yield Path(directory)
         except Exception:
             print(recent_logs(earlier), file=sys.stderr)
             raise
         finally:
             while len(_processes) > earlier:
                 process = _processes.pop()
-                process.stop(process.ending)
+                process.stop(process.stop_signal)
 
 
 class Daemon:
     """`leasehold server` or `leasehold store` with its config. `start` after `stop` uses the same ports and data."""
 
-    def __init__(self, folder, name, subcommand, settings):
-        self.folder, self.name, self.subcommand, self.process = folder, name, subcommand, None
-        self.address, self.data = f"127.0.0.1:{free_port()}", Path(tempfile.mkdtemp(prefix=f"{name}-", dir=folder))
+    def __init__(self, directory, name, subcommand, settings):
+        self.directory, self.name, self.subcommand, self.process = directory, name, subcommand, None
+        self.address, self.data = f"127.0.0.1:{free_port()}", Path(tempfile.mkdtemp(prefix=f"{name}-", dir=directory))
         self.config = self.data.with_suffix(".toml")
         listen = "client_listen" if subcommand == "server" else "listen"
         self.config.write_text(f'data_dir = "{self.data}"\n{listen} = "{self.address}"\n{settings}')
 
     def start(self, *command, **variables):
         """`command` is the binary, and may have a prefix such as `nice`."""
-        self.process = Process(self.folder, self.name, [*command, self.subcommand, "--config", self.config], env=os.environ | variables)
+        self.process = Process(self.directory, self.name, [*command, self.subcommand, "--config", self.config], env=os.environ | variables)
         return self
 
     def stop(self, number=signal.SIGTERM):
@@ -208,7 +208,7 @@ class Daemon:
 
 
 class Client:
-    """Runs the command `leasehold` against a cluster."""
+    """Runs the CLI against a cluster."""
 
     def __init__(self, endpoints, store=None, binary=LEASEHOLD):
         self.endpoints, self.store, self.binary = endpoints, store, binary
@@ -238,10 +238,10 @@ class Client:
 class Cluster(Client):
     """Three nodes that are initialised and have a leader. `settings` is added to the config of each node."""
 
-    def __init__(self, folder, binary=LEASEHOLD, settings="", with_store=False):
-        self.folder, self.settings = folder, settings
+    def __init__(self, directory, binary=LEASEHOLD, settings="", with_store=False):
+        self.directory, self.settings = directory, settings
         self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
-        self.stores = [Daemon(folder, "store", "store", "").start(binary)] if with_store else []
+        self.stores = [Daemon(directory, "store", "store", "").start(binary)] if with_store else []
         super().__init__([node.address for node in self.nodes], self.stores[0].address if with_store else None, binary)
         self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
@@ -253,7 +253,7 @@ class Cluster(Client):
     def new_node(self, name):
         """A node with an empty disk, which is not started yet."""
         settings = f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{free_port()}"\n{self.settings}'
-        return Daemon(self.folder, name, "server", settings)
+        return Daemon(self.directory, name, "server", settings)
 
     def leader(self):
         name = self.leader_name()
@@ -264,5 +264,5 @@ class Cluster(Client):
         return next(node for node in self.nodes if node is not leader)
 
     def spawn(self, name, *arguments, **options):
-        """Starts the command in the background, with its output in JSON."""
-        return Process(self.folder, name, [self.binary, "--output", "json", *arguments], env=self.environment(), **options)
+        """Starts the CLI in the background, with its output in JSON."""
+        return Process(self.directory, name, [self.binary, "--output", "json", *arguments], env=self.environment(), **options)
