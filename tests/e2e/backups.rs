@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::patient::status;
-use crate::harness::{Cluster, Options, closed_pipe, full_disk, stopped_pipe, text};
+use crate::harness::timing::status;
+use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text};
 use crate::operators::metrics::scrape;
 
 /// Runs a script that must end with this code. Returns its stdout.
@@ -40,7 +40,7 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
             assert_eq!(output.status.code(), Some(1), "{output:?}");
         }
         let mut stalled = cluster.command(&[kind, "backup", "-", "--timeout=50ms"]);
-        assert!(!stalled.stdout(stopped_pipe()).output().unwrap().status.success());
+        assert!(!stalled.stdout(blocked_pipe()).output().unwrap().status.success());
         sh(&cluster, 0, "leasehold cluster backup --local -");
         assert!(recorded() <= before);
         sh(&cluster, 0, &format!("leasehold {kind} backup /dev/stdout | cat > {kind}.backup"));
@@ -62,7 +62,7 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_loses_only_old_backups_of_the_same_kind_and_only_to_a_complete_one() {
+async fn keep_prunes_old_backups_of_the_same_kind_only_after_a_complete_backup() {
     let cluster = start().await;
     let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");
     let [old, future, newest, foreign] = [2001, 2998, 2999, 2000].map(|it| name("store", it));
@@ -121,7 +121,7 @@ fn slow_link(cluster: &Cluster, bytes_max: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_part_may_outlast_the_timeout_and_the_keepalive_unless_it_stalls() {
+async fn a_slow_backup_chunk_times_out_only_if_it_stalls() {
     let cluster = start().await;
     let backup = |bytes_max| {
         format!(

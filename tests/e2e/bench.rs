@@ -28,7 +28,7 @@ fn rows(output: &Output) -> Vec<Row> {
 }
 
 /// Repeats the run with a longer time until `enough` accepts the results.
-async fn until_enough(
+async fn run_until_enough_samples(
     mut run: impl AsyncFnMut(&str) -> Output,
     enough: impl Fn(&[Row]) -> Result<(), String>,
 ) {
@@ -37,9 +37,9 @@ async fn until_enough(
         let rows = rows(&output);
         match (output.status.code(), enough(&rows)) {
             (Some(0), Ok(())) => return,
-            (code, judged) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                println!("with {time}: {code:?}, {:?}: {rows:?}\n{said}", judged.err());
+            (code, verdict) => {
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                println!("with {time}: {code:?}, {:?}: {rows:?}\n{stderr}", verdict.err());
             }
         }
     }
@@ -47,8 +47,8 @@ async fn until_enough(
 }
 
 /// Returns the text as an error if the condition is false.
-fn demand(is_so: bool, what: impl std::fmt::Display) -> Result<(), String> {
-    is_so.then_some(()).ok_or_else(|| what.to_string())
+fn ensure(condition: bool, what: impl std::fmt::Display) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| what.to_string())
 }
 
 fn count(rows: &[Row], key: [&str; 4]) -> u64 {
@@ -59,7 +59,7 @@ fn count(rows: &[Row], key: [&str; 4]) -> u64 {
 }
 
 #[tokio::test]
-async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
+async fn each_workload_reports_its_counts_on_an_existing_cluster() {
     let cluster = Cluster::start(3).await;
     let file = cluster.directory().join("figures.json");
     let bench = async |more: &[&str]| {
@@ -69,7 +69,7 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
         cluster.cli(&[&arguments, more].concat()).await
     };
     let nothing_refused =
-        |rows: &[Row]| demand(rows.iter().all(|(.., outcome, _)| outcome == "ok"), "refusals");
+        |rows: &[Row]| ensure(rows.iter().all(|(.., outcome, _)| outcome == "ok"), "refusals");
     for (workload, measure) in
         [("pair", "pair"), ("renew", "renew"), ("watch", "event"), ("store", "write")]
     {
@@ -77,10 +77,10 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
         let run = async |time: &str| {
             bench(&[workload, "--ttl", "5m", "--duration", time, "--floor", "--json", json]).await
         };
-        until_enough(run, |rows| {
-            demand(count(rows, ["floor", "", "commit", "ok"]) > 0, "floor")?;
+        run_until_enough_samples(run, |rows| {
+            ensure(count(rows, ["floor", "", "commit", "ok"]) > 0, "floor")?;
             for over in ["session", "unary"] {
-                demand(count(rows, [workload, over, measure, "ok"]) > 0, workload)?;
+                ensure(count(rows, [workload, over, measure, "ok"]) > 0, workload)?;
             }
             nothing_refused(rows)
         })
@@ -92,9 +92,9 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
             arguments.extend(["--clients=4", "--warmup=0s", "--timeout=1m", "--ttl=5m"]);
             cluster.cli(&[&arguments[..], &["--duration", time]].concat()).await
         };
-        until_enough(run, |rows| {
+        run_until_enough_samples(run, |rows| {
             for workload in ["pair", other] {
-                demand(count(rows, [workload, over, workload, "ok"]) > 0, workload)?;
+                ensure(count(rows, [workload, over, workload, "ok"]) > 0, workload)?;
             }
             nothing_refused(rows)
         })
@@ -102,12 +102,12 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
     }
     // The cluster raises a ttl below one second.
     let run = async |ttl: &str| bench(&["hold", "expire", "--ttl", ttl, "--duration", "1s"]).await;
-    until_enough(run, |rows| {
+    run_until_enough_samples(run, |rows| {
         for over in ["session", "unary"] {
-            demand(count(rows, ["hold", over, "acquire", "ok"]) == 8, "hold: acquire")?;
-            demand(count(rows, ["hold", over, "lease", "ok"]) == 8, "none was lost")?;
-            demand(count(rows, ["expire", over, "late", "ok"]) == 8, "all ended")?;
-            demand(count(rows, ["expire", over, "acquire_before", "ok"]) > 0, "beside it")?;
+            ensure(count(rows, ["hold", over, "acquire", "ok"]) == 8, "hold: acquire")?;
+            ensure(count(rows, ["hold", over, "lease", "ok"]) == 8, "none was lost")?;
+            ensure(count(rows, ["expire", over, "late", "ok"]) == 8, "all ended")?;
+            ensure(count(rows, ["expire", over, "acquire_before", "ok"]) > 0, "beside it")?;
         }
         nothing_refused(rows)
     })
@@ -124,7 +124,7 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
 }
 
 #[tokio::test]
-async fn its_own_cluster_hands_over_and_fails_over_and_is_gone_afterwards() {
+async fn bench_measures_handover_and_failover_on_its_own_cluster_and_cleans_up() {
     let disk = tempfile::tempdir().unwrap();
     let run = async |duration: &str| {
         let mut command = Command::new(binary());
@@ -142,16 +142,16 @@ async fn its_own_cluster_hands_over_and_fails_over_and_is_gone_afterwards() {
         assert_eq!(left, 0, "nothing is left behind: {output:?}");
         output
     };
-    until_enough(run, |rows| {
+    run_until_enough_samples(run, |rows| {
         for over in ["session", "unary"] {
             for workload in ["handover", "queue"] {
                 let handovers = count(rows, [workload, over, "handover", "ok"]);
                 let waits = count(rows, [workload, over, "wait", "ok"]);
-                demand(handovers > 0 && handovers <= waits + 4, workload)?;
+                ensure(handovers > 0 && handovers <= waits + 4, workload)?;
             }
-            demand(count(rows, ["failover", over, "grant", "ok"]) == 1, "one grant for a kill")?;
-            demand(count(rows, ["failover", over, "lease", "ok"]) == 10, "ten leases live on")?;
-            demand(count(rows, ["failover", over, "lease", "lost"]) == 0, "none was lost")?;
+            ensure(count(rows, ["failover", over, "grant", "ok"]) == 1, "one grant for a kill")?;
+            ensure(count(rows, ["failover", over, "lease", "ok"]) == 10, "ten leases live on")?;
+            ensure(count(rows, ["failover", over, "lease", "lost"]) == 0, "none was lost")?;
         }
         Ok(())
     })

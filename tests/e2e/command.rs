@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
-use crate::harness::patient::{steady_cluster, steady_cluster_with, wait_for_exit_code};
+use crate::harness::timing::{stable_cluster, stable_cluster_with, wait_for_exit_code};
 use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for};
 
 fn code(output: &Output) -> i32 {
@@ -16,8 +16,8 @@ fn json(output: &Output) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn every_command_prints_what_a_script_wants_and_exits_as_documented() {
-    let cluster = steady_cluster(3).await;
+async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
+    let cluster = stable_cluster(3).await;
     let run = async |arguments: &[&str]| cluster.cli(arguments).await;
 
     let acquired = run(&["acquire", "jobs/nightly", "--ttl", "1h"]).await;
@@ -56,7 +56,7 @@ async fn every_command_prints_what_a_script_wants_and_exits_as_documented() {
 
 #[tokio::test]
 async fn a_lease_from_the_queue_has_its_whole_ttl_when_acquire_ends() {
-    let cluster = steady_cluster(1).await;
+    let cluster = stable_cluster(1).await;
     // A pause of the command also shortens what it prints, so one good attempt is enough.
     for resource in ["a", "b", "c", "d", "e"] {
         assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "3s"]).await), 0);
@@ -125,22 +125,25 @@ async fn watch_prints_events_as_they_come() {
 }
 
 #[tokio::test]
-async fn status_tells_a_missing_member_from_a_lost_majority() {
-    let mut cluster = steady_cluster(3).await;
+async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
+    let mut cluster = stable_cluster(3).await;
     let table = text(&wait_for_exit_code(&cluster, &["status"], 0).await);
     assert!(table.contains("leader"), "{table}");
 
     let leader = cluster.wait_for_leader().await;
     let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.kill(first);
-    let said =
+    let stderr =
         String::from_utf8(wait_for_exit_code(&cluster, &["status"], 1).await.stderr).unwrap();
     let refused = format!("{} (connection refused)", cluster.address(first));
-    assert!(said.contains("1 of 3 nodes does not answer") && said.contains(&refused), "{said}");
+    assert!(
+        stderr.contains("1 of 3 nodes does not answer") && stderr.contains(&refused),
+        "{stderr}"
+    );
     // One address is enough, because the command learns the other addresses from that node.
     let status = ["status", "--endpoints", cluster.address(leader)];
-    let said = String::from_utf8(wait_for_exit_code(&cluster, &status, 1).await.stderr).unwrap();
-    assert!(said.contains(&refused), "{said}");
+    let stderr = String::from_utf8(wait_for_exit_code(&cluster, &status, 1).await.stderr).unwrap();
+    assert!(stderr.contains(&refused), "{stderr}");
 
     cluster.kill(second);
     let mut last = String::new();
@@ -153,13 +156,13 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
 
     // `acquire` prints the same advice twice: while it retries, and when it fails.
     let acquire = cluster.cli(&["acquire", "r", "--timeout", "6s"]).await;
-    let said = String::from_utf8(acquire.stderr.clone()).unwrap();
+    let stderr = String::from_utf8(acquire.stderr.clone()).unwrap();
     assert_eq!(
-        (code(&acquire), said.matches("2 of 3 nodes do not answer").count()),
+        (code(&acquire), stderr.matches("2 of 3 nodes do not answer").count()),
         (69, 2),
-        "{said}"
+        "{stderr}"
     );
-    assert!(said.contains("still trying"), "{said}");
+    assert!(stderr.contains("still trying"), "{stderr}");
 }
 
 /// Starts a balancer that leads each connection to the next of `backends`, after `delay`. Returns
@@ -181,9 +184,9 @@ async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
+async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
     let node_keys = "client_address = \"127.0.0.1:9\"".to_owned();
-    let cluster = steady_cluster_with(3, Options { node_keys, ..Options::default() }).await;
+    let cluster = stable_cluster_with(3, Options { node_keys, ..Options::default() }).await;
     let nodes =
         |first: usize| (first..first + 3).map(|at| cluster.address(at % 3).to_owned()).collect();
     let slow = balancer(nodes(0), std::time::Duration::from_millis(2_500)).await;
@@ -202,8 +205,8 @@ async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
     let status =
         wait_for_exit_code(&cluster, &["status", "--endpoints", &quick, "--timeout=1h"], 1).await;
     cluster.resume(hung);
-    let said = String::from_utf8_lossy(&status.stderr);
-    assert!(said.contains("1 of 3 nodes does not answer"), "{status:?}");
+    let stderr = String::from_utf8_lossy(&status.stderr);
+    assert!(stderr.contains("1 of 3 nodes does not answer"), "{status:?}");
     let settings = cluster.cli(&["cluster", "set", "--endpoints", &quick, "--timeout=30s"]).await;
     assert_eq!(code(&settings), 0, "{settings:?}");
 }
@@ -212,13 +215,13 @@ async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
 async fn the_wait_for_a_first_leader_ends_with_the_timeout() {
     let cluster = Cluster::start(1).await;
     let output = cluster.cli(&["observe", "r", "--first", "--timeout", "1s"]).await;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(code(&output) == 69 && said.contains("no leader of r"), "{output:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(code(&output) == 69 && stderr.contains("no leader of r"), "{output:?}");
 }
 
 #[tokio::test]
-async fn health_asks_one_server_and_nobody_else() {
-    let mut cluster = steady_cluster(3).await;
+async fn health_checks_only_the_given_server() {
+    let mut cluster = stable_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
     let store = cluster.store_address().to_owned();
     for address in [cluster.address(leader), &store] {
@@ -233,7 +236,7 @@ async fn health_asks_one_server_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_token_renews_and_releases_its_own_resource_alone() {
+async fn a_token_renews_and_releases_only_its_own_resource() {
     let cluster = Cluster::start(1).await;
     let first = text(&cluster.cli(&["acquire", "mine", "--ttl", "1h"]).await);
     let other = text(&cluster.cli(&["acquire", "other", "--ttl", "1h"]).await);

@@ -37,10 +37,10 @@ struct Process {
 impl Process {
     /// Starts a program with the default actions for all signals, even if the tests run under
     /// `nohup`.
-    fn start(folder: &Path, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Self {
-        let log = folder.join("log");
+    fn start(directory: &Path, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Self {
+        let log = directory.join("log");
         let mut command = Command::new(launch());
-        command.arg("default-signals").current_dir(folder).stdin(Stdio::null());
+        command.arg("default-signals").current_dir(directory).stdin(Stdio::null());
         command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
         Self { child: prepare(&mut command).spawn().unwrap(), log }
     }
@@ -50,7 +50,7 @@ impl Process {
     }
 
     /// Waits until the log has `text` this often. Panics if the process ends before.
-    fn logs(&mut self, text: &str, times: usize) {
+    fn wait_for_log(&mut self, text: &str, times: usize) {
         wait_for(text, || {
             let ended = self.child.try_wait().unwrap();
             let log = fs::read_to_string(&self.log).unwrap();
@@ -73,50 +73,50 @@ impl Drop for Process {
 }
 
 #[test]
-fn the_signals_of_hooks_end_no_daemon_without_a_terminal_even_while_it_starts() {
+fn a_daemon_without_a_terminal_ignores_hup_usr1_usr2_and_pipe_even_during_startup() {
     const SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::PIPE];
     for subcommand in ["server", "store"] {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         // The config is a pipe, so the daemon's start waits until the test has written it.
-        let pipe = folder.path().join("config");
+        let pipe = directory.path().join("config");
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let mut daemon = Process::start(folder.path(), |command| {
+        let mut daemon = Process::start(directory.path(), |command| {
             command.arg(binary()).args([subcommand, "--config", "config"])
         });
         let mut pipe = fs::File::options().write(true).open(pipe).unwrap();
         SIGNALS.into_iter().for_each(|signal| daemon.signal(signal));
         pipe.write_all(config(subcommand).as_bytes()).unwrap();
         drop(pipe);
-        daemon.logs("listening", 1);
-        daemon.logs("ignoring a signal", 3);
+        daemon.wait_for_log("listening", 1);
+        daemon.wait_for_log("ignoring a signal", 3);
         SIGNALS.into_iter().for_each(|signal| daemon.signal(signal));
-        daemon.logs("ignoring a signal", 6);
+        daemon.wait_for_log("ignoring a signal", 6);
         daemon.stop();
     }
 }
 
 #[test]
 fn hup_does_not_end_a_development_cluster_without_a_terminal() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut dev = Process::start(folder.path(), |command| {
+    let directory = tempfile::tempdir().unwrap();
+    let mut dev = Process::start(directory.path(), |command| {
         command.arg(binary()).args(["--log", "info", "dev", "--nodes", "1", "--data-dir", "dev"])
     });
-    dev.logs("The cluster is running", 1);
+    dev.wait_for_log("The cluster is running", 1);
     dev.signal(Signal::HUP);
-    dev.logs("ignoring a signal", 1);
+    dev.wait_for_log("ignoring a signal", 1);
     dev.stop();
 }
 
 #[test]
-fn a_daemon_in_the_foreground_stops_in_order_when_its_terminal_closes() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("config"), config("store")).unwrap();
-    let mut terminal = Process::start(folder.path(), |command| {
+fn a_foreground_daemon_shuts_down_gracefully_when_its_terminal_closes() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("config"), config("store")).unwrap();
+    let mut terminal = Process::start(directory.path(), |command| {
         command.arg(launch()).arg("terminal").arg(binary()).args(["store", "--config", "config"])
     });
-    terminal.logs("listening", 1);
+    terminal.wait_for_log("listening", 1);
     drop(terminal);
-    let log = || fs::read_to_string(folder.path().join("log")).unwrap();
+    let log = || fs::read_to_string(directory.path().join("log")).unwrap();
     wait_for("the store to stop", || log().contains("stopped").then_some(()));
     assert!(log().contains("received SIGHUP"), "{}", log());
 }
@@ -124,13 +124,13 @@ fn a_daemon_in_the_foreground_stops_in_order_when_its_terminal_closes() {
 #[test]
 fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
     for subcommand in ["server", "store"] {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("config"), config(subcommand)).unwrap();
-        let path = folder.path().join("notify");
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("config"), config(subcommand)).unwrap();
+        let path = directory.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
         manager.set_read_timeout(Some(TIMEOUT)).unwrap();
         let start = || {
-            Process::start(folder.path(), |command| {
+            Process::start(directory.path(), |command| {
                 command
                     .arg(binary())
                     .args([subcommand, "--config", "config"])
@@ -150,7 +150,7 @@ fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
 
 #[tokio::test]
 #[ignore = "needs root on Linux: tests/run privileged"]
-async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
+async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to() {
     let cluster = Cluster::start(1).await;
     let backup = cluster.directory().join("backup").display().to_string();
     assert!(cluster.cli(&["data", "backup", &backup]).await.status.success());
@@ -169,24 +169,24 @@ async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
         ("store", USER, 0o700, "restore"),
     ];
     for (number, (subcommand, owner, mode, first)) in cases.into_iter().enumerate() {
-        let folder = root.path().join(number.to_string());
-        let volume = folder.join("data");
+        let directory = root.path().join(number.to_string());
+        let volume = directory.join("data");
         fs::create_dir_all(volume.join("lost+found")).unwrap();
-        fs::write(folder.join("config"), config(subcommand)).unwrap();
+        fs::write(directory.join("config"), config(subcommand)).unwrap();
         chown(&volume, Some(owner), Some(USER)).unwrap();
         fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).unwrap();
         if first == "restore" {
             let mut restore = cluster.command(&["data", "restore", &backup, "--config", "config"]);
-            let output = restore.current_dir(&folder).output().unwrap();
+            let output = restore.current_dir(&directory).output().unwrap();
             assert!(output.status.success(), "{output:?}");
         }
         let start_and_stop = |changes_user: bool| {
-            let mut daemon = Process::start(&folder, |command| {
+            let mut daemon = Process::start(&directory, |command| {
                 let id = if changes_user { USER } else { 0 };
                 command.arg("setpriv").args([format!("--reuid={id}"), format!("--regid={id}")]);
                 command.arg("--clear-groups").arg(&program).args([subcommand, "--config", "config"])
             });
-            daemon.logs("listening", 1);
+            daemon.wait_for_log("listening", 1);
             daemon.stop();
         };
         if first == "start" {

@@ -9,8 +9,8 @@ fn root() -> PathBuf {
 }
 
 /// All files of the project, without build output.
-fn files(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn files(directory: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         match path.is_dir() {
@@ -21,11 +21,11 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn with_ending(endings: &[&str]) -> Vec<(PathBuf, String)> {
+fn files_with_suffix(suffixes: &[&str]) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     files(&root(), &mut found);
     let wanted =
-        |path: &PathBuf| endings.iter().any(|ending| path.to_string_lossy().ends_with(ending));
+        |path: &PathBuf| suffixes.iter().any(|suffix| path.to_string_lossy().ends_with(suffix));
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path).unwrap();
         (path, text)
@@ -45,10 +45,10 @@ fn without_code(document: &str) -> String {
 }
 
 #[test]
-fn every_link_in_a_document_leads_somewhere() {
+fn no_document_has_a_broken_link() {
     let mut links = 0;
     let mut broken = Vec::new();
-    for (path, text) in with_ending(&[".md"]) {
+    for (path, text) in files_with_suffix(&[".md"]) {
         let text = without_code(&text);
         for target in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if target.starts_with("http") {
@@ -74,12 +74,12 @@ fn every_link_in_a_document_leads_somewhere() {
 /// A path is a word with a slash and the ending of a source file. It can start at the root, in
 /// `crates`, or beside the file that names it.
 #[test]
-fn every_file_that_a_document_or_a_comment_names_is_there() {
-    const ENDINGS: [&str; 8] = [".rs", ".md", ".toml", ".proto", ".py", ".sh", ".yml", ".svg"];
+fn every_file_named_in_a_document_or_comment_exists() {
+    const SUFFIXES: [&str; 8] = [".rs", ".md", ".toml", ".proto", ".py", ".sh", ".yml", ".svg"];
     let root = root();
     let mut names = 0;
     let mut missing = Vec::new();
-    for (path, text) in with_ending(&[
+    for (path, text) in files_with_suffix(&[
         ".md",
         ".rs",
         "Cargo.toml",
@@ -87,7 +87,7 @@ fn every_file_that_a_document_or_a_comment_names_is_there() {
         "config/leasehold.toml",
         "config/store.toml",
     ]) {
-        let is_document = path.extension().is_some_and(|ending| ending == "md");
+        let is_document = path.extension().is_some_and(|suffix| suffix == "md");
         let comments = text.lines().filter(|line| {
             is_document || line.trim_start().starts_with("//") || line.trim_start().starts_with('#')
         });
@@ -95,12 +95,13 @@ fn every_file_that_a_document_or_a_comment_names_is_there() {
             .flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"/._-".contains(c)))
         {
             let word = word.trim_end_matches('.');
-            let named = word.contains('/') && ENDINGS.iter().any(|ending| word.ends_with(ending));
+            let named = word.contains('/') && SUFFIXES.iter().any(|suffix| word.ends_with(suffix));
             if !named || word.starts_with(['/', '.']) || word.contains("...") {
                 continue;
             }
             names += 1;
-            let beside = path.ancestors().skip(1).take_while(|folder| folder.starts_with(&root));
+            let beside =
+                path.ancestors().skip(1).take_while(|directory| directory.starts_with(&root));
             let places = beside
                 .chain([root.join("crates").as_path()])
                 .map(|at| at.join(word))

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::patient::{LONG_TTL as TTL, eventually, status, steady_cluster, until};
+use crate::harness::timing::{
+    LONG_TTL as TTL, eventually, stable_cluster, status, wait_for_status,
+};
 use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
 use crate::harness::{Cluster, Options, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
@@ -23,7 +25,7 @@ async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {
 }
 
 #[tokio::test]
-async fn a_killed_leader_costs_no_lease_and_tokens_still_grow() {
+async fn leases_survive_a_leader_crash_and_tokens_keep_increasing() {
     let mut cluster = Cluster::start(3).await;
     let mut last = 0;
     for round in 0..3 {
@@ -83,7 +85,7 @@ async fn incarnations(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_single_node_started_again_serves_and_remembers() {
+async fn a_single_node_keeps_its_leases_across_restarts() {
     let mut cluster = Cluster::start(1).await;
     let lease = cluster.acquire(acquire("one", "ann", TTL)).await.unwrap();
     for _ in 0..3 {
@@ -97,7 +99,7 @@ async fn a_single_node_started_again_serves_and_remembers() {
 }
 
 #[tokio::test]
-async fn a_stopped_leader_is_replaced_and_believes_nothing_old_when_it_wakes() {
+async fn a_paused_leader_is_replaced_and_renews_no_expired_lease_when_it_resumes() {
     let cluster = Cluster::start(3).await;
     let ttl = Duration::from_secs(5);
     let first = cluster.acquire(acquire("stopped", "ann", ttl)).await.unwrap();
@@ -126,8 +128,8 @@ async fn a_stopped_leader_is_replaced_and_believes_nothing_old_when_it_wakes() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_stopped_reads_nothing_old_when_it_wakes() {
-    let cluster = steady_cluster(3).await;
+async fn a_paused_follower_serves_no_stale_read_when_it_resumes() {
+    let cluster = stable_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
     let mut reader = cluster.lease_client(follower);
@@ -157,7 +159,7 @@ async fn a_follower_that_was_stopped_reads_nothing_old_when_it_wakes() {
 }
 
 #[tokio::test]
-async fn without_a_majority_nothing_is_granted_and_with_one_again_it_is() {
+async fn grants_stop_without_a_quorum_and_resume_when_it_returns() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let followers: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
@@ -180,7 +182,7 @@ async fn without_a_majority_nothing_is_granted_and_with_one_again_it_is() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
+async fn a_lagging_follower_catches_up_from_a_snapshot() {
     let options = Options {
         node_config: "[snapshots]\nentries = 50\nkeep = 10\n".into(),
         ..Options::default()
@@ -196,10 +198,12 @@ async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
         last = Some(cluster.acquire_through(&[leader], request).await.unwrap());
     }
     let last = last.unwrap();
-    until(&cluster, leader, |it| it.snapshot_index > index_before).await;
+    wait_for_status(&cluster, leader, |it| it.snapshot_index > index_before).await;
     cluster.start_node(away);
-    until(&cluster, away, |it| it.snapshot_index > index_before && it.last_token >= last.token)
-        .await;
+    wait_for_status(&cluster, away, |it| {
+        it.snapshot_index > index_before && it.last_token >= last.token
+    })
+    .await;
     // Without the old leader, a majority needs the node that received the snapshot.
     cluster.kill(leader);
     cluster.wait_for_leader().await;
@@ -207,7 +211,7 @@ async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_node_on_a_wiped_disk_is_no_member() {
+async fn a_wiped_node_does_not_count_towards_the_quorum() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();
@@ -240,7 +244,7 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
 }
 
 #[tokio::test]
-async fn a_stopped_store_answers_when_it_wakes_and_still_knows_its_marks() {
+async fn a_paused_store_refuses_a_stale_write_when_it_resumes() {
     let cluster = Cluster::start(1).await;
     let mut store = cluster.store_client();
     store.write(write("r", 2, 1, "k", "new")).await.unwrap();
@@ -256,7 +260,7 @@ async fn a_stopped_store_answers_when_it_wakes_and_still_knows_its_marks() {
 }
 
 #[tokio::test]
-async fn a_killed_leader_is_replaced_although_no_timeout_passes() {
+async fn a_killed_leader_is_replaced_before_the_election_timeout() {
     let node_config = "[timing]\nelection_min = \"59s\"\nelection_max = \"60s\"\n".into();
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
     let leader = cluster.wait_for_leader().await;

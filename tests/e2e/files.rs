@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::{Cluster, binary, wait_for};
 
 /// The files of a folder, with their content.
-fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
-    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+    let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     let read = |entry: fs::DirEntry| {
         (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap_or_default())
     };
@@ -19,15 +19,16 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn certs_adds_whole_certificates_and_never_changes_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
     let certs = |arguments: &str, code: i32, new: &str| {
-        let before = files(folder);
+        let before = files(directory);
         let mut command = Command::new(binary());
-        let output = command.arg("certs").arg(folder).args(arguments.split(' ')).output().unwrap();
+        let output =
+            command.arg("certs").arg(directory).args(arguments.split(' ')).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
-        let mut after = files(folder);
+        let mut after = files(directory);
         for (name, content) in before {
             assert!(after.remove(&name) == Some(content), "{arguments} changed {name}");
         }
@@ -37,7 +38,7 @@ fn certs_adds_whole_certificates_and_never_changes_a_file() {
         assert_eq!(after.into_keys().collect::<Vec<_>>(), pairs.collect::<Vec<_>>(), "{arguments}");
     };
     let delete = |names: &str| {
-        names.split(' ').for_each(|name| fs::remove_file(folder.join(name)).unwrap());
+        names.split(' ').for_each(|name| fs::remove_file(directory.join(name)).unwrap());
     };
     let hosts = "--host 10.0.0.1 --host *.corp.example";
     certs("--host 10.0.0.1:7100", 2, "");
@@ -46,7 +47,7 @@ fn certs_adds_whole_certificates_and_never_changes_a_file() {
     certs("--client ann --client ann --client client", 0, "ann");
     certs("--client bob --host 10.0.0.2", 2, "");
     // The last file cannot be written.
-    std::os::unix::fs::symlink("nowhere", folder.join("carl.pem")).unwrap();
+    std::os::unix::fs::symlink("nowhere", directory.join("carl.pem")).unwrap();
     certs("--client bob --client carl", 1, "");
     delete("server.pem server.key peer.pem peer.key");
     certs("--host 10.0.0.2", 0, "peer server");
@@ -59,14 +60,14 @@ fn certs_adds_whole_certificates_and_never_changes_a_file() {
 #[tokio::test]
 async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_complete() {
     let cluster = Cluster::start(1).await;
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
     let backup = |subcommand: &str, file: &str| {
         let mut command = cluster.command(&[subcommand, "backup", file, "--timeout", "1m"]);
-        command.current_dir(folder);
+        command.current_dir(directory);
         command
     };
-    fs::write(folder.join("config"), "mine").unwrap();
+    fs::write(directory.join("config"), "mine").unwrap();
     for subcommand in ["cluster", "data"] {
         for replaces in [false, true] {
             let output = backup(subcommand, subcommand).output().unwrap();
@@ -74,7 +75,7 @@ async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_c
             assert!(output.status.success() && says_so == replaces, "{output:?}");
         }
     }
-    let before = files(folder);
+    let before = files(directory);
     for (subcommand, file) in
         [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", "absent/")]
     {
@@ -83,9 +84,9 @@ async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_c
     }
     cluster.pause_store();
     let mut interrupted = backup("data", "data").spawn().unwrap();
-    wait_for("the unfinished file", || (files(folder).len() > before.len()).then_some(()));
+    wait_for("the unfinished file", || (files(directory).len() > before.len()).then_some(()));
     kill_process(Pid::from_child(&interrupted), Signal::TERM).unwrap();
     assert!(!interrupted.wait().unwrap().success());
     cluster.resume_store();
-    assert_eq!(files(folder), before);
+    assert_eq!(files(directory), before);
 }

@@ -12,9 +12,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use crate::harness::patient::{eventually, steady_cluster, steady_cluster_with};
+use crate::harness::timing::{eventually, stable_cluster, stable_cluster_with};
 use crate::harness::{Options, TIMEOUT, wait_for, wire};
-use crate::security::Files;
+use crate::security::SecurityFiles;
 
 const LEASE: &str = "/leasehold.lease.v1.LeaseService";
 const STORE: &str = "/leasehold.store.v1.StoreService";
@@ -22,10 +22,10 @@ const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionI
 const JSON: &str = "content-type: application/json\r\n";
 const STREAM: &str = "content-type: application/connect+json\r\n";
 
-struct Http(BufReader<Box<dyn ByteStream>>);
+struct HttpConnection(BufReader<Box<dyn ByteStream>>);
 
-impl Http {
-    async fn to(address: &str) -> Self {
+impl HttpConnection {
+    async fn connect(address: &str) -> Self {
         Self::with(&TcpConnector, address).await
     }
 
@@ -59,7 +59,7 @@ impl Http {
     }
 
     /// The status and the body. The body of a stream is left for [`Self::envelope`].
-    async fn raw_answer(&mut self) -> (u16, Vec<u8>) {
+    async fn raw_response(&mut self) -> (u16, Vec<u8>) {
         let (status, mut length) = (self.line().await[9..12].parse().unwrap(), 0);
         while let Some((name, value)) = self.line().await.split_once(": ") {
             assert!(!name.starts_with("access-control"), "web pages are invited");
@@ -70,20 +70,20 @@ impl Http {
         (status, self.bytes(length).await)
     }
 
-    async fn answer(&mut self) -> (u16, Value) {
-        let (status, body) = self.raw_answer().await;
+    async fn response(&mut self) -> (u16, Value) {
+        let (status, body) = self.raw_response().await;
         (status, serde_json::from_slice(&body).unwrap())
     }
 
     async fn call(&mut self, path: &str, body: Value) -> (u16, Value) {
         self.send(path, JSON, body.to_string()).await;
-        self.answer().await
+        self.response().await
     }
 
     async fn lease(&mut self, method: &str, body: Value) -> Value {
-        let (status, answer) = self.call(&format!("{LEASE}/{method}"), body).await;
-        assert_eq!(status, 200, "{answer}");
-        answer
+        let (status, response) = self.call(&format!("{LEASE}/{method}"), body).await;
+        assert_eq!(status, 200, "{response}");
+        response
     }
 
     /// The flags and the message of the next envelope, which is one chunk.
@@ -94,7 +94,7 @@ impl Http {
         (chunk[0], serde_json::from_slice(&chunk[5..]).unwrap())
     }
 
-    async fn until_closed(&mut self) {
+    async fn wait_until_closed(&mut self) {
         drop(timeout(TIMEOUT, self.0.read_to_end(&mut Vec::new())).await.expect("it is closed"));
     }
 }
@@ -114,7 +114,7 @@ fn envelope(message: &str) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message.as_bytes()].concat()
 }
 
-async fn until_queue(http: &mut Http, resource: &str, length: Value) {
+async fn wait_for_queue_length(http: &mut HttpConnection, resource: &str, length: Value) {
     let get = json!({ "resource": resource });
     let has_length = async || {
         (http.lease("Get", get.clone()).await["state"]["queueLength"] == length).then_some(())
@@ -123,12 +123,12 @@ async fn until_queue(http: &mut Http, resource: &str, length: Value) {
 }
 
 #[tokio::test]
-async fn every_method_shows_a_good_request_for_a_misspelled_one() {
-    let cluster = steady_cluster(1).await;
+async fn every_method_returns_a_valid_example_for_a_misspelled_request() {
+    let cluster = stable_cluster(1).await;
     let (id, mut token) = (BASE64_STANDARD.encode(wire::request_id()), String::new());
     let mut methods = 0;
     for address in [cluster.address(0), cluster.store_address()] {
-        let mut http = Http::to(address).await;
+        let mut http = HttpConnection::connect(address).await;
         let (status, unknown) = http.call("/", json!({})).await;
         assert_eq!(status, 404);
         for path in
@@ -141,15 +141,15 @@ async fn every_method_shows_a_good_request_for_a_misspelled_one() {
             let example = example.replace("$REQUEST_ID", &id).replace("$TOKEN", &token);
             if path.ends_with("Watch") {
                 assert_eq!(status, 415);
-                let mut watch = Http::to(address).await;
+                let mut watch = HttpConnection::connect(address).await;
                 watch.send(path, STREAM, envelope(&example)).await;
-                assert_eq!((watch.raw_answer().await.0, watch.envelope().await.0), (200, 0));
+                assert_eq!((watch.raw_response().await.0, watch.envelope().await.0), (200, 0));
             } else {
                 assert_eq!((status, &error["reason"]), (400, &json!("BAD_FIELD")), "{path}");
                 assert!(error["message"].as_str().unwrap().contains("'lockdelay'"), "{error}");
-                let (status, answer) = http.call(path, example.parse().unwrap()).await;
-                assert_eq!(status, 200, "{path}: {example}: {answer}");
-                token.extend(answer["lease"]["token"].as_str());
+                let (status, response) = http.call(path, example.parse().unwrap()).await;
+                assert_eq!(status, 200, "{path}: {example}: {response}");
+                token.extend(response["lease"]["token"].as_str());
             }
             methods += 1;
         }
@@ -159,7 +159,7 @@ async fn every_method_shows_a_good_request_for_a_misspelled_one() {
 
 #[tokio::test]
 async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
-    let cluster = steady_cluster(1).await;
+    let cluster = stable_cluster(1).await;
     let (path, good) = (format!("{LEASE}/Acquire"), acquire("a").to_string());
     let with = |field: &str, value: Value| {
         let mut request = acquire("a");
@@ -193,32 +193,33 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
         ("/leasehold.admin.v1.AdminService/NodeInfo", JSON.into(), "{}".into(), 404, &path),
         (REFLECTION, JSON.into(), "{}".into(), 404, &path),
     ];
-    let mut http = Http::to(cluster.address(0)).await;
+    let mut http = HttpConnection::connect(cluster.address(0)).await;
     for (path, headers, body, status, words) in cases {
         http.send(path, &headers, &body).await;
-        let (got, error) = http.answer().await;
+        let (got, error) = http.response().await;
         let says_why = error["message"].as_str().unwrap().contains(words);
         assert!(got == status && says_why, "{path} {headers} {body:.99}: {got} {error}");
         assert_eq!(error["example"]["requestId"], "$(openssl rand -base64 16)");
     }
     http.write(format!("OPTIONS {path} HTTP/1.1\r\norigin: http://a.example\r\n\r\n")).await;
-    assert_eq!(http.answer().await.0, 405);
+    assert_eq!(http.response().await.0, 405);
     assert_eq!(http.lease("List", json!({})).await["resources"], Value::Null);
     // Many clients read no answer before they have sent everything.
     http.send(&path, JSON, vec![b' '; 12 << 20]).await;
-    let mut answer = String::new();
-    http.0.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    http.0.read_to_string(&mut response).await.unwrap();
     assert!(
-        answer.contains("connection: close") && answer.contains("message_bytes_max"),
-        "{answer}"
+        response.contains("connection: close") && response.contains("message_bytes_max"),
+        "{response}"
     );
 }
 
 #[tokio::test]
-async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
-    let cluster = steady_cluster(3).await;
+async fn a_follower_returns_the_same_leases_and_errors_over_http_as_over_grpc() {
+    let cluster = stable_cluster(3).await;
     let follower = (cluster.wait_for_leader().await + 1) % 3;
-    let (mut http, path) = (Http::to(cluster.address(follower)).await, format!("{LEASE}/Acquire"));
+    let (mut http, path) =
+        (HttpConnection::connect(cluster.address(follower)).await, format!("{LEASE}/Acquire"));
     let (request, rival) = (acquire("a"), wire::acquire("a", "rival", TIMEOUT));
     let granted = async || Some(http.call(&path, request.clone()).await).filter(|it| it.0 == 200);
     let granted = eventually("a grant", granted).await.1;
@@ -226,7 +227,7 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
     let refusal = cluster.acquire(rival.clone()).await.unwrap_err();
     let refusal = leasehold_api::Failure::from_status(&refusal).unwrap();
     http.send(&path, "content-type: application/proto\r\n", rival.encode_to_vec()).await;
-    let (status, error) = http.answer().await;
+    let (status, error) = http.response().await;
     assert_eq!(
         (status, &error["code"], &error["reason"]),
         (409, &json!("aborted"), &json!("HELD"))
@@ -239,13 +240,13 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
 
     let get = pb::GetRequest { resource: "a".into() }.encode_to_vec();
     http.send(&format!("{LEASE}/Get"), "content-type: application/proto\r\n", get).await;
-    let state = pb::GetResponse::decode(&*http.raw_answer().await.1).unwrap().state.unwrap();
+    let state = pb::GetResponse::decode(&*http.raw_response().await.1).unwrap().state.unwrap();
     assert_eq!(granted["lease"]["token"], state.lease.unwrap().token.to_string());
 
     http.send(&path, &format!("{JSON}leasehold-cluster-id: other\r\n"), waiting("b", "9s")).await;
-    assert_eq!(http.answer().await.1["reason"], "OTHER_CLUSTER");
+    assert_eq!(http.response().await.1["reason"], "OTHER_CLUSTER");
     http.send(&path, &format!("{JSON}connect-timeout-ms: 100\r\n"), waiting("a", "9s")).await;
-    let (status, error) = http.answer().await;
+    let (status, error) = http.response().await;
     assert_eq!((status, &error["code"]), (504, &json!("deadline_exceeded")));
 
     let renewed = http.lease("Renew", json!({ "requestIds": vec![&request["requestId"]; 5_000] }));
@@ -253,7 +254,7 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
         renewed.await["results"][4_999]["claim"]["lease"]["token"],
         granted["lease"]["token"]
     );
-    let mut store = Http::to(cluster.store_address()).await;
+    let mut store = HttpConnection::connect(cluster.store_address()).await;
     let value = BASE64_STANDARD.encode(vec![b','; 1 << 20]);
     let put = json!([{ "put": { "key": "k", "value": value } }]);
     let write = |token| json!({ "resource": "a", "token": token, "mutations": put });
@@ -265,20 +266,22 @@ async fn a_follower_answers_with_the_leases_and_the_errors_of_grpc() {
 
 #[tokio::test]
 async fn a_watch_streams_its_events_and_ends_with_its_error() {
-    let mut cluster = steady_cluster(1).await;
-    let (mut watch, path) = (Http::to(cluster.address(0)).await, format!("{LEASE}/Watch"));
+    let mut cluster = stable_cluster(1).await;
+    let (mut watch, path) =
+        (HttpConnection::connect(cluster.address(0)).await, format!("{LEASE}/Watch"));
     for (body, reason) in [
         (b"{}".to_vec(), "BAD_FIELD"),
         (envelope(r#"{"afterRevision":"9000000000000000000"}"#), "REVISION_IN_FUTURE"),
     ] {
         watch.send(&path, STREAM, body).await;
-        let (status, end) = watch.raw_answer().await;
+        let (status, end) = watch.raw_response().await;
         let error = &serde_json::from_slice::<Value>(&end[5..]).unwrap()["error"];
         assert_eq!((status, end[0], &error["reason"]), (200, 2, &json!(reason)));
     }
     watch.send(&path, STREAM, envelope("{}")).await;
-    assert_eq!((watch.raw_answer().await.0, watch.envelope().await.0), (200, 0));
-    let granted = Http::to(cluster.address(0)).await.lease("Acquire", acquire("a")).await;
+    assert_eq!((watch.raw_response().await.0, watch.envelope().await.0), (200, 0));
+    let granted =
+        HttpConnection::connect(cluster.address(0)).await.lease("Acquire", acquire("a")).await;
     let event = async || watch.envelope().await.1["events"].get(0).cloned();
     assert_eq!(eventually("an event", event).await["token"], granted["lease"]["token"]);
     assert!(cluster.terminate(0).success());
@@ -287,18 +290,21 @@ async fn a_watch_streams_its_events_and_ends_with_its_error() {
 }
 
 #[tokio::test]
-async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_not() {
-    let cluster = steady_cluster(1).await;
+async fn a_partial_request_times_out_but_idle_and_waiting_connections_stay_open() {
+    let cluster = stable_cluster(1).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
-    let (mut idle, mut waiter, held) =
-        (Http::to(address).await, Http::to(address).await, acquire("a"));
+    let (mut idle, mut waiter, held) = (
+        HttpConnection::connect(address).await,
+        HttpConnection::connect(address).await,
+        acquire("a"),
+    );
     idle.lease("Acquire", held.clone()).await;
     waiter.send(&path, JSON, waiting("a", "60s")).await;
     let mut halves = Vec::new();
     let head = format!("POST {path} HTTP/1.1\r\n{JSON}");
     for half in [format!("{head}content-length: 9\r\n\r\n{{"), head] {
         for is_first in [true, false] {
-            let mut http = Http::to(address).await;
+            let mut http = HttpConnection::connect(address).await;
             if !is_first {
                 http.lease("List", json!({})).await;
             }
@@ -306,56 +312,57 @@ async fn half_a_request_loses_its_connection_and_an_idle_or_waiting_client_does_
             halves.push(http);
         }
     }
-    let mut stranger = Http::to(&cluster.nodes[0].peer_address.unwrap().to_string()).await;
-    stranger.send(&path, JSON, "{}").await;
-    halves.push(stranger);
+    let mut on_peer_port =
+        HttpConnection::connect(&cluster.nodes[0].peer_address.unwrap().to_string()).await;
+    on_peer_port.send(&path, JSON, "{}").await;
+    halves.push(on_peer_port);
     for half in &mut halves {
-        half.until_closed().await;
+        half.wait_until_closed().await;
     }
 
     // A client that hangs up leaves the queue after its ttl, not after its wait.
-    let mut gone = Http::to(address).await;
+    let mut gone = HttpConnection::connect(address).await;
     gone.send(&path, JSON, waiting("a", "5s")).await;
-    until_queue(&mut idle, "a", json!("2")).await;
+    wait_for_queue_length(&mut idle, "a", json!("2")).await;
     drop(gone);
-    until_queue(&mut idle, "a", json!("1")).await;
+    wait_for_queue_length(&mut idle, "a", json!("1")).await;
     idle.lease("Cancel", json!({ "requestId": held["requestId"] })).await;
-    assert_eq!(waiter.answer().await.0, 200);
+    assert_eq!(waiter.response().await.0, 200);
 }
 
 #[tokio::test]
 async fn a_full_port_closes_a_connection_whose_next_request_has_already_arrived() {
     let node_config = "[limits]\nconnections_max = 16\n".to_owned();
-    let cluster = steady_cluster_with(1, Options { node_config, ..Options::default() }).await;
+    let cluster = stable_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Watch"));
     let mut watches = Vec::new();
     for _ in 0..24 {
-        let mut http = Http::to(address).await;
+        let mut http = HttpConnection::connect(address).await;
         let head = format!("POST {path} HTTP/1.1\r\n{STREAM}content-length: 7\r\n\r\n");
         http.write([head.as_bytes(), &envelope("{}"), b"POST"].concat()).await;
-        assert_eq!((http.raw_answer().await.0, http.envelope().await.0), (200, 0));
+        assert_eq!((http.raw_response().await.0, http.envelope().await.0), (200, 0));
         watches.push(http);
     }
-    let closed = watches.iter_mut().map(|http| Box::pin(http.until_closed()));
+    let closed = watches.iter_mut().map(|http| Box::pin(http.wait_until_closed()));
     futures_util::future::select_all(closed).await;
 }
 
 #[tokio::test]
-async fn tls_rights_limits_audit_and_metrics_are_those_of_grpc() {
-    let files = Files::new();
+async fn tls_permissions_limits_audit_and_metrics_also_apply_to_http() {
+    let files = SecurityFiles::new();
     let mut options = files.options();
     options.node_config +=
         "[http]\nlisten = '127.0.0.1:0'\n[limits]\nrequests_per_client_max = 5\n";
     options.store_config += "[http]\nlisten = '127.0.0.1:0'\n";
-    let cluster = steady_cluster_with(1, options).await;
+    let cluster = stable_cluster_with(1, options).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
-    let mut bob = Http::with(&files.connector("bob"), address).await;
+    let mut bob = HttpConnection::with(&files.connector("bob"), address).await;
     let lease = &bob.lease("Acquire", acquire("jobs/a")).await["lease"];
     let (status, error) = bob.call(&path, acquire("other/a")).await;
     assert_eq!((status, &error["metadata"]["principal"]), (403, &json!("cn:bob")), "{error}");
     wait_for("the audit", || cluster.log(0).contains("cn:bob has no right").then_some(()));
 
-    let mut ann = Http::with(&files.connector("ann"), cluster.store_address()).await;
+    let mut ann = HttpConnection::with(&files.connector("ann"), cluster.store_address()).await;
     let status = ann.call(&format!("{STORE}/Status"), json!({})).await;
     let id = &bob.call("/leasehold.lease.v1.ClusterService/Status", json!({})).await.1["clusterId"];
     let mut write = json!({ "resource": "jobs/a", "token": lease["token"], "clusterId": id });
@@ -363,9 +370,9 @@ async fn tls_rights_limits_audit_and_metrics_are_those_of_grpc() {
     write["proof"] = lease["proof"].clone();
     assert_eq!((status.0, ann.call(&format!("{STORE}/Write"), write).await.0), (200, 200));
 
-    let mut plain = Http::to(address).await;
+    let mut plain = HttpConnection::connect(address).await;
     plain.send(&path, &format!("{JSON}authorization: Bearer x\r\n"), "{}").await;
-    let (status, error) = plain.answer().await;
+    let (status, error) = plain.response().await;
     assert_eq!((status, &error["reason"]), (401, &json!("NOT_AUTHENTICATED")));
     assert_eq!(bob.call(&path, json!({ "misspelled": 1 })).await.0, 400);
     let get = json!({ "resource": "jobs/a" });

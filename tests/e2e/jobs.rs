@@ -7,28 +7,28 @@ use std::process::{Child, Output};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, Options, SEES_DAEMONS, pause, runs, text, wait_for};
+use crate::harness::{Cluster, Options, SEES_DAEMONS, is_running, pause, text, wait_for};
 
 /// A `leasehold` command in the background, in a folder of its own. Dropping it kills the command.
 struct Job {
     process: Child,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Job {
     /// Runs `leasehold ARGUMENTS -- sh -c SCRIPT`. The file `log` gets the output.
     fn start(cluster: &Cluster, arguments: &str, script: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let log = fs::File::create(folder.path().join("log")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let log = fs::File::create(directory.path().join("log")).unwrap();
         let mut command =
             cluster.command_with_default_signals(&Vec::from_iter(arguments.split(' ')));
-        command.args(["--", "sh", "-c", script]).current_dir(folder.path());
+        command.args(["--", "sh", "-c", script]).current_dir(directory.path());
         let process = command.stderr(log.try_clone().unwrap()).stdout(log).spawn().unwrap();
-        Self { process, folder }
+        Self { process, directory }
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap()
+        fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
     /// Waits for the line that is the `count`th one to start with `word`. Returns its other words.
@@ -70,7 +70,7 @@ fn run(cluster: &Cluster, arguments: &str) -> Output {
 }
 
 /// The minutes for which a resource stays closed, rounded up. `None` while it is held.
-fn closed_minutes(cluster: &Cluster, resource: &str) -> Option<u64> {
+fn lock_delay_minutes(cluster: &Cluster, resource: &str) -> Option<u64> {
     let state = text(&run(cluster, &format!("--output json get {resource}")));
     let state: Value = serde_json::from_str(&state).unwrap();
     let left_ms = state["lock_delay_ends_in_ms"].as_u64().unwrap_or(0);
@@ -83,7 +83,7 @@ fn force_release(cluster: &Cluster, resource: &str, token: &str) {
 }
 
 #[tokio::test]
-async fn only_a_job_that_fails_by_itself_and_leaves_no_process_frees_a_held_resource_at_once() {
+async fn hold_at_least_is_waived_only_if_the_job_fails_by_itself_and_leaves_no_process() {
     let cluster = Cluster::start(1).await;
     let daemon = "launch new-session sh -c 'echo > up; while [ -e up ]; do sleep 0.05; done' &
         until [ -e up ]; do sleep 0.02; done; exit 1";
@@ -108,14 +108,14 @@ async fn only_a_job_that_fails_by_itself_and_leaves_no_process_frees_a_held_reso
         let arguments = format!("lock {resource} --hold-at-least 30m{options}");
         let mut job = Job::start(&cluster, &arguments, script);
         assert_eq!(job.status(), status, "{options} {script}");
-        let closed = wait_for("the lease to end", || closed_minutes(&cluster, &resource));
+        let closed = wait_for("the lease to end", || lock_delay_minutes(&cluster, &resource));
         // Lease time goes on while the test looks.
         assert_eq!(closed.next_multiple_of(10), minutes, "{options} {script}");
     }
 }
 
 #[tokio::test]
-async fn times_that_the_cluster_does_not_allow_are_refused_and_leave_the_resource_free() {
+async fn durations_above_the_cluster_limits_are_refused_and_leave_the_resource_free() {
     let node_config = "[cluster]\nttl_max = \"9s\"\n".to_owned();
     let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     for (options, advice) in [
@@ -125,7 +125,7 @@ async fn times_that_the_cluster_does_not_allow_are_refused_and_leave_the_resourc
         let mut job = Job::start(&cluster, &format!("lock r {options}"), "echo ran");
         assert_eq!(job.status(), Some(2), "{options}");
         assert!(job.log().contains(advice) && !job.log().contains("ran\n"));
-        assert_eq!(closed_minutes(&cluster, "r"), Some(0));
+        assert_eq!(lock_delay_minutes(&cluster, "r"), Some(0));
     }
 }
 
@@ -151,7 +151,7 @@ async fn max_run_also_stops_a_job_while_lock_or_its_watchdog_is_suspended() {
             Job::start(&cluster, "lock r --ttl 1h --max-run 10s --kill-after 0s", &script);
         let (shell, watchdog) = (job.line("pid", 1).parse().unwrap(), job.pid("watchdog", 1));
         pause(if suspends_lock { Pid::from_child(&job.process) } else { watchdog });
-        wait_for("the job to be stopped", || (!runs(shell)).then_some(()));
+        wait_for("the job to be stopped", || (!is_running(shell)).then_some(()));
         if suspends_lock {
             job.signal(Signal::CONT);
         }
@@ -160,7 +160,7 @@ async fn max_run_also_stops_a_job_while_lock_or_its_watchdog_is_suspended() {
 }
 
 #[tokio::test]
-async fn kill_after_gives_a_job_its_time_unless_the_lease_is_known_to_be_lost() {
+async fn kill_after_delays_sigkill_unless_the_lease_is_lost() {
     let cluster = Cluster::start(1).await;
     let script = format!("trap 'echo term' TERM; echo token $LEASEHOLD_TOKEN; {FOREVER}");
     let mut short = Job::start(&cluster, "lock a --kill-after 100ms", &script);
@@ -184,7 +184,7 @@ async fn kill_after_gives_a_job_its_time_unless_the_lease_is_known_to_be_lost() 
 }
 
 #[tokio::test]
-async fn with_term_cmd_only_a_helper_gets_no_term_and_still_gets_kill() {
+async fn term_cmd_only_spares_child_processes_sigterm_but_not_sigkill() {
     let cluster = Cluster::start(1).await;
     let script = format!(
         "trap 'touch finish' TERM
@@ -202,7 +202,7 @@ async fn with_term_cmd_only_a_helper_gets_no_term_and_still_gets_kill() {
         job.line("saved", 1);
         force_release(&cluster, resource, &job.line("token", 1));
         assert_ne!(job.status(), Some(0));
-        assert!(!runs(helper.as_raw_nonzero().get().unsigned_abs()));
+        assert!(!is_running(helper.as_raw_nonzero().get().unsigned_abs()));
     }
 }
 
@@ -217,8 +217,8 @@ async fn a_job_that_succeeds_after_an_unnoticed_forced_release_ends_with_76() {
     cluster.kill(0);
     cluster.start_node(0);
     force_release(&cluster, "r --timeout 1m", &job.line("token", 1));
-    fs::write(job.folder.path().join("end"), "").unwrap();
-    wait_for("the script to end", || (!runs(script)).then_some(()));
+    fs::write(job.directory.path().join("end"), "").unwrap();
+    wait_for("the script to end", || (!is_running(script)).then_some(()));
     job.signal(Signal::CONT);
     assert_eq!(job.status(), Some(76));
 }
@@ -259,7 +259,7 @@ async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
 }
 
 #[tokio::test]
-async fn the_job_of_an_inner_lock_gets_no_time_after_the_outer_lease_has_ended() {
+async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_lost() {
     let cluster = Cluster::start(1).await;
     let inner = "leasehold lock inner --ttl 1h --kill-after 10m --";
     let job = format!("sh -c 'trap \"\" TERM; echo job $$; {FOREVER}'");
@@ -268,11 +268,11 @@ async fn the_job_of_an_inner_lock_gets_no_time_after_the_outer_lease_has_ended()
     let job = outer.line("job", 1).parse().unwrap();
     force_release(&cluster, "outer", &outer.line("token", 1));
     assert_eq!(outer.status(), Some(76));
-    wait_for("the inner job to end", || (!runs(job)).then_some(()));
+    wait_for("the inner job to end", || (!is_running(job)).then_some(()));
 }
 
 #[tokio::test]
-async fn a_claim_that_would_wait_for_a_lock_around_it_is_refused_and_others_are_not() {
+async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
     let cluster = Cluster::start(1).await;
     let writer_waits = "env -u LEASEHOLD_ENCLOSING leasehold lock r --wait 1h true &
         until leasehold get r | grep -q waits; do sleep 0.05; done;";

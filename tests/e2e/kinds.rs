@@ -10,7 +10,7 @@ use leasehold_client::{Client, ClientConfig, Error, LeaseGuard, Mutation, Observ
 use leasehold_types::Refusal;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, TIMEOUT, lines, runs, text, wait_for};
+use crate::harness::{Cluster, TIMEOUT, is_running, lines, text, wait_for};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -20,12 +20,12 @@ fn connect(cluster: &Cluster) -> (Client, StoreClient) {
     (Client::new(config).unwrap(), StoreClient::new(cluster.store_address()).unwrap())
 }
 
-async fn within<T>(future: impl IntoFuture<Output = T>) -> T {
+async fn with_timeout<T>(future: impl IntoFuture<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future).await.expect("in time")
 }
 
-async fn until_counts(client: &Client, name: &str, holders: u64, waiting: u64) {
-    within(async {
+async fn wait_for_counts(client: &Client, name: &str, holders: u64, waiting: u64) {
+    with_timeout(async {
         loop {
             let status = client.get(name).await.unwrap();
             if (status.holders, status.queue_length) == (holders, waiting) {
@@ -54,7 +54,7 @@ async fn shell(cluster: &Cluster, script: &str) -> String {
 }
 
 #[tokio::test]
-async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
+async fn shared_leases_are_concurrent_and_read_only_and_do_not_overtake_a_writer() {
     let cluster = Cluster::start(1).await;
     let (client, store) = connect(&cluster);
     let reader = || client.acquire("file").shared().ttl(HOUR);
@@ -69,17 +69,17 @@ async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
         assert!(matches!(store.fenced(lease).put("key", "x").await, Err(Error::BadField(_))));
     }
     let writer = tokio::spawn(client.acquire("file").wait(HOUR).into_future());
-    until_counts(&client, "file", 2, 1).await;
+    wait_for_counts(&client, "file", 2, 1).await;
     assert_eq!(reason(reader().await), "HELD");
     let token = old.token();
     old.release().await.unwrap();
-    until_counts(&client, "file", 1, 1).await;
+    wait_for_counts(&client, "file", 1, 1).await;
     young.release().await.unwrap();
-    assert!(within(writer).await.unwrap().unwrap().token() > token);
+    assert!(with_timeout(writer).await.unwrap().unwrap().token() > token);
 }
 
 #[tokio::test]
-async fn an_operator_ends_more_readers_than_one_log_entry_can() {
+async fn force_release_ends_more_shared_leases_than_fit_into_one_log_entry() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let mut readers = Vec::new();
@@ -87,7 +87,7 @@ async fn an_operator_ends_more_readers_than_one_log_entry_can() {
         let more = (0..100).map(|_| client.acquire("file").shared().ttl(HOUR).into_future());
         readers.extend(more.collect::<tokio::task::JoinSet<_>>().join_all().await);
     }
-    until_counts(&client, "file", 4_200, 0).await;
+    wait_for_counts(&client, "file", 4_200, 0).await;
     let token = readers[0].as_ref().unwrap().token();
     shell(&cluster, &format!("leasehold force-release file --token {token} --reason test")).await;
     assert_eq!(client.get("file").await.unwrap().holders, 0);
@@ -140,11 +140,11 @@ async fn every_read_finds_a_slot_by_its_name() {
     let status = client.get("pool#1").await.unwrap();
     assert_eq!((status.note.as_str(), status.holders, status.other_leases.len()), ("b", 1, 0));
     assert_eq!(client.list("pool#1").await.unwrap().resources[0].note.as_str(), "b");
-    assert_eq!(within(watch.next()).await.unwrap().unwrap().note.as_str(), "b");
-    assert_eq!(within(observer.next()).await.unwrap().unwrap().token, lease.token());
+    assert_eq!(with_timeout(watch.next()).await.unwrap().unwrap().note.as_str(), "b");
+    assert_eq!(with_timeout(observer.next()).await.unwrap().unwrap().token, lease.token());
 
     lease.abandon().await.unwrap();
-    assert_eq!(within(observer.next()).await, Ok(None));
+    assert_eq!(with_timeout(observer.next()).await, Ok(None));
     for (name, lock_delays) in [("pool#1", 1), ("pool#2", 0), ("pool#4294967296", 0)] {
         let status = client.get(name).await.unwrap();
         assert_eq!((status.lease, status.lock_delays.len()), (None, lock_delays), "{name}");
@@ -160,7 +160,7 @@ async fn get_counts_the_shards_of_each_worker_and_names_those_without_an_owner()
         let worker = client.shards("orders", 1_024, name).ttl(HOUR).lock_delay(HOUR);
         let worker = worker.at_most(limit).start().unwrap();
         for _ in 0..limit {
-            shards.push(within(worker.next()).await.unwrap().unwrap());
+            shards.push(with_timeout(worker.next()).await.unwrap().unwrap());
         }
         workers.push(worker);
     }
@@ -171,12 +171,12 @@ async fn get_counts_the_shards_of_each_worker_and_names_those_without_an_owner()
 
     let left = workers[1].leave();
     for shard in shards.split_off(1_000) {
-        within(shard.notice()).await;
+        with_timeout(shard.notice()).await;
         if shard.number() != 1_007 {
             shard.finish();
         }
     }
-    within(left).await.unwrap();
+    with_timeout(left).await.unwrap();
     let rest = "-\t24 of 1024 slots\tno owner: 1000-1023\nb\tin lock-delay: slot 1007\t-";
     assert_eq!(get().await, format!("{first}{rest}"));
 }
@@ -188,9 +188,9 @@ async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_rel
     let ttl = Duration::from_secs(8);
     let lease = client.acquire("disk").ttl(ttl).lock_delay(HOUR).await.unwrap();
     cluster.pause(0);
-    within(lease.lost()).await;
+    with_timeout(lease.lost()).await;
     cluster.resume(0);
-    until_counts(&client, "disk", 0, 0).await;
+    wait_for_counts(&client, "disk", 0, 0).await;
     let end = client.renew(&[], &[lease.request_id()]).await.unwrap();
     let why = leasehold_types::EndReason::Released;
     assert_eq!(end, [Err(Refusal::Ended { why })], "the library has ended the lease, not its ttl");
@@ -198,11 +198,11 @@ async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_rel
 }
 
 async fn next_note(observer: &mut Observer) -> Option<String> {
-    within(observer.next()).await.unwrap().map(|leader| leader.note.to_string())
+    with_timeout(observer.next()).await.unwrap().map(|leader| leader.note.to_string())
 }
 
 #[tokio::test]
-async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart() {
+async fn an_observer_follows_leaders_and_notes_across_a_node_restart() {
     let mut cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let mut observer = client.observe("api");
@@ -211,9 +211,9 @@ async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart(
     let ann = client.campaign("api").note("ann:1").ttl(HOUR).await.unwrap();
     assert_eq!(next_note(&mut observer).await.unwrap(), "ann:1");
     let withdrawn = tokio::spawn(client.campaign("api").note("eve:1").into_future());
-    until_counts(&client, "api", 1, 1).await;
+    wait_for_counts(&client, "api", 1, 1).await;
     withdrawn.abort();
-    until_counts(&client, "api", 1, 0).await;
+    wait_for_counts(&client, "api", 1, 0).await;
     let bob = tokio::spawn(client.campaign("api").note("bob:1").into_future());
     ann.set_note("ann:2").await.unwrap();
     assert_eq!(next_note(&mut observer).await.unwrap(), "ann:2");
@@ -221,7 +221,7 @@ async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart(
     cluster.kill(0);
     cluster.start_node(0);
     ann.resign().await.unwrap();
-    let bob = within(bob).await.unwrap().unwrap();
+    let bob = with_timeout(bob).await.unwrap().unwrap();
     let note = match next_note(&mut observer).await {
         None => next_note(&mut observer).await,
         note => note,
@@ -230,7 +230,7 @@ async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart(
     assert_eq!(client.observe("api").next().await.unwrap().unwrap().token, bob.token());
     shell(&cluster, &format!("leasehold force-release api --token {} --reason test", bob.token()))
         .await;
-    within(bob.lost()).await;
+    with_timeout(bob.lost()).await;
     assert_eq!(next_note(&mut observer).await, None);
 }
 
@@ -238,23 +238,23 @@ async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart(
 async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
-    let in_the_way = client.acquire("b").await.unwrap();
+    let blocker = client.acquire("b").await.unwrap();
     let all = || client.acquire_all(["c", "b", "a", "b"]);
     assert_eq!(reason(all().lock_delay(HOUR).await), "HELD");
     assert_eq!(client.list("").await.unwrap().resources.len(), 1, "nothing is left of it");
 
     let waiting = tokio::spawn(all().wait(HOUR).into_future());
-    until_counts(&client, "b", 1, 1).await;
+    wait_for_counts(&client, "b", 1, 1).await;
     assert_eq!(client.get("c").await.unwrap().holders, 0);
     // The first lease is lost during the wait for the second.
     shell(&cluster, "leasehold force-release a --token $(leasehold get a | cut -f2) --reason test")
         .await;
-    in_the_way.release().await.unwrap();
-    let leases = within(waiting).await.unwrap().unwrap();
+    blocker.release().await.unwrap();
+    let leases = with_timeout(waiting).await.unwrap().unwrap();
     assert_eq!(leases.iter().map(LeaseGuard::resource).collect::<Vec<_>>(), ["a", "b", "c"]);
     assert_eq!(client.list("").await.unwrap().resources.len(), 3);
     client.cancel(leases.get("c").unwrap().request_id()).await.unwrap();
-    within(leases.lost()).await;
+    with_timeout(leases.lost()).await;
     assert!(matches!(leases.release().await, Err(Error::Lost(_))));
     assert_eq!(client.list("").await.unwrap().resources, []);
 }
@@ -268,7 +268,7 @@ async fn get_shows_holders_notes_lock_delays_and_the_queue() {
     slot("eve").lock_delay(HOUR).await.unwrap().abandon().await.unwrap();
     let _bob = slot("bob").await.unwrap();
     let _waiting = tokio::spawn(slot("cid").wait(HOUR).into_future());
-    until_counts(&client, "pool", 2, 1).await;
+    wait_for_counts(&client, "pool", 2, 1).await;
     let lines = [
         "ann\tslot 0 of 3\thalf done",
         "bob\tslot 2 of 3\t-",
@@ -377,7 +377,7 @@ async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_l
 }
 
 #[tokio::test]
-async fn a_command_that_is_refused_says_what_fits_the_kind_of_its_lease() {
+async fn a_refusal_has_advice_for_the_kind_of_lease() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let slot = || client.acquire("pool").slots(3).ttl(HOUR);
@@ -386,7 +386,7 @@ async fn a_command_that_is_refused_says_what_fits_the_kind_of_its_lease() {
     let (token, closed_token) = (held.token(), closed.token());
     closed.abandon().await.unwrap();
     let _waiting = tokio::spawn(client.acquire("pool").slots(1).wait(HOUR).into_future());
-    until_counts(&client, "pool", 1, 1).await;
+    wait_for_counts(&client, "pool", 1, 1).await;
     for (command, advice) in [
         (format!("force-release pool --token {closed_token} --reason x"), "--work-stopped"),
         (format!("force-release pool#0 --token {token} --reason x"), "pool#0 is a slot"),
@@ -420,7 +420,7 @@ async fn an_observer_warns_when_its_nodes_do_not_answer() {
 /// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the
 /// job at the same time.
 #[tokio::test]
-async fn once_does_not_record_a_job_that_ends_before_once_has_seen_its_own_signal() {
+async fn once_records_nothing_if_sigterm_races_with_the_exit_of_the_job() {
     let cluster = Cluster::start(1).await;
     let script =
         "ONCE=$$ exec leasehold once job -- sh -c 'kill -STOP $ONCE; kill $ONCE; echo $PPID'";
@@ -429,14 +429,14 @@ async fn once_does_not_record_a_job_that_ends_before_once_has_seen_its_own_signa
         once.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut once = once.spawn().unwrap();
         let watchdog = lines(&mut once).next().unwrap().parse().unwrap();
-        wait_for("the end of the job", || (!runs(watchdog)).then_some(()));
+        wait_for("the end of the job", || (!is_running(watchdog)).then_some(()));
         kill_process(Pid::from_child(&once), Signal::CONT).unwrap();
         assert_eq!(once.wait().unwrap().code(), Some(1));
     }
 }
 
 #[tokio::test]
-async fn once_says_that_it_has_stopped_what_a_successful_job_left_behind() {
+async fn once_warns_when_it_kills_the_leftover_processes_of_a_successful_job() {
     let cluster = Cluster::start(1).await;
     let output = cluster.cli(&["once", "job", "--", "sh", "-c", "sleep 600 & exit 0"]).await;
     let warning = String::from_utf8_lossy(&output.stderr);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::harness::TIMEOUT;
-use crate::harness::patient::{LONG_TTL as TTL, steady_cluster};
+use crate::harness::timing::{LONG_TTL as TTL, stable_cluster};
 use crate::harness::wire::{self, acquire, acquire_waiting, reason};
 use futures_util::{StreamExt, stream};
 use leasehold_api::pb::lease::v1 as pb;
@@ -18,7 +18,7 @@ fn duration(raw: Option<prost_types::Duration>) -> Duration {
 
 #[tokio::test]
 async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
-    let cluster = steady_cluster(3).await;
+    let cluster = stable_cluster(3).await;
     let mut client = cluster.lease_client((cluster.wait_for_leader().await + 1) % 3);
 
     let request = acquire("smoke/a", "ann", TTL);

@@ -9,7 +9,7 @@ use rustix::process::Pid;
 use crate::harness::{Cluster, binary, text, wait_for};
 
 #[tokio::test]
-async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted() {
+async fn a_standby_runs_its_command_after_the_binary_was_replaced_or_deleted() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         for change in 'echo > new; mv new leasehold' 'rm leasehold'; do

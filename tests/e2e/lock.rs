@@ -3,24 +3,35 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
-use crate::harness::patient::until_rejoined;
-use crate::harness::{Cluster, launch, pause, runs, text, wait_for};
+use crate::harness::timing::wait_for_rejoin;
+use crate::harness::{Cluster, is_running, launch, pause, text, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A shell that starts a background child in its group, prints both process ids and the token, and
 /// never ends.
-const FAMILY: &str = "sleep 1000 & echo $$ $! $LEASEHOLD_TOKEN; wait";
+const SHELL_WITH_CHILD: &str = "sleep 1000 & echo $$ $! $LEASEHOLD_TOKEN; wait";
 
-struct Family {
+struct LockedJob {
     lock: Child,
     shell: u32,
     child: u32,
     token: u64,
 }
 
-fn start_family(cluster: &Cluster, resource: &str, ttl: &str) -> Family {
+fn start_job(cluster: &Cluster, resource: &str, ttl: &str) -> LockedJob {
     let mut lock = cluster
-        .command(&["lock", resource, "--ttl", ttl, "--wait", "60s", "--", "sh", "-c", FAMILY])
+        .command(&[
+            "lock",
+            resource,
+            "--ttl",
+            ttl,
+            "--wait",
+            "60s",
+            "--",
+            "sh",
+            "-c",
+            SHELL_WITH_CHILD,
+        ])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -30,18 +41,18 @@ fn start_family(cluster: &Cluster, resource: &str, ttl: &str) -> Family {
     let numbers: Vec<u64> =
         line.split_whitespace().map(|n| n.parse().expect("three numbers")).collect();
     let [shell, child, token] = numbers[..] else { panic!("not started: {line:?}") };
-    let family = Family { lock, shell: shell as u32, child: child as u32, token };
-    assert!(runs(family.shell) && runs(family.child));
-    family
+    let job = LockedJob { lock, shell: shell as u32, child: child as u32, token };
+    assert!(is_running(job.shell) && is_running(job.child));
+    job
 }
 
-impl Family {
-    fn all_gone(&self) -> bool {
-        !runs(self.shell) && !runs(self.child)
+impl LockedJob {
+    fn has_exited(&self) -> bool {
+        !is_running(self.shell) && !is_running(self.child)
     }
 }
 
-impl Drop for Family {
+impl Drop for LockedJob {
     fn drop(&mut self) {
         let _ = self.lock.kill();
         let _ = self.lock.wait();
@@ -68,19 +79,19 @@ async fn the_command_runs_with_resource_and_token_and_its_status_passes_through(
 }
 
 #[tokio::test]
-async fn a_ttl_too_short_for_a_change_of_leader_is_said_to_be() {
+async fn lock_warns_if_the_ttl_is_too_short_for_a_failover() {
     let cluster = Cluster::start(1).await;
-    let said = async |ttl: &str| {
+    let stderr = async |ttl: &str| {
         let output = cluster.cli(&["lock", "job", "--ttl", ttl, "--", "true"]).await;
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    assert!(said("5s").await.contains("change of leader"));
-    assert_eq!(said("6s").await, "");
+    assert!(stderr("5s").await.contains("change of leader"));
+    assert_eq!(stderr("6s").await, "");
 }
 
 #[tokio::test]
-async fn two_contenders_never_run_at_once() {
+async fn two_contenders_never_run_concurrently() {
     let cluster = Cluster::start(3).await;
     let directory = cluster.directory().join("inside");
     // `mkdir` fails if another command is running.
@@ -97,28 +108,28 @@ async fn two_contenders_never_run_at_once() {
 #[tokio::test]
 async fn a_resource_held_by_another_exits_75_without_running_the_command() {
     let cluster = Cluster::start(1).await;
-    let family = start_family(&cluster, "held", "1h");
+    let job = start_job(&cluster, "held", "1h");
     let refused = cluster.cli(&["lock", "held", "--wait", "300ms", "--", "echo", "ran"]).await;
     assert_eq!((refused.status.code(), text(&refused).as_str()), (Some(75), ""), "{refused:?}");
-    drop(family);
+    drop(job);
 }
 
 #[tokio::test]
-async fn a_command_needs_no_dashes_and_a_taken_resource_may_have_a_status_of_its_own() {
+async fn the_double_dash_is_optional_and_the_conflict_exit_code_is_configurable() {
     let cluster = Cluster::start(1).await;
     let output = cluster.cli(&["lock", "r", "--wait", "forever", "echo", "--", "-E", "hi"]).await;
     assert_eq!((output.status.code(), text(&output).as_str()), (Some(0), "-- -E hi"), "{output:?}");
-    let family = start_family(&cluster, "held", "1h");
+    let job = start_job(&cluster, "held", "1h");
     let refused = cluster.cli(&["lock", "held", "-E", "200", "--", "sh", "-c", "exit 75"]).await;
     assert_eq!(refused.status.code(), Some(200), "{refused:?}");
-    drop(family);
+    drop(job);
 }
 
 #[tokio::test]
-async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_is_not() {
+async fn leftover_processes_are_stopped_unless_they_have_their_own_session() {
     let cluster = Cluster::start(1).await;
-    let folder = cluster.directory().join("left");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = cluster.directory().join("left");
+    std::fs::create_dir(&directory).unwrap();
     // The first background process cleans up and ends after SIGTERM. The second one has its own
     // session.
     let script = format!(
@@ -126,14 +137,14 @@ async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_i
          while :; do sleep 0.05; done' &
          launch new-session sh -c 'echo $$ > daemon; exec sleep 60' > /dev/null 2>&1 &
          until [ -e ready ] && [ -s daemon ]; do sleep 0.02; done",
-        folder.display()
+        directory.display()
     );
     let output = cluster.cli(&["lock", "r", "--", "sh", "-c", &script]).await;
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert_eq!(std::fs::read_to_string(folder.join("asked")).unwrap(), "bye\n");
-    let daemon = std::fs::read_to_string(folder.join("daemon")).unwrap();
+    assert_eq!(std::fs::read_to_string(directory.join("asked")).unwrap(), "bye\n");
+    let daemon = std::fs::read_to_string(directory.join("daemon")).unwrap();
     let daemon: i32 = daemon.trim().parse().unwrap();
-    assert!(runs(daemon.unsigned_abs()), "it is not the lock's business");
+    assert!(is_running(daemon.unsigned_abs()), "it is not the lock's business");
     kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
 }
 
@@ -149,10 +160,10 @@ async fn the_command_reads_the_standard_input_of_lock() {
 async fn a_suspended_lock_that_has_waited_long_stops_its_command_before_the_next_grant() {
     let cluster = Cluster::start(1).await;
     assert!(cluster.cli(&["acquire", "r", "--ttl", "6s"]).await.status.success());
-    let family = start_family(&cluster, "r", "8s");
-    pause(Pid::from_child(&family.lock));
+    let job = start_job(&cluster, "r", "8s");
+    pause(Pid::from_child(&job.lock));
     assert!(cluster.cli(&["acquire", "r", "--wait", "60s"]).await.status.success());
-    assert!(family.all_gone());
+    assert!(job.has_exited());
 }
 
 #[tokio::test]
@@ -170,11 +181,11 @@ async fn a_signal_that_was_ignored_stays_ignored_by_lock_and_its_command() {
 #[tokio::test]
 async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
     let mut cluster = Cluster::start(1).await;
-    let mut family = start_family(&cluster, "cut", "6s");
+    let mut job = start_job(&cluster, "cut", "6s");
     cluster.kill(0);
-    let status = wait_for("lock to give up", || family.lock.try_wait().unwrap());
+    let status = wait_for("lock to give up", || job.lock.try_wait().unwrap());
     assert_eq!(status.code(), Some(76), "{status:?}");
-    assert!(family.all_gone());
+    assert!(job.has_exited());
     // Lease time does not advance without a leader. So the cluster cannot have granted the lease to
     // another client.
     cluster.start_node(0);
@@ -182,9 +193,9 @@ async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
 }
 
 #[tokio::test]
-async fn a_lock_goes_on_while_the_leader_changes() {
+async fn lock_keeps_its_lease_across_failovers() {
     let mut cluster = Cluster::start(3).await;
-    let mut family = start_family(&cluster, "steady", "20s");
+    let mut job = start_job(&cluster, "steady", "20s");
     let mut next = cluster.command(&["lock", "steady", "--wait", "17s", "true"]);
     let mut next = next.stderr(Stdio::null()).spawn().unwrap();
     for _ in 0..2 {
@@ -192,12 +203,12 @@ async fn a_lock_goes_on_while_the_leader_changes() {
         cluster.kill(leader);
         cluster.wait_for_leader().await;
         cluster.start_node(leader);
-        until_rejoined(&cluster, leader).await;
+        wait_for_rejoin(&cluster, leader).await;
     }
     assert!(!next.wait().unwrap().success(), "only renewals keep the command running so long");
     // The lease must be the same after the changes of leader.
     let got = cluster.cli(&["--output", "json", "get", "steady"]).await;
     let got: serde_json::Value = serde_json::from_str(&text(&got)).unwrap();
-    assert_eq!(got["token"].as_u64(), Some(family.token), "{got}");
-    assert!(family.lock.try_wait().unwrap().is_none() && runs(family.shell));
+    assert_eq!(got["token"].as_u64(), Some(job.token), "{got}");
+    assert!(job.lock.try_wait().unwrap().is_none() && is_running(job.shell));
 }

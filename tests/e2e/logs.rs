@@ -3,14 +3,14 @@
 
 use std::process::{Command, Stdio};
 
-use crate::harness::patient::{LONG_TTL as TTL, steady_cluster};
+use crate::harness::timing::{LONG_TTL as TTL, stable_cluster};
 use crate::harness::wire::acquire;
 use crate::harness::{
-    Cluster, Options, binary, broken_outputs, closed_pipe, full_disk, stopped_pipe, wait_for,
+    Cluster, Options, binary, blocked_pipe, broken_outputs, closed_pipe, full_disk, wait_for,
 };
 use rustix::process::Signal;
 
-async fn grants_over_a_change_of_leader(stderr: fn() -> Stdio) {
+async fn assert_grants_across_failover(stderr: fn() -> Stdio) {
     let options = Options { stderr: Some(stderr), ..Options::default() };
     let mut cluster = Cluster::start_with(3, options).await;
     cluster.acquire(acquire("before", "ann", TTL)).await.unwrap();
@@ -22,25 +22,25 @@ async fn grants_over_a_change_of_leader(stderr: fn() -> Stdio) {
 
 #[tokio::test]
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs /dev/full")]
-async fn a_full_log_disk_costs_log_lines_and_nothing_else() {
-    grants_over_a_change_of_leader(|| full_disk().unwrap()).await;
+async fn a_full_log_disk_does_not_block_grants() {
+    assert_grants_across_failover(|| full_disk().unwrap()).await;
 }
 
 #[tokio::test]
-async fn a_closed_log_pipe_costs_log_lines_and_nothing_else() {
-    grants_over_a_change_of_leader(closed_pipe).await;
+async fn a_closed_log_pipe_does_not_block_grants() {
+    assert_grants_across_failover(closed_pipe).await;
 }
 
 #[tokio::test]
-async fn a_log_pipe_that_nobody_reads_costs_log_lines_and_nothing_else() {
-    grants_over_a_change_of_leader(stopped_pipe).await;
+async fn an_unread_log_pipe_does_not_block_grants() {
+    assert_grants_across_failover(blocked_pipe).await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_stopped_in_order_logs_no_error_and_hands_leadership_over() {
-    let mut cluster = steady_cluster(3).await;
+async fn a_graceful_shutdown_logs_no_error_and_transfers_leadership() {
+    let mut cluster = stable_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
-    assert_eq!(cluster.stop_by(leader, Signal::TERM).code(), Some(0));
+    assert_eq!(cluster.stop_with_signal(leader, Signal::TERM).code(), Some(0));
     let log = cluster.log(leader);
     assert!(log.contains("stopped") && !log.contains("ERROR"), "{log}");
     assert!(!log.contains("leadership was not handed over"), "{log}");
@@ -68,7 +68,7 @@ async fn a_lost_majority_and_its_return_are_logged_once() {
 }
 
 #[test]
-fn a_daemon_that_fails_ends_with_its_status_and_the_reason_as_the_last_line() {
+fn a_failing_daemon_exits_1_and_logs_the_reason_last() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("store.toml");
     // The config is a file, so no directory can be created below it.
@@ -81,10 +81,10 @@ fn a_daemon_that_fails_ends_with_its_status_and_the_reason_as_the_last_line() {
         daemon.spawn().unwrap()
     };
     let failed = start(Stdio::piped()).wait_with_output().unwrap();
-    let said = String::from_utf8(failed.stderr).unwrap();
+    let stderr = String::from_utf8(failed.stderr).unwrap();
     assert!(
-        said.lines().last().unwrap().starts_with("leasehold: the store cannot be opened"),
-        "{said}"
+        stderr.lines().last().unwrap().starts_with("leasehold: the store cannot be opened"),
+        "{stderr}"
     );
     for stderr in broken_outputs() {
         let mut daemon = start(stderr);
@@ -95,7 +95,7 @@ fn a_daemon_that_fails_ends_with_its_status_and_the_reason_as_the_last_line() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_refused_again_and_again_is_logged_a_few_times_and_then_counted() {
+async fn repeated_peer_errors_are_rate_limited_in_the_log() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use crate::harness::patient::{KEPT_TTL as TTL, assert_held, status, until};
+use crate::harness::timing::{FAILOVER_TTL as TTL, assert_held, status, wait_for_status};
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, TIMEOUT, free_ports, wait_for};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
@@ -14,12 +14,12 @@ use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
 
 /// Leases that a client renews. They must outlive every change of the members.
-struct Kept {
+struct HeldLeases {
     client: Client,
     leases: Vec<LeaseGuard>,
 }
 
-impl Kept {
+impl HeldLeases {
     async fn hold(cluster: &Cluster) -> Self {
         let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
         let config =
@@ -46,34 +46,37 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-async fn done(cluster: &Cluster, arguments: &[&str]) -> String {
+async fn run_ok(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
     assert!(output.status.success(), "{arguments:?}: {}\n{}", text(&output), cluster.logs());
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn refused(cluster: &Cluster, arguments: &[&str]) -> String {
+async fn run_failing(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(&[&["cluster", "--timeout", "10s"], arguments].concat()).await;
     assert!(!output.status.success(), "{arguments:?}: {}", text(&output));
     text(&output)
 }
 
 /// Runs a command that must find its work done.
-async fn done_before(cluster: &Cluster, arguments: &[&str]) -> String {
+async fn run_noop(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
-    let said = text(&output);
+    let printed = text(&output);
     assert!(
-        output.status.success() && said.contains("nothing was changed"),
-        "{arguments:?}: {said}"
+        output.status.success() && printed.contains("nothing was changed"),
+        "{arguments:?}: {printed}"
     );
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Runs a command that must be refused as wrong usage, for this reason.
-async fn mistaken(cluster: &Cluster, arguments: &[&str], reason: &str) {
+async fn assert_usage_error(cluster: &Cluster, arguments: &[&str], reason: &str) {
     let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
-    let said = text(&output);
-    assert!(output.status.code() == Some(2) && said.contains(reason), "{arguments:?}: {said}");
+    let printed = text(&output);
+    assert!(
+        output.status.code() == Some(2) && printed.contains(reason),
+        "{arguments:?}: {printed}"
+    );
 }
 
 fn is_removed(status: &StatusResponse) -> bool {
@@ -88,60 +91,60 @@ async fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_initialised_again_stays_as_it_is() {
+async fn cluster_init_is_idempotent() {
     let mut cluster = Cluster::start(3).await;
     let granted = cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();
     let addresses: Vec<String> = (0..3).map(|at| cluster.address(at).to_owned()).collect();
     let all: Vec<&str> = addresses.iter().map(String::as_str).collect();
-    let before = done(&cluster, &[&["init"], &all[..]].concat()).await;
+    let before = run_ok(&cluster, &[&["init"], &all[..]].concat()).await;
     // One of them is down, and another one starts with an empty disk.
     cluster.kill(0);
-    assert_eq!(done_before(&cluster, &[&["init"], &all[..]].concat()).await, before);
+    assert_eq!(run_noop(&cluster, &[&["init"], &all[..]].concat()).await, before);
     cluster.start_node(0);
     cluster.start_wiped(1);
     // Until then, it counts as down.
     let starts = || cluster.log(1).matches("listening name").count();
     wait_for("the wiped node to listen", || (starts() == 2).then_some(()));
-    let complaint = refused(&cluster, &[&["init"], &all[..]].concat()).await;
-    assert!(complaint.contains("is initialised already, without"), "{complaint}");
+    let error = run_failing(&cluster, &[&["init"], &all[..]].concat()).await;
+    assert!(error.contains("is initialised already, without"), "{error}");
     let next = cluster.acquire(acquire("next", "ann", TTL)).await.unwrap();
     assert!(next.token > granted.token);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go_and_no_lease_is_lost() {
+async fn adding_and_removing_members_loses_no_lease() {
     let mut cluster = Cluster::start(1).await;
-    let mut kept = Kept::hold(&cluster).await;
+    let mut held = HeldLeases::hold(&cluster).await;
     for expected in [3, 5] {
         let new = [cluster.start_new_node(), cluster.start_new_node()];
         let new = new.map(|at| cluster.address(at).to_owned());
-        let members = done(&cluster, &["add", &new[0], &new[1]]).await;
+        let members = run_ok(&cluster, &["add", &new[0], &new[1]]).await;
         assert_eq!(voters(&cluster, 0).await.len(), expected, "{members}");
-        kept.check().await;
+        held.check().await;
     }
     for gone in [1, 2] {
         let name = format!("node-{gone}");
-        done(&cluster, &["remove", &name]).await;
-        kept.check().await;
-        until(&cluster, gone - 1, is_removed).await;
-        kept.check().await;
+        run_ok(&cluster, &["remove", &name]).await;
+        held.check().await;
+        wait_for_status(&cluster, gone - 1, is_removed).await;
+        held.check().await;
     }
     assert_eq!(voters(&cluster, 2).await, ["node-3", "node-4", "node-5"]);
-    done_before(&cluster, &["remove", "node-1"]).await;
+    run_noop(&cluster, &["remove", "node-1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
     let mut cluster = Cluster::start(1).await;
-    let mut kept = Kept::hold(&cluster).await;
+    let mut held = HeldLeases::hold(&cluster).await;
     let at = cluster.start_new_node();
     let [old, new] = [0, at].map(|at| cluster.address(at).to_owned());
     // The operator and the client know only the old address.
     let replace = ["--endpoints", &old, "replace", &old, &new];
-    assert!(done(&cluster, &replace).await.ends_with(": node-2\n"));
+    assert!(run_ok(&cluster, &replace).await.ends_with(": node-2\n"));
     for _start in 0..2 {
-        until(&cluster, 0, is_removed).await;
-        kept.check().await;
+        wait_for_status(&cluster, 0, is_removed).await;
+        held.check().await;
         let refusal = cluster.lease_client(0).acquire(acquire("r", "ann", TTL)).await.unwrap_err();
         assert_eq!(wire::reason(&refusal), "NODE_REMOVED");
         assert!(refusal.message().contains(&new), "{refusal:?}");
@@ -150,11 +153,11 @@ async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
             health.status.code() == Some(69) && text(&health).contains("removed"),
             "{health:?}"
         );
-        done_before(&cluster, &replace).await;
-        let complaint = refused(&cluster, &["readdress", &old, &new]).await;
-        assert!(complaint.contains("node-1 was removed"), "{complaint}");
-        let complaint = refused(&cluster, &["add", &old]).await;
-        assert!(complaint.contains("empty its data directory"), "{complaint}");
+        run_noop(&cluster, &replace).await;
+        let error = run_failing(&cluster, &["readdress", &old, &new]).await;
+        assert!(error.contains("node-1 was removed"), "{error}");
+        let error = run_failing(&cluster, &["add", &old]).await;
+        assert!(error.contains("empty its data directory"), "{error}");
         assert!(cluster.terminate(0).success());
         cluster.start_node(0);
     }
@@ -174,7 +177,8 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
     }
     for at in 0..2 {
         cluster.start_node(at);
-        until(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0).await;
+        wait_for_status(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0)
+            .await;
     }
     for subcommand in [&["status"][..], &["cluster", "init", &one, &two, &three, "--timeout=5s"]] {
         let output = cluster.cli(subcommand).await;
@@ -186,11 +190,11 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
     let minority = cluster.cli(&["cluster", "readdress", &one, "--timeout=1s"]).await;
     assert_eq!(minority.status.code(), Some(69), "{minority:?}");
 
-    done(&cluster, &["readdress", &one, &two]).await;
+    run_ok(&cluster, &["readdress", &one, &two]).await;
     assert!(cluster.cli(&["renew", "kept", "--token", &token]).await.status.success());
     cluster.start_node(2);
-    done(&cluster, &["readdress", &one, &two, &three]).await;
-    done_before(&cluster, &["readdress", &one, &two, &three]).await;
+    run_ok(&cluster, &["readdress", &one, &two, &three]).await;
+    run_noop(&cluster, &["readdress", &one, &two, &three]).await;
 
     // The log has the addresses, so a restart needs no command.
     (0..3).for_each(|at| cluster.kill(at));
@@ -202,7 +206,7 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
 }
 
 #[tokio::test]
-async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
+async fn operator_mistakes_are_refused_and_change_nothing() {
     let mut cluster = Cluster::start(3).await;
     let others = [0; 3].map(|_| cluster.start_new_node());
     let [one, two, three] = [0, 1, 2].map(|at| cluster.address(at).to_owned());
@@ -212,14 +216,14 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     cluster.start_node(others[2]);
     cluster.start_wiped(2);
     for at in [2, others[0], others[2]] {
-        until(&cluster, at, |status| status.members.is_empty()).await;
+        wait_for_status(&cluster, at, |status| status.members.is_empty()).await;
     }
     let ours = format!("--endpoints={one},{two}");
-    done(&cluster, &[&ours, "init", "--single", &foreign]).await;
+    run_ok(&cluster, &[&ours, "init", "--single", &foreign]).await;
     let backup = cluster.directory().join("backup").display().to_string();
-    done(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
+    run_ok(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--grace-period=0s"];
-    let slips: [(&[&str], &str); 18] = [
+    let mistakes: [(&[&str], &str); 18] = [
         (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
         (&["init", "--single", &new, &three], "--single is for one node"),
@@ -239,12 +243,12 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
         (&["replace", "node-3", &two], "is another member"),
         (&["replace", "node-2"], "on its old disk"),
     ];
-    for (slip, reason) in slips {
-        mistaken(&cluster, &[&[ours.as_str()], slip].concat(), reason).await;
+    for (mistake, reason) in mistakes {
+        assert_usage_error(&cluster, &[&[ours.as_str()], mistake].concat(), reason).await;
     }
-    assert!(refused(&cluster, &["readdress", &one, &foreign]).await.contains(&foreign));
+    assert!(run_failing(&cluster, &["readdress", &one, &foreign]).await.contains(&foreign));
     assert!(
-        done_before(&cluster, &[&ours, "add", &one]).await.ends_with(": node-1, node-2, node-3\n")
+        run_noop(&cluster, &[&ours, "add", &one]).await.ends_with(": node-1, node-2, node-3\n")
     );
 
     // `status` has the name and the id of a dead member.
@@ -254,30 +258,30 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     let rows = text(&cluster.cli(&["status", &ours, "--output", "json"]).await);
     let rows = rows.lines().map(|row| serde_json::from_str::<serde_json::Value>(row).unwrap());
     let dead = rows.into_iter().find(|row| row["name"] == "node-3").unwrap();
-    done(&cluster, &[&ours, "remove", &dead["node_id"].to_string()]).await;
-    done_before(&cluster, &[&ours, "remove", &three]).await;
-    mistaken(&cluster, &[&ours, "replace", "node-3", &new], "nothing to replace").await;
+    run_ok(&cluster, &[&ours, "remove", &dead["node_id"].to_string()]).await;
+    run_noop(&cluster, &[&ours, "remove", &three]).await;
+    assert_usage_error(&cluster, &[&ours, "replace", "node-3", &new], "nothing to replace").await;
     for (member, leader) in [(&one, "node-1 leads\n"), (&two, "node-2 leads\n")] {
-        assert_eq!(done(&cluster, &[&ours, "transfer-leader", member]).await, leader);
+        assert_eq!(run_ok(&cluster, &[&ours, "transfer-leader", member]).await, leader);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lost_its_disk_is_replaced_under_its_own_name() {
     let mut cluster = Cluster::start(3).await;
-    let mut kept = Kept::hold(&cluster).await;
+    let mut held = HeldLeases::hold(&cluster).await;
     cluster.start_wiped(1);
-    let members = done(&cluster, &["replace", "node-2"]).await;
+    let members = run_ok(&cluster, &["replace", "node-2"]).await;
     assert_eq!(
-        done_before(&cluster, &["replace", "node-2"]).await,
+        run_noop(&cluster, &["replace", "node-2"]).await,
         members,
         "the second time, nothing is left to do"
     );
-    kept.check().await;
+    held.check().await;
     // The cluster needs the new node for its majority now.
     cluster.kill(0);
     cluster.wait_for_leader().await;
-    kept.check().await;
+    held.check().await;
     assert_eq!(voters(&cluster, 1).await, ["node-1", "node-2", "node-3"]);
 }
 
@@ -286,16 +290,16 @@ async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);
     cluster.wait_for_leader().await;
-    let complaint = refused(&cluster, &["remove", "node-2"]).await;
-    assert!(complaint.contains("2 of its 2 members must answer, but only 1 do"), "{complaint}");
-    done(&cluster, &["remove", "node-3"]).await;
+    let error = run_failing(&cluster, &["remove", "node-2"]).await;
+    assert!(error.contains("2 of its 2 members must answer, but only 1 do"), "{error}");
+    run_ok(&cluster, &["remove", "node-3"]).await;
     assert_eq!(voters(&cluster, 0).await, ["node-1", "node-2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_change_is_completed_by_the_same_command() {
     let mut cluster = Cluster::start(3).await;
-    let mut kept = Kept::hold(&cluster).await;
+    let mut held = HeldLeases::hold(&cluster).await;
     for round in 0..6 {
         let new = cluster.start_new_node();
         let address = cluster.address(new).to_owned();
@@ -313,21 +317,21 @@ async fn an_interrupted_change_is_completed_by_the_same_command() {
                 cluster.start_node(new);
             }
         }
-        done(&cluster, &["add", &address]).await;
+        run_ok(&cluster, &["add", &address]).await;
         let _ = interrupted.kill();
         interrupted.wait().unwrap();
         let name = format!("node-{}", new + 1);
         // The new node may have started again just now, and learns of the change a little later.
         let votes = |member: &Member| member.name == name && member.is_voter;
-        until(&cluster, new, |status| status.members.iter().any(votes)).await;
-        kept.check().await;
-        done(&cluster, &["remove", &name]).await;
+        wait_for_status(&cluster, new, |status| status.members.iter().any(votes)).await;
+        held.check().await;
+        run_ok(&cluster, &["remove", &name]).await;
         cluster.kill(new);
     }
 }
 
 #[tokio::test]
-async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command() {
+async fn an_interrupted_replace_with_duplicate_member_names_can_be_completed() {
     // The only member of a cluster stays until its successor votes.
     for (size, new_votes) in [(3, false), (1, true)] {
         let mut cluster = Cluster::start(size).await;
@@ -336,7 +340,7 @@ async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command()
         let own_name = format!("name = \"node-{}\"", new + 1);
         cluster.configure(new, |config| config.replace(&own_name, "name = \"node-1\""));
         cluster.start_node(new);
-        until(&cluster, new, |status| status.members.is_empty()).await;
+        wait_for_status(&cluster, new, |status| status.members.is_empty()).await;
         let admin = |at| AdminServiceClient::new(wire::channel(cluster.address(at)));
         let node_info =
             async |at| admin(at).node_info(NodeInfoRequest {}).await.unwrap().into_inner();
@@ -361,14 +365,14 @@ async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command()
         let members = tokio::time::timeout(TIMEOUT, steps).await.unwrap();
         assert_eq!(members.iter().filter(|member| member.name == "node-1").count(), 2);
 
-        done(&cluster, &["transfer-leader"]).await;
+        run_ok(&cluster, &["transfer-leader"]).await;
         if !new_votes {
-            let complaint = refused(&cluster, &["add", cluster.address(new)]).await;
-            assert!(complaint.contains("two members would be called"), "{complaint}");
+            let error = run_failing(&cluster, &["add", cluster.address(new)]).await;
+            assert!(error.contains("two members would be called"), "{error}");
         }
-        done(&cluster, &["replace", "node-1", cluster.address(new)]).await;
-        until(&cluster, new, |status| status.members.len() == size).await;
-        until(&cluster, 0, is_removed).await;
+        run_ok(&cluster, &["replace", "node-1", cluster.address(new)]).await;
+        wait_for_status(&cluster, new, |status| status.members.len() == size).await;
+        wait_for_status(&cluster, 0, is_removed).await;
     }
 }
 
@@ -396,24 +400,24 @@ async fn a_node_without_a_cluster_says_what_it_waits_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_changes_the_settings_of_a_running_cluster() {
     let mut cluster = Cluster::start(3).await;
-    let mut kept = Kept::hold(&cluster).await;
-    let before = done(&cluster, &["set"]).await;
+    let mut held = HeldLeases::hold(&cluster).await;
+    let before = run_ok(&cluster, &["set"]).await;
     assert!(before.contains("ttl_max = 1day\n"), "{before}");
-    let after = done(&cluster, &["set", "ttl_max", "47s"]).await;
+    let after = run_ok(&cluster, &["set", "ttl_max", "47s"]).await;
     assert_eq!(after, before.replace("ttl_max = 1day", "ttl_max = 47s"));
-    assert_eq!(done_before(&cluster, &["set", "ttl_max", "47s"]).await, after);
+    assert_eq!(run_noop(&cluster, &["set", "ttl_max", "47s"]).await, after);
     // The new ttl_max limits ttl_min.
-    let complaint = refused(&cluster, &["set", "ttl_min", "48s"]).await;
-    assert!(complaint.contains("at most ttl_max (47000 ms)"), "{complaint}");
-    let complaint = refused(&cluster, &["set", "ttl", "8s"]).await;
-    assert!(complaint.contains("one of claim_bytes_max, claims_max, "), "{complaint}");
+    let error = run_failing(&cluster, &["set", "ttl_min", "48s"]).await;
+    assert!(error.contains("at most ttl_max (47000 ms)"), "{error}");
+    let error = run_failing(&cluster, &["set", "ttl", "8s"]).await;
+    assert!(error.contains("one of claim_bytes_max, claims_max, "), "{error}");
     // All nodes know it, also after a restart.
     cluster.kill(0);
     cluster.start_node(0);
-    assert_eq!(done(&cluster, &["set"]).await, after);
+    assert_eq!(run_ok(&cluster, &["set"]).await, after);
     let long = cluster.acquire(acquire("long", "ann", Duration::from_secs(60))).await.unwrap_err();
     assert!(long.message().contains("at most 47s"), "{long:?}");
-    kept.check().await;
+    held.check().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -434,7 +438,7 @@ async fn a_member_logs_the_commands_that_apply_its_changed_cluster_section() {
         let commands = warning.split('`').filter_map(|it| it.strip_prefix("leasehold cluster "));
         assert_eq!(commands.clone().count(), count, "{warning}");
         for command in commands {
-            done(&cluster, &Vec::from_iter(command.split(' '))).await;
+            run_ok(&cluster, &Vec::from_iter(command.split(' '))).await;
         }
     }
 }
@@ -446,49 +450,49 @@ async fn a_member_is_not_replaced_twice_nor_joined_by_a_node_at_its_address() {
     cluster.kill(late);
     cluster.configure(2, |config| config.replace("name = \"node-3\"", "name = \"other\""));
     cluster.start_wiped(2);
-    until(&cluster, 2, |status| status.members.is_empty()).await;
-    mistaken(&cluster, &["add", cluster.address(2)], "cluster replace node-3").await;
+    wait_for_status(&cluster, 2, |status| status.members.is_empty()).await;
+    assert_usage_error(&cluster, &["add", cluster.address(2)], "cluster replace node-3").await;
 
     let replace = ["cluster", "replace", "node-3", cluster.address(late), "--timeout", "60s"];
     let mut waiting = cluster.command(&replace).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(said.any(|line| line.contains(cluster.address(late))), "it waits for the new node");
-    done(&cluster, &["replace", "node-3", cluster.address(quick)]).await;
+    let mut printed = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(printed.any(|line| line.contains(cluster.address(late))), "it waits for the new node");
+    run_ok(&cluster, &["replace", "node-3", cluster.address(quick)]).await;
     cluster.start_node(late);
-    assert!(said.any(|line| line.contains("nothing to replace")));
+    assert!(printed.any(|line| line.contains("nothing to replace")));
     assert_eq!(waiting.wait().unwrap().code(), Some(2));
 }
 
 #[tokio::test]
-async fn an_init_that_waits_makes_no_second_cluster_when_all_disks_are_lost() {
+async fn a_waiting_init_creates_no_second_cluster_when_all_disks_are_lost() {
     let mut cluster = Cluster::start(1).await;
     let late = cluster.start_new_node();
     cluster.kill(late);
     let arguments = ["cluster", "--timeout=5m", "init", cluster.address(0), cluster.address(late)];
     let mut init = cluster.command(&arguments).stderr(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(init.stderr.take().unwrap()).lines().map_while(Result::ok);
-    assert!(said.any(|line| line.contains("waiting for")));
+    let mut printed = BufReader::new(init.stderr.take().unwrap()).lines().map_while(Result::ok);
+    assert!(printed.any(|line| line.contains("waiting for")));
     cluster.start_wiped(0);
     cluster.start_node(late);
-    let said: String = said.collect();
-    assert!(!init.wait().unwrap().success() && said.contains("--grace-period"), "{said}");
+    let printed: String = printed.collect();
+    assert!(!init.wait().unwrap().success() && printed.contains("--grace-period"), "{printed}");
     assert_eq!(status(&cluster, 0).await.cluster_id, "");
 }
 
 #[tokio::test]
-async fn two_emptied_members_of_three_make_a_new_cluster_only_with_a_grace_period() {
+async fn two_wiped_members_of_three_form_a_new_cluster_only_with_a_grace_period() {
     let mut cluster = Cluster::start(3).await;
     for emptied in [1, 2] {
         cluster.start_wiped(emptied);
-        until(&cluster, emptied, |status| status.members.is_empty()).await;
+        wait_for_status(&cluster, emptied, |status| status.members.is_empty()).await;
     }
-    until(&cluster, 0, |status| status.leader_id == 0).await;
+    wait_for_status(&cluster, 0, |status| status.leader_id == 0).await;
     let advice = text(&cluster.cli(&["status", "--timeout=3s"]).await);
     assert!(advice.contains("node-2, node-3 have empty disks"), "{advice}");
     assert!(!advice.contains("cluster replace") && !advice.contains("another node"), "{advice}");
     let init = ["init", cluster.address(1), cluster.address(2)];
-    assert!(refused(&cluster, &init).await.contains("--grace-period"));
-    done(&cluster, &[&init[..], &["--grace-period=1m"]].concat()).await;
+    assert!(run_failing(&cluster, &init).await.contains("--grace-period"));
+    run_ok(&cluster, &[&init[..], &["--grace-period=1m"]].concat()).await;
 }
 
 #[tokio::test]
@@ -498,11 +502,11 @@ async fn a_store_that_has_seen_a_token_makes_init_ask_for_a_grace_period() {
     let put = cluster.cli(&["data", "put", "job", "key", "value", "--token", token.trim()]).await;
     assert!(put.status.success(), "{put:?}");
     let node = cluster.address(0).to_owned();
-    done_before(&cluster, &["init", "--single", &node]).await;
+    run_noop(&cluster, &["init", "--single", &node]).await;
 
     cluster.start_wiped(0);
-    until(&cluster, 0, |status| status.members.is_empty()).await;
+    wait_for_status(&cluster, 0, |status| status.members.is_empty()).await;
     assert!(text(&cluster.cli(&["status"]).await).contains("--grace-period"));
-    assert!(refused(&cluster, &["init", "--single", &node]).await.contains(token.trim()));
-    done(&cluster, &["init", "--single", &node, "--grace-period=0s"]).await;
+    assert!(run_failing(&cluster, &["init", "--single", &node]).await.contains(token.trim()));
+    run_ok(&cluster, &["init", "--single", &node, "--grace-period=0s"]).await;
 }

@@ -8,7 +8,7 @@ mod remedies;
 use leasehold_testkit::SmallDisk;
 use serde_json::Value;
 
-use crate::harness::patient::eventually;
+use crate::harness::timing::eventually;
 use crate::harness::{Cluster, text};
 
 /// Runs a command whose words have no spaces. Returns its exit code and its output.
@@ -18,7 +18,7 @@ async fn run(cluster: &Cluster, line: &str) -> (i32, String) {
 }
 
 /// The output of a command that must succeed.
-async fn done(cluster: &Cluster, line: &str) -> String {
+async fn run_ok(cluster: &Cluster, line: &str) -> String {
     let (code, output) = run(cluster, &format!("--timeout=1m {line}")).await;
     assert_eq!(code, 0, "{line}: {output}");
     output
@@ -39,7 +39,7 @@ async fn move_store_to_small_disk(cluster: &mut Cluster) -> SmallDisk {
 }
 
 /// Waits until each running node has noticed that this node does not answer.
-async fn until_missed(cluster: &Cluster, missing: usize) {
+async fn wait_until_unreachable(cluster: &Cluster, missing: usize) {
     for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != missing) {
         let misses = async || node.status().await.filter(|it| it.round_trips_us.len() == 1);
         eventually(&format!("node {at} to miss node {missing}"), misses).await;

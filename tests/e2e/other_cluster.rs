@@ -8,7 +8,7 @@ use leasehold_api::pb::lease::v1::NodeRole;
 use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, Error};
 
-use crate::harness::patient::{status, until};
+use crate::harness::timing::{status, wait_for_status};
 use crate::harness::{Cluster, Options, TIMEOUT, text, wire};
 
 async fn id_of(cluster: &Cluster, node: usize) -> String {
@@ -16,7 +16,7 @@ async fn id_of(cluster: &Cluster, node: usize) -> String {
 }
 
 /// Makes a cluster of one node, which belongs to none yet. Returns its id.
-async fn init_alone(cluster: &Cluster, node: usize, more: &[&str]) -> String {
+async fn init_single_node(cluster: &Cluster, node: usize, more: &[&str]) -> String {
     let init = ["cluster", "init", "--single", "--timeout", "30s", cluster.address(node)];
     let output = cluster.cli(&[&init, more].concat()).await;
     assert!(output.status.success(), "{output:?}");
@@ -36,9 +36,9 @@ async fn run(cluster: &Cluster, line: &str) -> Output {
 
 #[track_caller]
 fn assert_fails(output: &Output, code: i32, names: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{output:?}");
-    assert!(names.iter().all(|name| said.contains(name)), "{names:?}: {said}");
+    assert!(names.iter().all(|name| stderr.contains(name)), "{names:?}: {stderr}");
 }
 
 /// Each subcommand that asks the lease cluster, without those that make or adopt one.
@@ -65,10 +65,10 @@ const SUBCOMMANDS: [&str; 19] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_command_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one() {
+async fn every_subcommand_refuses_mixed_endpoints_and_a_cluster_id_mismatch() {
     let mut cluster = Cluster::start(1).await;
     let stray = cluster.start_new_node();
-    let (own, other) = (id_of(&cluster, 0).await, init_alone(&cluster, stray, &[]).await);
+    let (own, other) = (id_of(&cluster, 0).await, init_single_node(&cluster, stray, &[]).await);
     let (own_node, other_node) = (cluster.address(0), cluster.address(stray));
     for subcommand in SUBCOMMANDS {
         let code = if subcommand == "status" { 69 } else { 1 };
@@ -113,7 +113,7 @@ async fn no_command_uses_endpoints_of_two_clusters_or_of_another_than_the_named_
 async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_of_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
-    let other = init_alone(&cluster, stray, &[]).await;
+    let other = init_single_node(&cluster, stray, &[]).await;
     for node in 0..3 {
         cluster.configure(node, |text| {
             format!("client_address = \"{}\"\n{text}", cluster.address(stray))
@@ -150,10 +150,11 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows() {
+async fn only_an_unpinned_client_without_leases_switches_to_a_restored_cluster() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    let (lost, address) = (init_alone(&cluster, node, &[]).await, cluster.address(node).to_owned());
+    let (lost, address) =
+        (init_single_node(&cluster, node, &[]).await, cluster.address(node).to_owned());
     let (holder, pinned, free) =
         (client(&address, ""), client(&address, &lost), client(&address, ""));
     let leader = holder.campaign("api").ttl(TIMEOUT * 10).await.unwrap();
@@ -165,7 +166,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
     watch.next().await.expect("the standby joins the queue").unwrap();
 
     cluster.start_wiped(node);
-    let new = init_alone(&cluster, node, &[]).await;
+    let new = init_single_node(&cluster, node, &[]).await;
     let observed = observer.next().await.unwrap();
     assert!(observed.is_none_or(|next| next.token > leader.token()));
     let ended = watch.next().await.unwrap();
@@ -179,10 +180,10 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_held() {
+async fn a_cluster_in_its_grace_period_is_reported_as_unavailable() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    let id = init_alone(&cluster, node, &["--grace-period", "1h"]).await;
+    let id = init_single_node(&cluster, node, &["--grace-period", "1h"]).await;
     run(&cluster, &format!("--endpoints {} data adopt {id}", cluster.address(node))).await;
     for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output =
@@ -220,7 +221,7 @@ async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit()
 async fn a_stray_cluster_of_one_gets_no_claim_while_most_endpoints_hang() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
-    let other = init_alone(&cluster, stray, &[]).await;
+    let other = init_single_node(&cluster, stray, &[]).await;
     (0..3).for_each(|node| cluster.pause(node));
     let refused = run(&cluster, "--timeout 4s acquire r").await;
     let pinned = run(&cluster, &format!("--timeout 30s --cluster-id {other} acquire r")).await;
@@ -234,7 +235,7 @@ async fn a_client_whose_only_endpoint_was_removed_finds_the_other_members() {
     let cluster = Cluster::start(3).await;
     let removed = run(&cluster, "--timeout 30s cluster remove node-1").await;
     assert!(removed.status.success(), "{removed:?}");
-    until(&cluster, 0, |it| it.role() == NodeRole::Removed).await;
+    wait_for_status(&cluster, 0, |it| it.role() == NodeRole::Removed).await;
     let lease = client(cluster.address(0), "").acquire("r").await.unwrap();
     let leader = client(cluster.address(0), "").observe("r").next().await.unwrap();
     assert_eq!(leader.map(|leader| leader.token), Some(lease.token()));

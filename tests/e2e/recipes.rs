@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::patient::{steady_cluster, write_script};
+use crate::harness::timing::{stable_cluster, write_script};
 use crate::harness::{Cluster, text, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -36,25 +36,25 @@ fn recipe(file: &str) -> String {
 /// recipe starts.
 struct Hosts<'a> {
     cluster: &'a Cluster,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl<'a> Hosts<'a> {
     fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, folder: cluster.directory().join("hosts") }
+        Self { cluster, directory: cluster.directory().join("hosts") }
     }
 
     /// Gives a host a recipe and the script that the recipe starts.
     fn set_up(&self, host: &str, file: &str, started: (&str, &str)) {
-        let folder = self.folder.join(host);
-        fs::create_dir_all(&folder).unwrap();
+        let directory = self.directory.join(host);
+        fs::create_dir_all(&directory).unwrap();
         let ttl = if host == VICTIM { "--ttl 10s" } else { "--ttl 1h" };
-        write_script(&folder.join(file), &recipe(file).replace("--ttl 10s", ttl));
-        write_script(&folder.join(started.0), started.1);
+        write_script(&directory.join(file), &recipe(file).replace("--ttl 10s", ttl));
+        write_script(&directory.join(started.0), started.1);
     }
 
     fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.directory.join("log")
     }
 
     fn lines(&self) -> Vec<String> {
@@ -63,21 +63,21 @@ impl<'a> Hosts<'a> {
 
     fn command(&self, host: &str, program: &str) -> Command {
         let mut command = self.cluster.program(program);
-        command.current_dir(self.folder.join(host));
+        command.current_dir(self.directory.join(host));
         command
     }
 }
 
 /// A running recipe. Dropping it kills the recipe and everything that the recipe has started.
-struct Running(Child);
+struct RecipeProcess(Child);
 
-impl Running {
+impl RecipeProcess {
     fn start(mut command: Command) -> Self {
         Self(command.process_group(0).stderr(Stdio::null()).spawn().unwrap())
     }
 }
 
-impl Drop for Running {
+impl Drop for RecipeProcess {
     /// `leasehold lock` starts its command in another process group. Its watchdog kills that group.
     fn drop(&mut self) {
         let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
@@ -86,14 +86,14 @@ impl Drop for Running {
 }
 
 #[tokio::test]
-async fn the_nightly_job_is_done_once_a_night_though_a_host_dies_in_the_middle() {
-    let cluster = steady_cluster(3).await;
+async fn the_nightly_job_completes_once_a_night_even_if_its_host_crashes() {
+    let cluster = stable_cluster(3).await;
     let hosts = Hosts::new(&cluster);
-    let tonight = hosts.folder.join("tonight");
+    let tonight = hosts.directory.join("tonight");
     for host in [VICTIM, "a", "b"] {
         // The backup writes a line when it starts. When the file `go` exists, it writes another
         // line and ends.
-        let (log, go) = (hosts.log(), hosts.folder.join("go"));
+        let (log, go) = (hosts.log(), hosts.directory.join("go"));
         let backup = format!(
             "#!/bin/sh\necho {host} starts >> {log}\nuntil [ -e {go} ]; do sleep 0.05; done\n\
              echo {host} ends >> {log}\n",
@@ -114,7 +114,7 @@ async fn the_nightly_job_is_done_once_a_night_though_a_host_dies_in_the_middle()
     victim.kill().unwrap();
     victim.wait().unwrap();
     wait_for("the other host to take over", || (hosts.lines().len() == 2).then_some(()));
-    fs::write(hosts.folder.join("go"), "").unwrap();
+    fs::write(hosts.directory.join("go"), "").unwrap();
     let status = wait_for("it to end", || standby.try_wait().unwrap());
     assert!(status.success(), "{status:?}");
     let done = ["victim starts", "a starts", "a ends"];
@@ -131,15 +131,15 @@ async fn the_nightly_job_is_done_once_a_night_though_a_host_dies_in_the_middle()
 
 #[tokio::test]
 async fn a_short_cron_job_runs_on_one_of_five_hosts_that_start_together_or_in_turn() {
-    let cluster = steady_cluster(3).await;
+    let cluster = stable_cluster(3).await;
     let hosts = Hosts::new(&cluster);
     let names = ["a", "b", "c", "d", "e"];
     for host in names {
         let report = format!("#!/bin/sh\necho {host} >> {}\n", hosts.log().display());
         hosts.set_up(host, "hourly.sh", ("report.sh", &report));
     }
-    let start = |host| Running::start(hosts.command(host, "./hourly.sh"));
-    let status = |mut running: Running| running.0.wait().unwrap().code().unwrap();
+    let start = |host| RecipeProcess::start(hosts.command(host, "./hourly.sh"));
+    let status = |mut running: RecipeProcess| running.0.wait().unwrap().code().unwrap();
     let mut together = names.map(start).map(status);
     together.sort_unstable();
     assert_eq!(together, [0, 75, 75, 75, 75]);
@@ -149,29 +149,29 @@ async fn a_short_cron_job_runs_on_one_of_five_hosts_that_start_together_or_in_tu
 
 #[tokio::test]
 async fn each_shard_has_one_worker_and_a_spare_worker_replaces_one_that_dies() {
-    let cluster = steady_cluster(3).await;
+    let cluster = stable_cluster(3).await;
     let hosts = Hosts::new(&cluster);
     let log = hosts.log();
     let start = |host| {
         let work = format!("#!/bin/sh\necho $1 >> {}\nexec sleep 600\n", log.display());
         hosts.set_up(host, "worker.sh", ("work.sh", &work));
-        Running::start(hosts.command(host, "./worker.sh"))
+        RecipeProcess::start(hosts.command(host, "./worker.sh"))
     };
     let _workers = ["a", "b", "c"].map(start);
-    hosts.until("shards", 3, 0);
+    hosts.wait_for_counts("shards", 3, 0);
     let victim = start(VICTIM);
-    hosts.until("shards", 4, 0);
+    hosts.wait_for_counts("shards", 4, 0);
     assert_eq!(BTreeSet::from_iter(hosts.lines()).len(), 4, "{:?}", hosts.lines());
 
     let _spare = start("spare");
     drop(victim);
-    hosts.until("shards", 5, 0);
+    hosts.wait_for_counts("shards", 5, 0);
     assert_eq!(hosts.lines()[4], hosts.lines()[3], "the spare worker has the victim's shard");
 }
 
 impl Hosts<'_> {
     /// Starts a recipe whose script logs the name of its host, and runs until [`Self::finish`].
-    fn start(&self, host: &str, file: &str, script: &str) -> Running {
+    fn start(&self, host: &str, file: &str, script: &str) -> RecipeProcess {
         let log = self.log();
         let body = format!(
             "#!/bin/sh\necho {host} >> {}\nuntil [ -e end ]; do sleep 0.05; done\n",
@@ -180,14 +180,14 @@ impl Hosts<'_> {
         self.set_up(host, file, (script, &body));
         let mut command = self.command(host, "sh");
         command.arg(file);
-        Running::start(command)
+        RecipeProcess::start(command)
     }
 
     fn finish(&self, host: &str) {
-        fs::write(self.folder.join(host).join("end"), "").unwrap();
+        fs::write(self.directory.join(host).join("end"), "").unwrap();
     }
 
-    fn until(&self, resource: &str, started: usize, waiting: usize) {
+    fn wait_for_counts(&self, resource: &str, started: usize, waiting: usize) {
         wait_for(&format!("{started} started scripts and {waiting} waiting ones"), || {
             let state = text(&self.cluster.command(&["get", resource]).output().unwrap());
             (state.matches("waits:").count() == waiting && self.lines().len() == started)
@@ -202,9 +202,9 @@ async fn the_sixth_caller_of_an_api_waits_until_one_of_five_is_done() {
     let hosts = Hosts::new(&cluster);
     let _callers =
         ["a", "b", "c", "d", "e", "f", "g"].map(|host| hosts.start(host, "limited.sh", "call.sh"));
-    hosts.until("api/calls", 5, 2);
+    hosts.wait_for_counts("api/calls", 5, 2);
     hosts.finish(&hosts.lines()[0]);
-    hosts.until("api/calls", 6, 1);
+    hosts.wait_for_counts("api/calls", 6, 1);
 }
 
 #[tokio::test]
@@ -212,22 +212,22 @@ async fn a_writer_runs_after_the_readers_before_it_and_before_those_after_it() {
     let cluster = Cluster::start(1).await;
     let hosts = Hosts::new(&cluster);
     let _readers = ["a", "b"].map(|host| hosts.start(host, "reader.sh", "search.sh"));
-    hosts.until("data/index", 2, 0);
+    hosts.wait_for_counts("data/index", 2, 0);
     let _writer = hosts.start("writer", "writer.sh", "rebuild.sh");
-    hosts.until("data/index", 2, 1);
+    hosts.wait_for_counts("data/index", 2, 1);
     let _late = hosts.start("late", "reader.sh", "search.sh");
-    hosts.until("data/index", 2, 2);
+    hosts.wait_for_counts("data/index", 2, 2);
     hosts.finish("a");
     hosts.finish("b");
-    hosts.until("data/index", 3, 1);
+    hosts.wait_for_counts("data/index", 3, 1);
     hosts.finish("writer");
-    hosts.until("data/index", 4, 0);
+    hosts.wait_for_counts("data/index", 4, 0);
     assert_eq!(hosts.lines()[2..], ["writer", "late"]);
 }
 
 #[tokio::test]
-async fn the_address_of_the_leader_is_that_of_the_host_that_leads() {
-    let cluster = steady_cluster(3).await;
+async fn observe_prints_the_address_of_the_current_leader() {
+    let cluster = stable_cluster(3).await;
     let hosts = Hosts::new(&cluster);
     let recipes = document("docs/recipes.md");
     let ask = shell_blocks(&recipes).find(|block| block.starts_with("leasehold observe"));
@@ -241,7 +241,7 @@ async fn the_address_of_the_leader_is_that_of_the_host_that_leads() {
         hosts.set_up(host, "leader.sh", ("serve.sh", "#!/bin/sh\nexec sleep 600\n"));
         let mut command = hosts.command(host, "./leader.sh");
         command.arg(format!("{host}:8080"));
-        Running::start(command)
+        RecipeProcess::start(command)
     };
     let victim = start(VICTIM);
     assert_eq!(wait_for("an address", address), "victim:8080");
@@ -252,8 +252,8 @@ async fn the_address_of_the_leader_is_that_of_the_host_that_leads() {
 
 /// If a comment in the README starts with a number, the line must print this number.
 #[tokio::test]
-async fn the_first_five_minutes_answer_as_the_readme_says() {
-    let cluster = steady_cluster(3).await;
+async fn the_quick_start_has_the_output_that_the_readme_shows() {
+    let cluster = stable_cluster(3).await;
     let readme = document("README.md");
     let block =
         shell_blocks(&readme).find(|block| block.starts_with("token=")).expect("it is there");
@@ -282,8 +282,8 @@ async fn the_first_command_of_the_readme_writes_under_a_lease() {
 }
 
 #[tokio::test]
-async fn the_commands_for_those_who_come_from_another_system_work() {
-    let cluster = steady_cluster(3).await;
+async fn the_commands_of_the_migration_guide_work() {
+    let cluster = stable_cluster(3).await;
     let text_of = document("docs/coming-from.md");
     let quoted = text_of.split('`').skip(1).step_by(2);
     let commands: Vec<_> = quoted

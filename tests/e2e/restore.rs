@@ -6,7 +6,7 @@ use std::fs;
 use leasehold_api::pb::store::v1::StatusRequest;
 use serde_json::{Value, json};
 
-use crate::harness::patient::status;
+use crate::harness::timing::status;
 use crate::harness::{Cluster, Options};
 
 /// No setting has its default, and no two are equal.
@@ -47,7 +47,7 @@ async fn assert_store(cluster: &Cluster, floor: u64, cluster_id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_the_clock() {
+async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_the_clock() {
     let options = Options { node_config: SETTINGS.to_owned(), ..Options::default() };
     let mut cluster = Cluster::start_with(1, options).await;
     cluster.start_new_node();

@@ -8,8 +8,8 @@
 
 mod every_message;
 mod handshakes;
+mod permissions;
 mod proofs;
-mod rights;
 mod tenants;
 mod tls;
 
@@ -24,18 +24,18 @@ use tonic::transport::Endpoint;
 use crate::harness::{Cluster, Options, TIMEOUT, binary};
 
 /// A folder with certificates, an access file and keys for proofs.
-pub(crate) struct Files(tempfile::TempDir);
+pub(crate) struct SecurityFiles(tempfile::TempDir);
 
-const EVERYTHING: &str = r#"resources = [""]
+const ALL_PERMISSIONS: &str = r#"resources = [""]
 may = ["hold", "inspect", "read", "write", "force", "admin"]
 "#;
 
-impl Files {
+impl SecurityFiles {
     pub(crate) fn new() -> Self {
         let files = Self(tempfile::tempdir().unwrap());
-        files.make_certificates("certs", &["ann", "bob"]);
+        files.create_certificates("certs", &["ann", "bob"]);
         let rules = format!(
-            "[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{EVERYTHING}
+            "[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}
              [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"jobs/\"]\n\
              may = [\"hold\", \"inspect\"]\n"
         );
@@ -53,9 +53,9 @@ impl Files {
         std::fs::rename(self.path("new"), self.path(name)).unwrap();
     }
 
-    fn make_certificates(&self, folder: &str, clients: &[&str]) {
+    fn create_certificates(&self, directory: &str, clients: &[&str]) {
         let mut command = Command::new(binary());
-        command.arg("certs").arg(self.path(folder));
+        command.arg("certs").arg(self.path(directory));
         clients.iter().for_each(|client| {
             command.args(["--client", client]);
         });
@@ -118,8 +118,8 @@ impl Files {
     }
 }
 
-fn connector(folder: &Path, client: &str) -> TlsConnector {
-    let file = |name: String| Some(folder.join(name));
+fn connector(directory: &Path, client: &str) -> TlsConnector {
+    let file = |name: String| Some(directory.join(name));
     let files = TlsFiles {
         certificate: file(format!("{client}.pem")),
         key: file(format!("{client}.key")),

@@ -25,7 +25,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Cluster, SEES_DAEMONS, TIMEOUT, runs};
+use crate::harness::{Cluster, SEES_DAEMONS, TIMEOUT, is_running};
 
 const SIGNALS: [Signal; 10] =
     [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGCONT, SIGTSTP, SIGSTOP, SIGWINCH, SIGKILL];
@@ -91,7 +91,7 @@ const PHASES: [Phase; 4] = [Phase::Waiting, Phase::Starting, Phase::Running, Pha
 const REACTIONS: [Reaction; 3] = [Reaction::Dies, Reaction::Exits, Reaction::Continues];
 
 #[derive(Clone, Debug)]
-struct Series {
+struct Scenario {
     subcommand: &'static str,
     phase: Phase,
     signals: Vec<(Signal, Target)>,
@@ -109,9 +109,9 @@ struct Series {
 }
 
 /// All ordered pairs of signals, the series of systemd in every situation, and random series.
-fn all_series(seed: u64) -> Vec<Series> {
+fn all_scenarios(seed: u64) -> Vec<Scenario> {
     use Target::{All, Command, Group, Job, Watchdog};
-    let plain = |signals: &[Signal], target| Series {
+    let plain = |signals: &[Signal], target| Scenario {
         subcommand: "once",
         phase: Phase::Running,
         signals: signals.iter().map(|signal| (*signal, target)).collect(),
@@ -128,24 +128,24 @@ fn all_series(seed: u64) -> Vec<Series> {
     }
     for reaction in REACTIONS {
         for (phase, target) in PHASES.into_iter().flat_map(|it| [(it, Command), (it, All)]) {
-            let systemd = Series { phase, reaction, ..plain(&[SIGTERM, SIGCONT], target) };
-            all.push(Series { has_stubborn_child: phase == Phase::Stopping, ..systemd });
+            let systemd = Scenario { phase, reaction, ..plain(&[SIGTERM, SIGCONT], target) };
+            all.push(Scenario { has_stubborn_child: phase == Phase::Stopping, ..systemd });
         }
         for (signal, target) in [(SIGSTOP, Group), (SIGKILL, Group), (SIGKILL, Watchdog)] {
-            let one = Series { reaction, has_stubborn_child: true, ..plain(&[signal], target) };
-            all.push(Series { stays_suspended: signal == SIGSTOP, ..one });
+            let one = Scenario { reaction, has_stubborn_child: true, ..plain(&[signal], target) };
+            all.push(Scenario { stays_suspended: signal == SIGSTOP, ..one });
         }
     }
     let signals = vec![(SIGSTOP, Watchdog), (SIGTERM, Command)];
-    all.push(Series { signals, ..plain(&[], Command) });
-    all.retain(Series::is_valid);
+    all.push(Scenario { signals, ..plain(&[], Command) });
+    all.retain(Scenario::is_valid);
 
     let mut random = Rng::with_seed(seed);
-    let draw = || {
+    let generate = || {
         let length = random.usize(1..=5);
         let targets = [Command, Command, Group, Watchdog, Job, All];
         let signal = |_| (random.choice(SIGNALS).unwrap(), random.choice(targets).unwrap());
-        Series {
+        Scenario {
             signals: (0..length).map(signal).collect(),
             subcommand: random.choice(["lock", "once"]).unwrap(),
             phase: random.choice(PHASES).unwrap(),
@@ -157,7 +157,7 @@ fn all_series(seed: u64) -> Vec<Series> {
             has_stubborn_child: random.bool(),
         }
     };
-    all.extend(std::iter::repeat_with(draw).filter(Series::is_valid).take(60));
+    all.extend(std::iter::repeat_with(generate).filter(Scenario::is_valid).take(60));
     all
 }
 
@@ -171,7 +171,7 @@ impl Target {
     }
 }
 
-impl Series {
+impl Scenario {
     fn has(&self, signals: &[Signal], is_target: impl Fn(Target) -> bool) -> bool {
         self.signals.iter().any(|(signal, target)| signals.contains(signal) && is_target(*target))
     }
@@ -266,7 +266,7 @@ impl Series {
 }
 
 /// What all series share.
-struct Stage {
+struct Fixture {
     seed: u64,
     cluster: Cluster,
     client: Client,
@@ -278,9 +278,9 @@ struct Stage {
 }
 
 /// A command that gets a series. Dropping it kills its processes.
-struct Trial<'a> {
-    stage: &'a Stage,
-    series: &'a Series,
+struct ScenarioRun<'a> {
+    fixture: &'a Fixture,
+    scenario: &'a Scenario,
     resource: String,
     command: Child,
     code: Option<i32>,
@@ -293,36 +293,36 @@ struct Trial<'a> {
     resumes: bool,
 }
 
-impl<'a> Trial<'a> {
-    fn start(stage: &'a Stage, series: &'a Series, resource: String) -> Self {
-        let log_file = stage.cluster.directory().join(format!("{resource}.log"));
+impl<'a> ScenarioRun<'a> {
+    fn start(fixture: &'a Fixture, scenario: &'a Scenario, resource: String) -> Self {
+        let log_file = fixture.cluster.directory().join(format!("{resource}.log"));
         let log = File::options().create(true).append(true).open(&log_file).unwrap();
-        let (trapped, exits_after) = match series.reaction {
+        let (trapped, exits_after) = match scenario.reaction {
             Reaction::Dies => ("CONT", ""),
             Reaction::Exits => ("CONT USR1", "HUP INT QUIT TERM"),
             Reaction::Continues => ("CONT USR1 HUP INT QUIT TERM", ""),
         };
-        let ttl = if series.may_expire() { "--ttl=8s" } else { "--ttl=1h" };
+        let ttl = if scenario.may_expire() { "--ttl=8s" } else { "--ttl=1h" };
         let mut command =
-            stage.cluster.command_with_default_signals(&[series.subcommand, &resource, ttl]);
+            fixture.cluster.command_with_default_signals(&[scenario.subcommand, &resource, ttl]);
         command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
-        command.args(["--", SHELL, "-c", JOB]).current_dir(stage.cluster.directory());
+        command.args(["--", SHELL, "-c", JOB]).current_dir(fixture.cluster.directory());
         command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);
-        command.env("STATUS", series.status.to_string());
-        command.env("DAEMON", series.has_daemon.to_string());
-        command.env("STUBBORN", series.has_stubborn_child.to_string());
+        command.env("STATUS", scenario.status.to_string());
+        command.env("DAEMON", scenario.has_daemon.to_string());
+        command.env("STUBBORN", scenario.has_stubborn_child.to_string());
         command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
         let command = command.process_group(0).spawn().unwrap();
         let (code, log, event) = (None, String::new(), None);
-        Self { stage, series, resource, command, code, log_file, log, event, resumes: false }
+        Self { fixture, scenario, resource, command, code, log_file, log, event, resumes: false }
     }
 
     #[track_caller]
     fn check(&self, holds: bool, property: &str) {
-        let Self { stage: Stage { seed, .. }, series, code, event, log, .. } = self;
+        let Self { fixture: Fixture { seed, .. }, scenario, code, event, log, .. } = self;
         assert!(
             holds,
-            "broken: {property}\nSEED={seed}, {series:?}\nexit code {code:?}, {event:?}\n{log}"
+            "broken: {property}\nSEED={seed}, {scenario:?}\nexit code {code:?}, {event:?}\n{log}"
         );
     }
 
@@ -331,8 +331,8 @@ impl<'a> Trial<'a> {
         self.log.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
-    fn runs(&self, name: &str) -> bool {
-        self.pid(name).is_some_and(runs)
+    fn is_running(&self, name: &str) -> bool {
+        self.pid(name).is_some_and(is_running)
     }
 
     fn count(&self, line: &str) -> usize {
@@ -345,7 +345,7 @@ impl<'a> Trial<'a> {
 
     fn send(&self, signal: Signal, target: Target) {
         let command = self.code.is_none().then(|| self.command.id().cast_signed());
-        let alive = |name| self.pid(name).filter(|pid| runs(*pid)).map(u32::cast_signed);
+        let alive = |name| self.pid(name).filter(|pid| is_running(*pid)).map(u32::cast_signed);
         let pids = match target {
             Target::Command => vec![command],
             Target::Group => vec![command.map(|pid| -pid)],
@@ -359,23 +359,23 @@ impl<'a> Trial<'a> {
         }
     }
 
-    fn tell_job(&mut self, line: &str) {
+    fn write_to_job(&mut self, line: &str) {
         // The job may have ended.
         let _ = self.command.stdin.as_mut().unwrap().write_all(line.as_bytes());
     }
 
     /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next
     /// holder.
-    async fn until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
+    async fn wait_until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.command.try_wait().unwrap();
             self.code = status.map(|it| it.code().unwrap_or_else(|| -it.signal().unwrap()));
-            self.event = self.stage.events.borrow().get(&self.resource).copied();
+            self.event = self.fixture.events.borrow().get(&self.resource).copied();
             self.log = fs::read_to_string(&self.log_file).unwrap();
             if self.claim_has_ended() {
-                let has_daemon = self.runs("daemon") && !self.series.may_exit_undisturbed();
-                let has_work = self.runs("job") || self.runs("stubborn") || has_daemon;
+                let has_daemon = self.is_running("daemon") && !self.scenario.may_exit_undisturbed();
+                let has_work = self.is_running("job") || self.is_running("stubborn") || has_daemon;
                 self.check(!has_work, "no process of the job outlives the lease");
             }
             if is_reached(self) {
@@ -391,36 +391,37 @@ impl<'a> Trial<'a> {
     }
 
     /// Waits until the job has trapped `signal` more than `before` times, or has ended.
-    async fn until_trapped(&mut self, signal: Signal, before: usize) {
-        self.until(&format!("{signal} reaches the job"), |it| {
+    async fn wait_until_trapped(&mut self, signal: Signal, before: usize) {
+        self.wait_until(&format!("{signal} reaches the job"), |it| {
             // A shell runs no trap during a `read` that began just after the signal.
             let _ = it.command.stdin.as_ref().unwrap().write_all(b"\n");
-            it.count(signal.as_str()) > before || !it.runs("job")
+            it.count(signal.as_str()) > before || !it.is_running("job")
         })
         .await;
     }
 
-    async fn until_job_is_ready(&mut self) {
-        let series = self.series;
-        self.until("the job starts", |it| {
-            let has_children = it.pid("daemon").is_some() == series.has_daemon
-                && it.pid("stubborn").is_some() == series.has_stubborn_child;
+    async fn wait_until_job_is_ready(&mut self) {
+        let scenario = self.scenario;
+        self.wait_until("the job starts", |it| {
+            let has_children = it.pid("daemon").is_some() == scenario.has_daemon
+                && it.pid("stubborn").is_some() == scenario.has_stubborn_child;
             // An early signal can end a child before it has logged.
-            it.code.is_some() || it.pid("job").is_some() && (has_children || series.begins_early())
+            it.code.is_some()
+                || it.pid("job").is_some() && (has_children || scenario.begins_early())
         })
         .await;
     }
 
-    async fn send_series(&mut self) {
-        let series = self.series;
-        let mut awaits = series.phase == Phase::Running && !series.is_burst;
+    async fn send_signals(&mut self) {
+        let scenario = self.scenario;
+        let mut awaits = scenario.phase == Phase::Running && !scenario.is_burst;
         let mut watchdog_needs_cont = false;
-        for &(signal, target) in &series.signals {
+        for &(signal, target) in &scenario.signals {
             let before = self.count(signal.as_str());
             self.send(signal, target);
             awaits &= !SUSPENDING.contains(&signal);
             if awaits && FORWARDED.contains(&signal) && target != Target::Watchdog {
-                self.until_trapped(signal, before).await;
+                self.wait_until_trapped(signal, before).await;
             }
             // The command resumes its watchdog when it forwards a signal.
             watchdog_needs_cont |= target == Target::Watchdog && SUSPENDING.contains(&signal);
@@ -429,68 +430,68 @@ impl<'a> Trial<'a> {
         if watchdog_needs_cont {
             self.send(SIGCONT, Target::Watchdog);
         }
-        if series.stays_suspended {
-            self.until("the lease of a suspended command ends", Self::claim_has_ended).await;
+        if scenario.stays_suspended {
+            self.wait_until("the lease of a suspended command ends", Self::claim_has_ended).await;
         }
-        self.resumes = series.has(&SUSPENDING, |_| true);
+        self.resumes = scenario.has(&SUSPENDING, |_| true);
     }
 
     /// Lets the job exit, after all signals have reached it.
     async fn finish_job(&mut self) {
-        self.until_job_is_ready().await;
-        for &(signal, target) in &self.series.signals {
+        self.wait_until_job_is_ready().await;
+        for &(signal, target) in &self.scenario.signals {
             if FORWARDED.contains(&signal) && signal != SIGCONT && target != Target::Watchdog {
-                self.until_trapped(signal, 0).await;
+                self.wait_until_trapped(signal, 0).await;
             }
         }
-        self.tell_job("exit\n");
+        self.write_to_job("exit\n");
     }
 
     async fn check_outcome(&self) {
-        let (series, code) = (self.series, self.code.unwrap());
-        let allowed = series.allowed_codes();
+        let (scenario, code) = (self.scenario, self.code.unwrap());
+        let allowed = scenario.allowed_codes();
         self.check(allowed.contains(&code), &format!("the exit code is one of {allowed:?}"));
 
         let (has_started, has_exited) = (self.pid("job").is_some(), self.count("exit") > 0);
-        let is_cut_off = [KILLED, LEASE_LOST].contains(&code) || series.stays_suspended;
+        let is_cut_off = [KILLED, LEASE_LOST].contains(&code) || scenario.stays_suspended;
         let is_released = matches!(self.event, Some(WatchEventKind::Released { .. }));
         self.check(is_released || is_cut_off || !has_started, "the command releases its lease");
 
-        let exits_normally = has_exited && code <= 128 && !series.has(&[SIGKILL], |_| true);
-        let is_normal = exits_normally && !series.may_expire();
-        if is_normal && series.has_daemon && !series.asks_to_end() {
-            self.check(self.runs("daemon"), "a daemon outlives a normal exit");
+        let exits_normally = has_exited && code <= 128 && !scenario.has(&[SIGKILL], |_| true);
+        let is_normal = exits_normally && !scenario.may_expire();
+        if is_normal && scenario.has_daemon && !scenario.asks_to_end() {
+            self.check(self.is_running("daemon"), "a daemon outlives a normal exit");
         }
         for signal in ENDING.into_iter().filter(|_| is_normal) {
-            let sent = series.signals.iter().filter(|(it, _)| *it == signal);
+            let sent = scenario.signals.iter().filter(|(it, _)| *it == signal);
             let paths = sent.map(|(_, it)| [it.includes_command(), it.includes_job()]);
             let most = paths.flatten().filter(|is_used| *is_used).count();
             self.check(self.count(signal.as_str()) <= most, "the job gets no signal twice");
         }
 
-        let is_closed = self.stage.client.get(&self.resource).await.unwrap().in_lock_delay > 0;
+        let is_closed = self.fixture.client.get(&self.resource).await.unwrap().in_lock_delay > 0;
         if has_started && !has_exited || self.pid("stubborn").is_some() {
             self.check(is_closed, "a killed process leaves a lock-delay");
-        } else if is_normal && !(series.has_daemon && series.asks_to_end()) {
+        } else if is_normal && !(scenario.has_daemon && scenario.asks_to_end()) {
             self.check(!is_closed, "a normal exit leaves no lock-delay");
         }
 
-        if series.subcommand == "once" {
-            let record = self.stage.store.get(&self.resource, "once/", None).await.unwrap().entry;
-            let may_be_done = series.may_exit_undisturbed() && !series.interrupts();
-            let has_succeeded = has_exited && series.status == 0 && may_be_done;
+        if scenario.subcommand == "once" {
+            let record = self.fixture.store.get(&self.resource, "once/", None).await.unwrap().entry;
+            let may_be_done = scenario.may_exit_undisturbed() && !scenario.interrupts();
+            let has_succeeded = has_exited && scenario.status == 0 && may_be_done;
             self.check(record.is_none() || has_succeeded, "once records only a completed job");
             self.check(record.is_some() == (code == 0) || is_cut_off, "0 means recorded");
         }
     }
 }
 
-impl Drop for Trial<'_> {
+impl Drop for ScenarioRun<'_> {
     fn drop(&mut self) {
         self.send(SIGKILL, Target::All);
         let _ = self.command.wait();
         for pid in ["daemon", "stubborn"].into_iter().filter_map(|name| self.pid(name)) {
-            if runs(pid) {
+            if is_running(pid) {
                 let _ = kill(Pid::from_raw(pid.cast_signed()), SIGKILL);
             }
         }
@@ -502,37 +503,39 @@ fn is_suspended(pid: u32) -> bool {
 }
 
 /// Runs a series, and checks its outcome. Returns the exit code and the last event of the claim.
-async fn run(stage: &Stage, number: usize, series: &Series) -> (i32, WatchEventKind) {
-    let (resource, is_forced) = (format!("r{number}"), !series.forced_codes().is_empty());
-    let start = stage.starts.acquire().await.unwrap();
+async fn run(fixture: &Fixture, number: usize, scenario: &Scenario) -> (i32, WatchEventKind) {
+    let (resource, is_forced) = (format!("r{number}"), !scenario.forced_codes().is_empty());
+    let start = fixture.starts.acquire().await.unwrap();
     let mut earlier = None;
-    if series.begins_early() {
-        earlier = Some(stage.client.acquire(&resource).ttl(TIMEOUT * 60).await.unwrap());
+    if scenario.begins_early() {
+        earlier = Some(fixture.client.acquire(&resource).ttl(TIMEOUT * 60).await.unwrap());
     }
-    let mut trial = Trial::start(stage, series, resource);
-    match series.begins_early() {
-        true => trial.until("the command waits", |it| it.event.is_some()).await,
-        false => trial.until_job_is_ready().await,
+    let mut trial = ScenarioRun::start(fixture, scenario, resource);
+    match scenario.begins_early() {
+        true => trial.wait_until("the command waits", |it| it.event.is_some()).await,
+        false => trial.wait_until_job_is_ready().await,
     }
-    if let Some(lease) = earlier.take_if(|_| series.phase == Phase::Starting) {
+    if let Some(lease) = earlier.take_if(|_| scenario.phase == Phase::Starting) {
         lease.release().await.unwrap();
         let command = rustix::process::Pid::from_child(&trial.command);
-        trial.until("the watchdog starts", |_| series.is_burst || !is_childless(command)).await;
+        trial
+            .wait_until("the watchdog starts", |_| scenario.is_burst || !is_childless(command))
+            .await;
     }
-    if series.phase == Phase::Stopping {
-        trial.tell_job("exit\n");
-        trial.until("the job exits", |it| !it.runs("job")).await;
+    if scenario.phase == Phase::Stopping {
+        trial.write_to_job("exit\n");
+        trial.wait_until("the job exits", |it| !it.is_running("job")).await;
     }
     drop(start);
-    trial.send_series().await;
+    trial.send_signals().await;
     if !is_forced {
         if let Some(lease) = earlier.take() {
             lease.release().await.unwrap();
         }
         trial.finish_job().await;
     }
-    trial.until("the command ends", |it| it.code.is_some()).await;
-    trial.until("the claim ends", Trial::claim_has_ended).await;
+    trial.wait_until("the command ends", |it| it.code.is_some()).await;
+    trial.wait_until("the claim ends", ScenarioRun::claim_has_ended).await;
     trial.check_outcome().await;
     (trial.code.unwrap(), trial.event.unwrap())
 }
@@ -547,18 +550,18 @@ async fn lock_and_once_keep_their_promises_under_every_series_of_signals() {
     let store = StoreClient::new(cluster.store_address()).unwrap();
     let mut watch = client.watch("", None).await.unwrap();
     let (events, starts) = (RefCell::default(), Semaphore::new(3));
-    let stage = Stage { seed, cluster, client, store, events, starts };
+    let fixture = Fixture { seed, cluster, client, store, events, starts };
     let record_events = async {
         while let Some(event) = watch.next().await.transpose().unwrap() {
             if event.holder.as_str() == "command" {
-                stage.events.borrow_mut().insert(event.resource.as_str().to_owned(), event.kind);
+                fixture.events.borrow_mut().insert(event.resource.as_str().to_owned(), event.kind);
             }
         }
     };
-    let mut all = all_series(seed);
+    let mut all = all_scenarios(seed);
     // The series that wait for an expiry come first, so that the others run meanwhile.
     all.sort_by_key(|it| !(it.stays_suspended || it.forced_codes().contains(&KILLED)));
-    let trials = stream::iter(all.iter().enumerate()).map(|(number, it)| run(&stage, number, it));
+    let trials = stream::iter(all.iter().enumerate()).map(|(number, it)| run(&fixture, number, it));
     let outcomes: Vec<_> = tokio::select! {
         outcomes = trials.buffered(all.len()).collect() => outcomes,
         () = record_events => panic!("the watch has ended"),

@@ -24,15 +24,16 @@ const WORKERS: u64 = 2;
 const PROBERS: u64 = 8;
 
 /// The running applications. Each has a journal of its own.
-struct Load {
+struct Workload {
     tasks: JoinSet<Outcome<()>>,
     journals: Vec<std::path::PathBuf>,
     ending: Arc<AtomicBool>,
 }
 
-impl Load {
+impl Workload {
     fn start(cluster: &Cluster) -> Self {
-        let mut load = Self { tasks: JoinSet::new(), journals: Vec::new(), ending: Arc::default() };
+        let mut workload =
+            Self { tasks: JoinSet::new(), journals: Vec::new(), ending: Arc::default() };
         let endpoints = Vec::from_iter(cluster.endpoints().split(',').map(str::to_owned));
         let config = || ClientConfig { endpoints: endpoints.clone(), ..ClientConfig::default() };
         let habits = Habits {
@@ -50,27 +51,29 @@ impl Load {
         };
         for number in 0..2 * WORKERS {
             let (name, random) = (format!("worker-{number}"), fastrand::Rng::with_seed(number));
-            let (client, journal) = (Client::new(config()).unwrap(), load.journal(cluster, &name));
+            let (client, journal) =
+                (Client::new(config()).unwrap(), workload.journal(cluster, &name));
             let stores = vec![StoreClient::new(cluster.store_address()).unwrap()];
             let worker = Worker::new(habits.clone(), name, client, stores, journal, random);
             match number < WORKERS {
-                true => load.tasks.spawn(worker.work(load.ending.clone())),
-                false => load.tasks.spawn(worker.mix_kinds(load.ending.clone())),
+                true => workload.tasks.spawn(worker.work(workload.ending.clone())),
+                false => workload.tasks.spawn(worker.mix_kinds(workload.ending.clone())),
             };
         }
         let channel = |address: &String| {
             TcpConnector.connect_lazily(Endpoint::from_shared(format!("http://{address}")).unwrap())
         };
         for number in 0..PROBERS {
-            let journal = load.journal(cluster, &format!("prober-{number}"));
+            let journal = workload.journal(cluster, &format!("prober-{number}"));
             let prober = Prober::new(endpoints.iter().map(channel), journal, number, TTL, PAUSE);
-            let ending = load.ending.clone();
-            load.tasks.spawn(async move { prober.probe(&ending).await });
+            let ending = workload.ending.clone();
+            workload.tasks.spawn(async move { prober.probe(&ending).await });
         }
-        let (client, journal) = (Client::new(config()).unwrap(), load.journal(cluster, "watcher"));
-        let ending = load.ending.clone();
-        load.tasks.spawn(async move { watch(&client, &journal, &ending).await });
-        load
+        let (client, journal) =
+            (Client::new(config()).unwrap(), workload.journal(cluster, "watcher"));
+        let ending = workload.ending.clone();
+        workload.tasks.spawn(async move { watch(&client, &journal, &ending).await });
+        workload
     }
 
     fn journal(&mut self, cluster: &Cluster, name: &str) -> Journal {
@@ -87,12 +90,13 @@ impl Load {
     /// Waits until each kind of lease was granted to a waiting claim once more, over each
     /// transport.
     async fn wait_for_every_case(&mut self) {
-        let (before, deadline) = (cases(&self.records()), Instant::now() + 2 * TIMEOUT);
+        let (before, deadline) =
+            (count_grants_from_queue(&self.records()), Instant::now() + 2 * TIMEOUT);
         loop {
             if let Some(ended) = self.tasks.try_join_next() {
                 panic!("an application has ended: {ended:?}");
             }
-            let now = cases(&self.records());
+            let now = count_grants_from_queue(&self.records());
             if now.as_flattened().iter().zip(before.as_flattened()).all(|(now, then)| now > then) {
                 return;
             }
@@ -104,7 +108,7 @@ impl Load {
 
 /// Counts the grants after a wait: for unary calls and for sessions, those of exclusive leases,
 /// shared ones and slots.
-fn cases(records: &[Record]) -> [[u32; 3]; 2] {
+fn count_grants_from_queue(records: &[Record]) -> [[u32; 3]; 2] {
     let queued = records.iter().filter_map(|record| match record {
         Record::Event(event) if event.event == EventKind::Queued => Some(&event.request_id),
         _ => None,
@@ -128,8 +132,8 @@ async fn sessions_and_unary_calls_of_all_kinds_keep_every_promise_while_nodes_ar
     // Snapshots are frequent, so that new and restarted nodes get their state from one.
     let node_config = "[snapshots]\nentries = 100\nkeep = 10\n".to_owned();
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
-    let mut load = Load::start(&cluster);
-    load.wait_for_every_case().await;
+    let mut workload = Workload::start(&cluster);
+    workload.wait_for_every_case().await;
 
     let leader = cluster.wait_for_leader().await;
     cluster.start_wiped(leader);
@@ -144,14 +148,14 @@ async fn sessions_and_unary_calls_of_all_kinds_keep_every_promise_while_nodes_ar
     cluster.start_node(leader);
     cluster.start_node((leader + 1) % 3);
     cluster.start_store();
-    load.wait_for_every_case().await;
+    workload.wait_for_every_case().await;
 
-    load.ending.store(true, Ordering::Relaxed);
-    while let Some(ended) = load.tasks.join_next().await {
+    workload.ending.store(true, Ordering::Relaxed);
+    while let Some(ended) = workload.tasks.join_next().await {
         ended.unwrap().unwrap();
     }
     let store = StoreClient::new(cluster.store_address()).unwrap();
-    let mut records = load.records();
+    let mut records = workload.records();
     records.push(Record::Total(total(&store, &counter(0)).await.unwrap()));
     let report = check(&History::from_records(records));
     assert!(report.is_clean(), "{report}");

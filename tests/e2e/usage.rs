@@ -21,7 +21,7 @@ fn code(output: &Output) -> Option<i32> {
     output.status.code()
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -31,7 +31,7 @@ fn each_way_to_ask_for_help_shows_the_groups_of_commands() {
         [(&["--help"][..], 0), (&["-h"], 0), (&["help"], 0), (&[], 2), (&["--store=a:1"], 2)]
     {
         let output = leasehold(arguments);
-        let help = text(&output) + &said(&output);
+        let help = text(&output) + &stderr(&output);
         assert_eq!(code(&output), Some(status), "{arguments:?}");
         assert!(help.contains("\nFor operators:\n  status "), "{arguments:?}: {help}");
     }
@@ -76,12 +76,12 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
     for (arguments, named) in table {
         let output = leasehold(arguments);
         assert_eq!(code(&output), Some(2), "{arguments:?}: {output:?}");
-        assert!(said(&output).contains(named), "{arguments:?} does not name {named}: {output:?}");
+        assert!(stderr(&output).contains(named), "{arguments:?} does not name {named}: {output:?}");
     }
 }
 
 #[test]
-fn a_value_that_its_field_does_not_allow_exits_2_and_names_the_field() {
+fn an_invalid_value_exits_2_and_names_the_field() {
     let long = "n".repeat(257);
     let table: [(&[&str], &str); 6] = [
         (&["--endpoints", "127.0.0.1:9", "acquire", ""], "resource"),
@@ -94,7 +94,7 @@ fn a_value_that_its_field_does_not_allow_exits_2_and_names_the_field() {
     for (arguments, field) in table {
         let output = leasehold(arguments);
         assert_eq!(code(&output), Some(2), "{arguments:?}: {output:?}");
-        assert!(said(&output).contains(field), "{arguments:?} does not name {field}: {output:?}");
+        assert!(stderr(&output).contains(field), "{arguments:?} does not name {field}: {output:?}");
     }
 }
 
@@ -111,13 +111,14 @@ fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
         data append r k v --token 1, data delete r k --token 1, data fence r --token 1, \
         cluster backup --local -, data backup file, data adopt c, data reset-mark r, \
         bench pair floor";
-    let (folder, hung) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (directory, hung) =
+        (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {
         let start = |subcommand: &str| {
             let line = format!("--endpoints @ --store @ --timeout 300ms {subcommand}")
                 .replace('@', server);
             let mut command = Command::new(binary());
-            command.args(line.split(' ')).current_dir(&folder).stdin(Stdio::null());
+            command.args(line.split(' ')).current_dir(&directory).stdin(Stdio::null());
             (line, command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
         };
         for (line, mut child) in subcommands.split(", ").map(start).collect::<Vec<_>>() {
@@ -129,7 +130,7 @@ fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
 }
 
 #[test]
-fn in_json_a_failure_is_an_object_too() {
+fn json_output_also_applies_to_errors() {
     let output = leasehold(&[
         "--output",
         "json",
@@ -140,14 +141,14 @@ fn in_json_a_failure_is_an_object_too() {
         "--token",
         "0",
     ]);
-    let object: serde_json::Value = serde_json::from_str(said(&output).trim()).unwrap();
+    let object: serde_json::Value = serde_json::from_str(stderr(&output).trim()).unwrap();
     assert_eq!((object["exit"].as_i64(), object["reason"].as_str()), (Some(2), Some("BAD_FIELD")));
 }
 
 #[test]
-fn a_good_config_is_good_and_binds_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+fn check_accepts_a_valid_config_without_binding_ports() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let server = format!(
         "cluster_name = \"t\"\ndata_dir = \"{0}\"\nclient_listen = \"127.0.0.1:1\"\n\
          peer_listen = \"127.0.0.1:2\"\n",
@@ -155,7 +156,7 @@ fn a_good_config_is_good_and_binds_nothing() {
     );
     let store = format!("data_dir = \"{}\"\nlisten = \"127.0.0.1:1\"\n", data.display());
     for (subcommand, text) in [("server", server), ("store", store)] {
-        let config = folder.path().join(format!("{subcommand}.toml"));
+        let config = directory.path().join(format!("{subcommand}.toml"));
         std::fs::write(&config, text).unwrap();
         // Only root may bind port 1. For other users, this test fails if `--check` binds the ports.
         let output = leasehold(&[subcommand, "--config", config.to_str().unwrap(), "--check"]);
@@ -185,7 +186,7 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
         }
         assert_eq!(printed.contains("cluster_id = \"c\""), subcommand == "store", "{printed}");
         let flagged = leasehold(&[subcommand, "--check", "--ca", "ca.pem"]);
-        assert!(code(&flagged) == Some(2) && said(&flagged).contains("tls.ca"), "{flagged:?}");
+        assert!(code(&flagged) == Some(2) && stderr(&flagged).contains("tls.ca"), "{flagged:?}");
         let near_misses = "LEASEHOLD__DATADIR LEASEHOLD_DATADIR LEASEHOLD_DATA_DIR \
                            LEASEHOLD_ACCESS LEASEHOLD_ACCESS_FILE LEASEHOLD_TLS_CA \
                            LEASEHOLD_GRANT_KEY LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \
@@ -199,15 +200,15 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
         for (variables, named) in near_misses.chain(others) {
             let output = check(subcommand, &variables);
             assert_eq!(code(&output), Some(78), "{output:?}");
-            assert!(said(&output).contains(named), "{output:?}");
+            assert!(stderr(&output).contains(named), "{output:?}");
         }
     }
 }
 
 #[test]
 fn a_bad_config_exits_78_and_names_the_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("bad.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("bad.toml");
     for subcommand in ["server", "store"] {
         for text in ["no_such_key = 1\n", "runtime_threads = 0\n", "[log]\nfilter = 7\n"] {
             std::fs::write(&config, text).unwrap();
@@ -220,11 +221,11 @@ fn a_bad_config_exits_78_and_names_the_key() {
         }
         std::fs::write(&config, "no_such_key = 1\n").unwrap();
         let output = leasehold(&[subcommand, "--config", config.to_str().unwrap()]);
-        assert!(said(&output).contains("no_such_key"), "{output:?}");
-        assert!(said(&output).contains(config.to_str().unwrap()), "{output:?}");
+        assert!(stderr(&output).contains("no_such_key"), "{output:?}");
+        assert!(stderr(&output).contains(config.to_str().unwrap()), "{output:?}");
         let output = leasehold(&[subcommand, "--config", "/no/such/file.toml"]);
         assert_eq!(code(&output), Some(78), "{output:?}");
-        assert!(said(&output).contains("/no/such/file.toml"), "{output:?}");
+        assert!(stderr(&output).contains("/no/such/file.toml"), "{output:?}");
     }
 }
 
@@ -239,31 +240,31 @@ fn server_config(data_dir: &str, ports: [u16; 2]) -> String {
 
 #[test]
 fn a_node_that_cannot_start_exits_1_and_says_every_cause() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = folder.path().join("node.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("node.toml");
     let run = |data_dir: &str, ports: [u16; 2]| {
         std::fs::write(&config, server_config(data_dir, ports)).unwrap();
         let output = leasehold(&["server", "--config", config.to_str().unwrap()]);
         assert_eq!(code(&output), Some(1), "{output:?}");
-        said(&output)
+        stderr(&output)
     };
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let complaint = run(folder.path().to_str().unwrap(), [port, 1]);
-    assert!(complaint.contains("client_listen") && complaint.contains("in use"), "{complaint}");
+    let error = run(directory.path().to_str().unwrap(), [port, 1]);
+    assert!(error.contains("client_listen") && error.contains("in use"), "{error}");
 
     let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     std::fs::write(data.join("identity"), "not an identity").unwrap();
-    let complaint = run(data.to_str().unwrap(), [free(), free()]);
+    let error = run(data.to_str().unwrap(), [free(), free()]);
     for word in [data.to_str().unwrap(), "identity is damaged", "leasehold cluster replace NAME"] {
-        assert!(complaint.contains(word), "{word}: {complaint}");
+        assert!(error.contains(word), "{word}: {error}");
     }
 }
 
 #[test]
-fn completions_are_there_for_every_shell() {
+fn completions_exist_for_every_shell() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = leasehold(&["completions", shell]);
         let script = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -280,6 +281,6 @@ fn a_temporary_directory_that_cannot_be_made_is_an_error_that_names_the_remedy()
         command.args(arguments).env_remove("LEASEHOLD_ENDPOINTS").env("TMPDIR", "/dev/null");
         let output = command.output().unwrap();
         assert_eq!(code(&output), Some(1), "{output:?}");
-        assert!(said(&output).contains("set TMPDIR"), "{output:?}");
+        assert!(stderr(&output).contains("set TMPDIR"), "{output:?}");
     }
 }

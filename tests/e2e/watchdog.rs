@@ -18,20 +18,20 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::patient::LONG_TTL;
-use crate::harness::{SEES_DAEMONS, TIMEOUT, binary, runs, wait_for};
+use crate::harness::timing::LONG_TTL;
+use crate::harness::{SEES_DAEMONS, TIMEOUT, binary, is_running, wait_for};
 
 /// The ttl of the tests that wait for the bound.
 const SHORT_TTL: Duration = Duration::from_secs(6);
 
 /// A shell that starts a child in its group, prints both process ids, and never ends.
-const FAMILY: &str = "sleep 1000 & echo $$ $!; wait";
+const SHELL_WITH_CHILD: &str = "sleep 1000 & echo $$ $!; wait";
 
 /// A watchdog, and the supervisor's end of the socket.
 struct Watchdog {
     process: Child,
     socket: UnixStream,
-    said: BufReader<UnixStream>,
+    messages: BufReader<UnixStream>,
     printed: BufReader<std::process::ChildStdout>,
     granted: Reading,
     ttl: Duration,
@@ -53,46 +53,46 @@ impl Watchdog {
             .spawn()
             .unwrap();
         send_descriptor(&socket, File::open("/dev/null").unwrap());
-        let said = BufReader::new(socket.try_clone().unwrap());
+        let messages = BufReader::new(socket.try_clone().unwrap());
         let printed = BufReader::new(process.stdout.take().unwrap());
         let granted = MachineClock.read();
-        let mut watchdog = Self { process, socket, said, printed, granted, ttl };
-        watchdog.tell_bound(&granted);
-        assert!(watchdog.hear()["Ready"]["group"].as_i64().is_some_and(|group| group > 1));
+        let mut watchdog = Self { process, socket, messages, printed, granted, ttl };
+        watchdog.send_bound(&granted);
+        assert!(watchdog.receive()["Ready"]["group"].as_i64().is_some_and(|group| group > 1));
         watchdog
     }
 
     /// Starts a watchdog and its command. Returns the process ids of the shell and its child.
-    fn start_family(ttl: Duration) -> (Self, [u32; 2]) {
-        let mut watchdog = Self::arm(FAMILY, ttl);
-        watchdog.tell(&json!("Go"));
+    fn start_job(ttl: Duration) -> (Self, [u32; 2]) {
+        let mut watchdog = Self::arm(SHELL_WITH_CHILD, ttl);
+        watchdog.send(&json!("Go"));
         let line = watchdog.read_line();
         let ids: Vec<u32> = line.split_whitespace().map(|id| id.parse().unwrap()).collect();
-        let family = ids.try_into().unwrap();
-        assert!(all_run(&family));
-        (watchdog, family)
+        let pids = ids.try_into().unwrap();
+        assert!(all_run(&pids));
+        (watchdog, pids)
     }
 
-    fn tell(&mut self, message: &Value) {
+    fn send(&mut self, message: &Value) {
         // The watchdog may have ended. Its last message says why.
         let _ = self.socket.write_all(format!("{message}\n").as_bytes());
     }
 
     /// Sends a new bound: one ttl after this reading.
-    fn tell_bound(&mut self, from: &Reading) {
-        self.tell(&json!({"Bound": {
+    fn send_bound(&mut self, from: &Reading) {
+        self.send(&json!({"Bound": {
             "monotonic": from.monotonic, "raw": from.raw, "boot": from.boot,
             "after": self.ttl,
         }}));
     }
 
     /// The next message of the watchdog. Null if the watchdog has closed the socket.
-    fn hear(&mut self) -> Value {
+    fn receive(&mut self) -> Value {
         let mut line = String::new();
-        self.said.read_line(&mut line).unwrap();
+        self.messages.read_line(&mut line).unwrap();
         // Without a subreaper, a killed orphan counts as a survivor until process 1 reaps it.
         if !SEES_DAEMONS && line.contains("Survivors") {
-            return self.hear();
+            return self.receive();
         }
         if line.is_empty() { Value::Null } else { serde_json::from_str(&line).unwrap() }
     }
@@ -103,7 +103,7 @@ impl Watchdog {
         line.trim_end().to_owned()
     }
 
-    fn left_of_the_first_bound(&self) -> Duration {
+    fn time_to_first_bound(&self) -> Duration {
         self.ttl.saturating_sub(MachineClock.read().holder_elapsed_since(&self.granted))
     }
 
@@ -127,22 +127,22 @@ fn send_descriptor(socket: &UnixStream, descriptor: impl AsFd) {
     sendmsg(socket, &[IoSlice::new(b"\n")], &mut ancillary, SendFlags::empty()).unwrap();
 }
 
-fn all_run(family: &[u32; 2]) -> bool {
-    family.iter().all(|pid| runs(*pid))
+fn all_run(pids: &[u32; 2]) -> bool {
+    pids.iter().all(|pid| is_running(*pid))
 }
 
-fn none_runs(family: &[u32; 2]) -> bool {
-    !family.iter().any(|pid| runs(*pid))
+fn none_runs(pids: &[u32; 2]) -> bool {
+    !pids.iter().any(|pid| is_running(*pid))
 }
 
 #[test]
 fn nothing_runs_before_the_supervisor_says_go() {
-    let folder = tempfile::tempdir().unwrap();
-    let marker = folder.path().join("ran");
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("ran");
     let script = format!("echo > {}", marker.display());
     let mut watchdog = Watchdog::arm(&script, LONG_TTL);
     watchdog.socket.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(watchdog.hear()["Finished"]["stopped"], "SupervisorGone");
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "SupervisorGone");
     assert!(watchdog.process.wait().unwrap().success());
     assert!(!marker.exists());
 }
@@ -155,46 +155,46 @@ fn the_death_of_the_watchdog_does_not_start_the_command() {
 }
 
 #[test]
-fn a_go_that_comes_after_the_bound_runs_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let marker = folder.path().join("ran");
+fn a_go_message_after_the_deadline_does_not_start_the_command() {
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("ran");
     let script = format!("echo > {}", marker.display());
     let mut watchdog = Watchdog::arm(&script, SHORT_TTL);
     watchdog.signal(Signal::STOP);
-    watchdog.tell(&json!("Go"));
-    wait_for("the bound to pass", || watchdog.left_of_the_first_bound().is_zero().then_some(()));
+    watchdog.send(&json!("Go"));
+    wait_for("the bound to pass", || watchdog.time_to_first_bound().is_zero().then_some(()));
     watchdog.signal(Signal::CONT);
-    assert_eq!(watchdog.hear()["Finished"]["stopped"], "BoundNear");
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "BoundNear");
     assert!(!marker.exists());
 }
 
 #[test]
-fn a_bound_that_was_told_late_does_not_count_from_when_it_was_told() {
-    let (mut watchdog, family) = Watchdog::start_family(SHORT_TTL);
+fn a_resent_bound_does_not_extend_the_deadline() {
+    let (mut watchdog, pids) = Watchdog::start_job(SHORT_TTL);
     let first = watchdog.granted;
     wait_for("the end of the command", || {
         // Repeats the first bound, which must not extend the time.
-        watchdog.tell_bound(&first);
-        none_runs(&family).then_some(())
+        watchdog.send_bound(&first);
+        none_runs(&pids).then_some(())
     });
-    assert_eq!(watchdog.hear()["Finished"]["stopped"], "BoundNear");
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "BoundNear");
 }
 
 #[test]
-fn a_group_that_is_suspended_dies_as_well() {
-    let (mut watchdog, family) = Watchdog::start_family(LONG_TTL);
-    watchdog.tell(&json!({"Signal": Signal::STOP.as_raw()}));
-    watchdog.tell(&json!("Stop"));
-    assert_eq!(watchdog.hear()["Finished"]["stopped"], "LeaseLost");
-    assert!(none_runs(&family));
+fn a_suspended_process_group_is_killed_when_the_lease_is_lost() {
+    let (mut watchdog, pids) = Watchdog::start_job(LONG_TTL);
+    watchdog.send(&json!({"Signal": Signal::STOP.as_raw()}));
+    watchdog.send(&json!("Stop"));
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "LeaseLost");
+    assert!(none_runs(&pids));
 }
 
 #[test]
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "only Linux does this")]
-fn when_the_watchdog_is_killed_the_command_is() {
-    let (watchdog, [shell, child]) = Watchdog::start_family(LONG_TTL);
+fn killing_the_watchdog_kills_the_command() {
+    let (watchdog, [shell, child]) = Watchdog::start_job(LONG_TTL);
     watchdog.signal(Signal::KILL);
-    wait_for("the kernel to kill the command", || (!runs(shell)).then_some(()));
+    wait_for("the kernel to kill the command", || (!is_running(shell)).then_some(()));
     // The supervisor must kill the command's child, and here the test is the supervisor.
     let child = Pid::from_raw(i32::try_from(child).unwrap()).unwrap();
     kill_process(child, Signal::KILL).unwrap();

@@ -16,16 +16,16 @@ fn with_a_cluster(script: &str) -> String {
 }
 
 #[test]
-fn a_store_among_the_endpoints_is_called_a_store() {
-    let said = with_a_cluster(
+fn the_error_says_that_an_endpoint_is_a_store() {
+    let stderr = with_a_cluster(
         "\"$leasehold\" --endpoints \"$LEASEHOLD_STORE\" --timeout 5s acquire r --ttl 5s",
     );
-    assert!(said.contains("is a store, not a lease node"), "{said}");
+    assert!(stderr.contains("is a store, not a lease node"), "{stderr}");
 }
 
 #[test]
-fn a_lease_node_as_the_store_is_called_a_lease_node() {
-    let said =
+fn the_error_says_that_the_store_address_is_a_lease_node() {
+    let stderr =
         with_a_cluster("\"$leasehold\" --store \"$LEASEHOLD_ENDPOINTS\" --timeout 5s data get r k");
-    assert!(said.contains("is a lease node, not a store"), "{said}");
+    assert!(stderr.contains("is a lease node, not a store"), "{stderr}");
 }

@@ -4,7 +4,7 @@
 //! processes and checks its events: see [`watcher`].
 #![allow(unreachable_pub, reason = "one test program of several files")]
 
-pub mod patient;
+pub mod timing;
 mod watcher;
 pub mod wire;
 
@@ -112,7 +112,7 @@ impl Cluster {
         request: AcquireRequest,
     ) -> Result<Lease, Status> {
         let clients = nodes.iter().map(|node| self.lease_client(*node)).collect();
-        wire::acquire_anywhere(clients, request).await
+        wire::acquire_with_failover(clients, request).await
     }
 
     /// The nodes' client addresses, for `--endpoints`.
@@ -178,11 +178,11 @@ impl Cluster {
     }
 
     pub fn terminate(&mut self, node: usize) -> ExitStatus {
-        self.stop_by(node, Signal::TERM)
+        self.stop_with_signal(node, Signal::TERM)
     }
 
     /// Stops a node with a signal. Returns the exit status.
-    pub fn stop_by(&mut self, node: usize, signal: Signal) -> ExitStatus {
+    pub fn stop_with_signal(&mut self, node: usize, signal: Signal) -> ExitStatus {
         self.nodes[node].signal(signal);
         wait_for(&format!("node {node} to stop after {signal:?}"), || self.ended(node))
     }
@@ -279,14 +279,14 @@ pub fn binary() -> &'static Path {
 /// systems.
 pub fn launch() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        let build = tempfile::tempdir_in(folder).unwrap();
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
+        let build = tempfile::tempdir_in(directory).unwrap();
         std::fs::write(build.path().join("launch.c"), include_str!("launch.c")).unwrap();
         let output = Command::new("cc").arg("launch.c").current_dir(&build).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         // A rename, because another run of the tests may be using the program.
-        std::fs::rename(build.path().join("a.out"), folder.join("launch")).unwrap();
-        folder.join("launch")
+        std::fs::rename(build.path().join("a.out"), directory.join("launch")).unwrap();
+        directory.join("launch")
     });
     &PROGRAM
 }
@@ -301,7 +301,7 @@ pub fn closed_pipe() -> Stdio {
 }
 
 /// A full pipe whose reader never reads.
-pub fn stopped_pipe() -> Stdio {
+pub fn blocked_pipe() -> Stdio {
     let (reader, writer) = std::io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&writer, true).unwrap();
     testkit::fill(&writer);
@@ -312,7 +312,7 @@ pub fn stopped_pipe() -> Stdio {
 
 /// Each kind of output that takes no byte.
 pub fn broken_outputs() -> impl Iterator<Item = Stdio> {
-    [closed_pipe(), stopped_pipe()].into_iter().chain(full_disk())
+    [closed_pipe(), blocked_pipe()].into_iter().chain(full_disk())
 }
 
 /// Sends SIGSTOP and waits until the process has stopped.
@@ -321,7 +321,7 @@ pub fn pause(pid: Pid) {
 }
 
 /// Whether a process with this id is running. A zombie does not count.
-pub fn runs(pid: u32) -> bool {
+pub fn is_running(pid: u32) -> bool {
     let state = Pid::from_raw(pid.cast_signed()).and_then(process_state);
     !matches!(state, None | Some('Z' | 'X'))
 }

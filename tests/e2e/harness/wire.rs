@@ -56,12 +56,12 @@ pub fn acquire_waiting(
 
 /// Sends an acquire to one node after another until an answer is definite. Each retry has the same
 /// request id.
-pub async fn acquire_anywhere(
+pub async fn acquire_with_failover(
     clients: Vec<LeaseClient>,
     request: AcquireRequest,
 ) -> Result<Lease, Status> {
     let mut in_turn = clients.into_iter().cycle();
-    let answer = definite(async || {
+    let answer = retry_until_definite(async || {
         let mut client = in_turn.next().expect("there is a client");
         let call = tokio::time::timeout(Duration::from_secs(5), client.acquire(request.clone()));
         call.await.unwrap_or_else(|_| Err(Status::unavailable("no answer")))
@@ -70,7 +70,9 @@ pub async fn acquire_anywhere(
 }
 
 /// Repeats a call until its answer is definite, because a busy machine causes faults.
-pub async fn definite<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
+pub async fn retry_until_definite<T>(
+    mut call: impl AsyncFnMut() -> Result<T, Status>,
+) -> Result<T, Status> {
     let deadline = tokio::time::Instant::now() + super::TIMEOUT;
     loop {
         match call().await {

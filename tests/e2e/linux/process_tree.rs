@@ -6,11 +6,11 @@ use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use crate::harness::{Cluster, lines, pause, runs, text, wait_for};
+use crate::harness::{Cluster, is_running, lines, pause, text, wait_for};
 
 /// Starts steps that leave the command's group, its session or its parent. Each step prints its
 /// process id and ignores TERM. The shell exits with 0 after INT.
-const ESCAPES: &str = r#"
+const ESCAPING_STEPS: &str = r#"
     export STEP='trap "" TERM; echo $$; exec sleep 600'
     timeout 600 sh -c "$STEP" &
     (launch new-group sh -c "$STEP" &)
@@ -47,7 +47,7 @@ impl Job {
     }
 
     fn running(&self) -> Vec<u32> {
-        self.steps.iter().copied().filter(|step| runs(*step)).collect()
+        self.steps.iter().copied().filter(|step| is_running(*step)).collect()
     }
 
     fn signal(&self, signal: Signal) {
@@ -93,7 +93,8 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
         ("lock", "killed watchdog", 1),
     ] {
         // With this ttl, no deadline does the work.
-        let mut job = Job::start(&cluster, &[subcommand, "r", "--ttl", "1h"], ESCAPES, STEPS);
+        let mut job =
+            Job::start(&cluster, &[subcommand, "r", "--ttl", "1h"], ESCAPING_STEPS, STEPS);
         assert_eq!(job.running(), job.steps);
         match how {
             "TERM" => job.signal(Signal::TERM),
@@ -112,10 +113,10 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
 }
 
 #[tokio::test]
-async fn no_descendant_runs_beside_the_holder_after_a_lock_that_does_not_renew() {
+async fn all_descendants_of_a_killed_or_suspended_lock_exit_before_the_next_grant() {
     let cluster = Cluster::start(1).await;
     for signal in [Signal::KILL, Signal::STOP] {
-        let job = Job::start(&cluster, &["lock", "r", "--ttl", "8s"], ESCAPES, STEPS);
+        let job = Job::start(&cluster, &["lock", "r", "--ttl", "8s"], ESCAPING_STEPS, STEPS);
         assert_eq!(job.running(), job.steps);
         job.signal(signal);
         assert!(cluster.cli(&["lock", "r", "--wait", "60s", "true"]).await.status.success());
@@ -153,14 +154,14 @@ async fn a_step_in_another_group_gets_term_while_its_shell_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_child_from_before_the_lock_is_not_a_part_of_the_command() {
+async fn a_child_inherited_through_exec_is_not_killed_with_the_command() {
     let cluster = Cluster::start(1).await;
     let script = "sleep 600 > /dev/null 2>&1 & echo $!; \
         exec leasehold lock r -- sh -c 'kill -9 $PPID; sleep 600'";
     let output = cluster.program("sh").args(["-c", script]).output().unwrap();
-    let stranger = text(&output).parse().unwrap();
-    assert!(runs(stranger));
-    kill_process(pid(stranger), Signal::KILL).unwrap();
+    let unrelated = text(&output).parse().unwrap();
+    assert!(is_running(unrelated));
+    kill_process(pid(unrelated), Signal::KILL).unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("watchdog"), "{output:?}");
 }
 

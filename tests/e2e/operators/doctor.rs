@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Endpoint;
 
 use super::{json, move_store_to_small_disk, run};
-use crate::harness::patient::{eventually, until, until_rejoined};
+use crate::harness::timing::{eventually, wait_for_rejoin, wait_for_status};
 use crate::harness::{Cluster, binary, text, wait_for};
-use crate::security::Files;
+use crate::security::SecurityFiles;
 
 const DOCTOR: [&str; 3] = ["--output", "json", "doctor"];
 
@@ -35,7 +35,7 @@ fn findings(output: &Output) -> String {
 
 /// Runs `doctor` until it finds all that is expected, or nothing if nothing is. One run is not
 /// enough, because a stalled server is reported as missing.
-async fn assert_finds(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Output {
+async fn wait_for_findings(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Output {
     let poll = async || {
         let output = doctor().await;
         let found = findings(&output);
@@ -47,7 +47,7 @@ async fn assert_finds(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Ou
 }
 
 /// Replaces a certificate by one for `host`, which is valid from the year 1975 to `until`.
-pub(super) fn sign(files: &Files, name: &str, host: &str, until: i32) {
+pub(super) fn sign(files: &SecurityFiles, name: &str, host: &str, until: i32) {
     let ca = std::fs::read_to_string(files.path("certs/ca.key")).unwrap();
     let mut of_ca = CertificateParams::default();
     of_ca.distinguished_name = DistinguishedName::new();
@@ -63,7 +63,7 @@ pub(super) fn sign(files: &Files, name: &str, host: &str, until: i32) {
 
 #[tokio::test]
 async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure() {
-    let files = Files::new();
+    let files = SecurityFiles::new();
     let mut options = files.options();
     // The limits of the checks follow from these values, and this machine can be busy.
     options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '15s'\nelection_max = '16s'";
@@ -77,30 +77,34 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
         ready.then_some(())
     };
     eventually("a call on each link", is_ready).await;
-    let output = assert_finds(async || files.cli(&cluster, "bob", &DOCTOR).await, &[]).await;
+    let output = wait_for_findings(async || files.cli(&cluster, "bob", &DOCTOR).await, &[]).await;
     assert_eq!(output.status.code(), Some(0));
     for server in json(&text(&output))["servers"].as_array().unwrap() {
         assert!(server["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0), "{server}");
     }
     cluster.kill(0);
     cluster.kill(1);
-    until(&cluster, 2, |status| status.round_trips_us.is_empty() && status.leader_id == 0).await;
+    wait_for_status(&cluster, 2, |status| {
+        status.round_trips_us.is_empty() && status.leader_id == 0
+    })
+    .await;
     let expected = ["down (MEMBER_MISSING) : 2 of 3 nodes do not answer: node-1"];
-    let output = assert_finds(async || cluster.cli(&DOCTOR).await, &expected).await;
+    let output = wait_for_findings(async || cluster.cli(&DOCTOR).await, &expected).await;
     assert_eq!(output.status.code(), Some(69));
 }
 
 #[tokio::test]
-async fn another_cluster_than_the_pinned_one_is_not_taken_for_an_outage() {
+async fn a_cluster_id_mismatch_is_not_reported_as_an_outage() {
     let cluster = Cluster::start(1).await;
     let pinned = [&["--cluster-id", "prod-0000000000000000"], &DOCTOR[..]].concat();
-    let output = assert_finds(async || cluster.cli(&pinned).await, &["down (OTHER_CLUSTER)"]).await;
+    let output =
+        wait_for_findings(async || cluster.cli(&pinned).await, &["down (OTHER_CLUSTER)"]).await;
     assert!(!findings(&output).contains("(NO_COMMIT)"), "{output:?}");
 }
 
 #[tokio::test]
 async fn doctor_finds_faults_in_files_limits_and_processes() {
-    let files = Files::new();
+    let files = SecurityFiles::new();
     let mut options = files.options();
     options.node_config += "[cluster]\nclaims_max = 4\n";
     let mut cluster = Cluster::start_with(3, options).await;
@@ -119,7 +123,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     });
     cluster.kill(0);
     cluster.start_node(0);
-    until_rejoined(&cluster, 0).await;
+    wait_for_rejoin(&cluster, 0).await;
     files.write("access.toml", "[[rule");
     for number in 0..3 {
         run(&cluster, &format!("--timeout=1m acquire r{number} --ttl 1h")).await;
@@ -129,7 +133,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     // To show in the p99, the pause must exceed 1 % of the two minutes that a node samples.
     tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.resume(2);
-    until_rejoined(&cluster, 2).await;
+    wait_for_rejoin(&cluster, 2).await;
 
     let doctor = async || cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
     let expected = [
@@ -145,7 +149,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
         "uses 2 of 4 (claims_max)",
         "request(s) of 127.0.0.1 were refused until",
     ];
-    let output = assert_finds(doctor, &expected).await;
+    let output = wait_for_findings(doctor, &expected).await;
     assert_eq!(output.status.code(), Some(69));
 }
 
@@ -154,7 +158,8 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
 async fn doctor_finds_a_disk_with_little_space() {
     let mut cluster = Cluster::start(1).await;
     let _disk = move_store_to_small_disk(&mut cluster).await;
-    let output = assert_finds(async || cluster.cli(&DOCTOR).await, &["degraded (DISK_LOW)"]).await;
+    let output =
+        wait_for_findings(async || cluster.cli(&DOCTOR).await, &["degraded (DISK_LOW)"]).await;
     assert_eq!(output.status.code(), Some(1));
 }
 
@@ -165,7 +170,7 @@ async fn doctor_finds_wrong_addresses_of_stores() {
         format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
     let doctor = async || own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
     let expected = ["down (WRONG_DATABASE)", "a lease node, not a store"];
-    let output = assert_finds(doctor, &expected).await;
+    let output = wait_for_findings(doctor, &expected).await;
     assert_eq!(output.status.code(), Some(69));
     assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);
 }
@@ -187,9 +192,9 @@ impl Clock for FastClock {
 
 /// Once the switch is on, delays all links, and loses large packets to one port.
 #[derive(Debug)]
-struct BadLinks(Arc<AtomicBool>, u16);
+struct FaultyConnector(Arc<AtomicBool>, u16);
 
-impl Connector for BadLinks {
+impl Connector for FaultyConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
         TcpConnector.connect(endpoint)
     }
@@ -227,9 +232,9 @@ impl Connector for BadLinks {
 
 /// A disk, or a file on it, whose syncs take 300 ms.
 #[derive(Debug)]
-struct Slow<T>(T);
+struct SlowFsync<T>(T);
 
-impl Disk for Slow<Arc<dyn Disk>> {
+impl Disk for SlowFsync<Arc<dyn Disk>> {
     fn list(&self) -> io::Result<Vec<String>> {
         self.0.list()
     }
@@ -237,10 +242,10 @@ impl Disk for Slow<Arc<dyn Disk>> {
         self.0.read_at(name, offset, len)
     }
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(Slow(self.0.create(name, len)?)))
+        Ok(Box::new(SlowFsync(self.0.create(name, len)?)))
     }
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(Slow(self.0.open(name)?)))
+        Ok(Box::new(SlowFsync(self.0.open(name)?)))
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.0.rename(from, to)
@@ -253,7 +258,7 @@ impl Disk for Slow<Arc<dyn Disk>> {
     }
 }
 
-impl DiskFile for Slow<Box<dyn DiskFile>> {
+impl DiskFile for SlowFsync<Box<dyn DiskFile>> {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_at(offset, bytes)
     }
@@ -287,8 +292,8 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
         let cut = cluster.nodes[2].peer_address.unwrap().port();
         match at {
             0 => machine.clock = Arc::new(FastClock),
-            1 => machine.connector = Arc::new(BadLinks(is_on.clone(), cut)),
-            _ => machine.disk = Arc::new(Slow(machine.disk)),
+            1 => machine.connector = Arc::new(FaultyConnector(is_on.clone(), cut)),
+            _ => machine.disk = Arc::new(SlowFsync(machine.disk)),
         }
         let listeners = Listeners::bind(&config).await.unwrap();
         nodes.spawn(serve_with(config, machine, listeners, std::future::pending()));
@@ -309,7 +314,7 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
         "warning (SLOW_DISK) node-3",
     ];
     let doctor = async || run_against(&cluster, &DOCTOR.join(" ")).await;
-    let found = findings(&assert_finds(doctor, &expected).await);
+    let found = findings(&wait_for_findings(doctor, &expected).await);
     assert_eq!(found.matches("(CLOCK_RATE)").count(), 1, "{found}");
     is_on.store(false, Ordering::Relaxed);
     let is_repaired = async || (!findings(&doctor().await).contains("BROKEN_LINK")).then_some(());
@@ -328,7 +333,7 @@ async fn the_history_does_not_blame_the_holder_for_a_slow_disk() {
     let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 1).unwrap();
     let config = Config::load(&ConfigSources::file(&cluster.nodes[0].config)).unwrap();
     let (machine, listeners) = (Machine::open(&config).unwrap(), Listeners::bind(&config).await);
-    let machine = Machine { disk: Arc::new(Slow(machine.disk)), ..machine };
+    let machine = Machine { disk: Arc::new(SlowFsync(machine.disk)), ..machine };
     tokio::spawn(serve_with(config, machine, listeners.unwrap(), std::future::pending()));
     cluster.init().await.unwrap();
     let run = async |line| text(&run_against(&cluster, line).await);

@@ -5,12 +5,14 @@ use std::process::Stdio;
 use leasehold_admin::utc;
 use serde_json::Value;
 
-use super::{done, json, run, until_missed};
-use crate::harness::patient::{eventually, status, steady_cluster, until, until_rejoined};
+use super::{json, run, run_ok, wait_until_unreachable};
+use crate::harness::timing::{
+    eventually, stable_cluster, status, wait_for_rejoin, wait_for_status,
+};
 use crate::harness::{Cluster, Options, launch, lines, text};
 
 async fn history(cluster: &Cluster, name: &str) -> Value {
-    json(&done(cluster, &format!("--output json history {name} --limit 1000")).await)
+    json(&run_ok(cluster, &format!("--output json history {name} --limit 1000")).await)
 }
 
 /// The holder and the state of each claim.
@@ -25,27 +27,29 @@ fn at(time_ms: &Value) -> String {
 }
 
 async fn hold_and_release(cluster: &Cluster, resource: &str, holder: &str) {
-    let token = done(cluster, &format!("acquire {resource} --holder {holder} --ttl 1h")).await;
-    done(cluster, &format!("release {resource} --token {token}")).await;
+    let token = run_ok(cluster, &format!("acquire {resource} --holder {holder} --ttl 1h")).await;
+    run_ok(cluster, &format!("release {resource} --token {token}")).await;
 }
 
 #[tokio::test]
-async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_refused() {
-    let cluster = steady_cluster(3).await;
+async fn the_history_shows_holders_end_reasons_and_refused_writes() {
+    let cluster = stable_cluster(3).await;
     let start = status(&cluster, cluster.wait_for_leader().await).await.revision.to_string();
-    let old = done(&cluster, "acquire job --holder paused --ttl 3s").await;
-    let new = done(&cluster, "acquire job --holder hung --ttl 1h --wait 1m").await;
-    done(&cluster, &format!("data put job k v --token {new}")).await;
+    let old = run_ok(&cluster, "acquire job --holder paused --ttl 3s").await;
+    let new = run_ok(&cluster, "acquire job --holder hung --ttl 1h --wait 1m").await;
+    run_ok(&cluster, &format!("data put job k v --token {new}")).await;
     assert_eq!(run(&cluster, &format!("data put job k v --token {old}")).await.0, 73);
-    done(&cluster, &format!("force-release job --token {new} --reason ticket-7")).await;
+    run_ok(&cluster, &format!("force-release job --token {new} --reason ticket-7")).await;
     hold_and_release(&cluster, "job", "tidy").await;
     hold_and_release(&cluster, "job2", "neighbour").await;
-    done(&cluster, "acquire job --holder present --ttl 1h").await;
+    run_ok(&cluster, "acquire job --holder present --ttl 1h").await;
 
-    let is_whole = async || Some(history(&cluster, "job").await).filter(|it| states(it).len() == 4);
-    let all = eventually("all four leases", is_whole).await;
+    let is_complete =
+        async || Some(history(&cluster, "job").await).filter(|it| states(it).len() == 4);
+    let all = eventually("all four leases", is_complete).await;
     assert_eq!(states(&all), ["paused expired", "hung forced", "tidy released", "present held"]);
-    let shown = done(&cluster, &format!("history job {}", at(&all["claims"][0]["since_ms"]))).await;
+    let shown =
+        run_ok(&cluster, &format!("history job {}", at(&all["claims"][0]["since_ms"]))).await;
     for part in [
         &format!("UTC by paused (token {old}).\n"),
         "The holder never renewed it (ttl 3s). The cluster ",
@@ -54,8 +58,8 @@ async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_
     ] {
         assert!(shown.contains(part), "{part}\n{shown}");
     }
-    assert!(done(&cluster, "history job").await.contains("ended it: ticket-7"));
-    let shown = done(&cluster, "history --prefix jo").await;
+    assert!(run_ok(&cluster, "history job").await.contains("ended it: ticket-7"));
+    let shown = run_ok(&cluster, "history --prefix jo").await;
     assert!(shown.contains("\njob2 ") && shown.contains("a late write on job:"), "{shown}");
     let (code, shown) = run(&cluster, "history job --at 1h").await;
     assert!(code == 1 && shown.contains("by (unknown)"), "{shown}");
@@ -75,13 +79,13 @@ async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_
 
 /// The paused node learns late that its leader has died, and the restarted one has forgotten it.
 #[tokio::test]
-async fn the_history_needs_no_leader_and_knows_the_whole_time_without_one() {
+async fn the_history_works_without_a_leader_and_reports_the_whole_outage() {
     let mut cluster = Cluster::start(3).await;
-    let token = done(&cluster, "acquire job --holder patient --ttl 1h").await;
+    let token = run_ok(&cluster, "acquire job --holder patient --ttl 1h").await;
     let leader = cluster.wait_for_leader().await;
     let paused = (leader + 1) % 3;
     cluster.pause(paused);
-    until_missed(&cluster, paused).await;
+    wait_until_unreachable(&cluster, paused).await;
     cluster.kill(leader);
     let outage_ms = |history: &Value| {
         let holes = history["leaders"].as_array().unwrap().iter().filter(|it| it["name"] == "");
@@ -97,13 +101,13 @@ async fn the_history_needs_no_leader_and_knows_the_whole_time_without_one() {
     );
     cluster.resume(paused);
     cluster.start_node(leader);
-    done(&cluster, &format!("release job --token {token}")).await;
-    until_rejoined(&cluster, leader).await;
-    let is_whole = |it: &Value| {
+    run_ok(&cluster, &format!("release job --token {token}")).await;
+    wait_for_rejoin(&cluster, leader).await;
+    let is_complete = |it: &Value| {
         it["silent_nodes"] == Value::Array(vec![]) && states(it) == ["patient released"]
     };
     let after =
-        eventually("all nodes", async || Some(history(&cluster, "job").await).filter(is_whole))
+        eventually("all nodes", async || Some(history(&cluster, "job").await).filter(is_complete))
             .await;
     assert!(outage_ms(&after) > 1_000, "{after}");
     let [granted, ended] =
@@ -112,12 +116,12 @@ async fn the_history_needs_no_leader_and_knows_the_whole_time_without_one() {
     let [then, now] = [during, after].map(|it| it["claims"][0]["since_ms"].as_u64().unwrap());
     assert!(then.abs_diff(now) < 2_000, "the outage has not moved the grant: {then} and {now}");
     let is_named =
-        async || done(&cluster, "history job").await.contains("no leader for").then_some(());
+        async || run_ok(&cluster, "history job").await.contains("no leader for").then_some(());
     eventually("the outage in the text", is_named).await;
 }
 
 #[tokio::test]
-async fn a_stop_keeps_the_history_and_a_crash_leaves_a_gap_that_the_answer_names() {
+async fn the_history_survives_a_shutdown_and_reports_a_gap_after_a_crash() {
     let node_config = "[snapshots]\nentries = 4\nkeep = 0".to_owned();
     let mut cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     let compact = async |cluster: &Cluster| {
@@ -137,7 +141,7 @@ async fn a_stop_keeps_the_history_and_a_crash_leaves_a_gap_that_the_answer_names
     cluster.start_node(0);
     cluster.wait_for_leader().await;
     assert_eq!(states(&history(&cluster, "job").await), ["saved released"]);
-    let shown = done(&cluster, "history job").await;
+    let shown = run_ok(&cluster, "history job").await;
     assert!(shown.contains("node-1 lacks the leases that ended from"), "{shown}");
 
     cluster.kill(0);
@@ -151,9 +155,9 @@ async fn a_stop_keeps_the_history_and_a_crash_leaves_a_gap_that_the_answer_names
 #[tokio::test]
 async fn a_crash_of_all_nodes_is_not_blamed_on_the_holder() {
     let mut cluster = Cluster::start(1).await;
-    done(&cluster, "acquire job --ttl 9s").await;
+    run_ok(&cluster, "acquire job --ttl 9s").await;
     let (granted, leader) = (status(&cluster, 0).await.applied_index, 0);
-    until(&cluster, leader, |now| now.applied_index > granted + 1).await;
+    wait_for_status(&cluster, leader, |now| now.applied_index > granted + 1).await;
     cluster.kill(leader);
     cluster.start_node(leader);
     let has_expired =
@@ -164,11 +168,11 @@ async fn a_crash_of_all_nodes_is_not_blamed_on_the_holder() {
 
 /// The crash moves the leases before it to later times.
 #[tokio::test]
-async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
+async fn the_history_marks_estimated_times_and_truncated_results() {
     let mut cluster = Cluster::start(1).await;
     let expire = async |cluster: &Cluster, resource: &str| {
-        done(cluster, &format!("acquire {resource} --ttl 1s")).await;
-        done(cluster, &format!("acquire {resource} --wait 1m --ttl 1h")).await;
+        run_ok(cluster, &format!("acquire {resource} --ttl 1s")).await;
+        run_ok(cluster, &format!("acquire {resource} --wait 1m --ttl 1h")).await;
     };
     expire(&cluster, "saved").await;
     let in_one_minute = async || {
@@ -181,7 +185,7 @@ async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
         Some(minute(&first["end_ms"])).filter(|it| *it == minute(&second["since_ms"]))
     };
     let minute = eventually("two leases in one minute", in_one_minute).await;
-    let shown = done(&cluster, &format!("history many --limit 1 --at {minute}")).await;
+    let shown = run_ok(&cluster, &format!("history many --limit 1 --at {minute}")).await;
     assert!(shown.contains("and others that --limit leaves out"), "{shown}");
     assert!(run(&cluster, "history many --at 1h").await.1.contains("until then"));
 
@@ -195,7 +199,7 @@ async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
     let moved = at(&history(&cluster, "job").await["claims"][0]["since_ms"]);
     let (code, shown) = run(&cluster, &format!("history job {moved}")).await;
     assert!(code == 1 && shown.contains("by (unknown)") && shown.contains("moved   ~"), "{shown}");
-    let shown = done(&cluster, "history saved").await;
+    let shown = run_ok(&cluster, "history saved").await;
     assert!(shown.contains("The cluster was "), "the crash has not erased the leaders: {shown}");
 }
 
@@ -211,10 +215,10 @@ async fn each_expiry_forced_release_and_late_write_is_in_the_logs() {
     // Of ordinary lines, the log keeps five.
     let names = Vec::from_iter((0..8).map(|number| format!("r{number}")));
     for name in &names {
-        let token = done(&cluster, &format!("acquire {name} --ttl 1h")).await;
-        done(&cluster, &format!("data fence {name} --token {token}")).await;
+        let token = run_ok(&cluster, &format!("acquire {name} --ttl 1h")).await;
+        run_ok(&cluster, &format!("data fence {name} --token {token}")).await;
         run(&cluster, &format!("--timeout=1m data fence {name} --token 1")).await;
-        done(&cluster, &format!("force-release {name} --token {token} --reason test")).await;
+        run_ok(&cluster, &format!("force-release {name} --token {token} --reason test")).await;
         run(&cluster, &format!("--timeout=1m acquire {name} --ttl 2s")).await;
     }
     let of_nodes = cluster.nodes.iter().flat_map(|it| [(it, "lease expired"), (it, "by force")]);
@@ -227,12 +231,13 @@ async fn each_expiry_forced_release_and_late_write_is_in_the_logs() {
 }
 
 #[tokio::test]
-async fn a_release_after_a_late_renewal_is_not_taken_for_an_ordinary_one() {
+async fn the_history_flags_a_release_after_a_late_renewal() {
     let cluster = Cluster::start(1).await;
     let attempt = async || {
         let token = run(&cluster, "acquire job --ttl 6s").await.1;
         let is_late = async || {
-            let left = json(&done(&cluster, "--output json get job").await)["ends_in_ms"].as_u64();
+            let left =
+                json(&run_ok(&cluster, "--output json get job").await)["ends_in_ms"].as_u64();
             (left < Some(1_900)).then_some(())
         };
         eventually("the last third of the ttl", is_late).await;
@@ -241,7 +246,7 @@ async fn a_release_after_a_late_renewal_is_not_taken_for_an_ordinary_one() {
             .then_some(())
     };
     eventually("a late renewal", attempt).await;
-    let shown = done(&cluster, "history job").await;
+    let shown = run_ok(&cluster, "history job").await;
     assert!(shown.contains("The holder may have lost the lease (ttl 6s)"), "{shown}");
 }
 
@@ -252,9 +257,9 @@ async fn busy_resources_displace_neither_another_prefix_nor_an_expired_lease() {
     let options = Options { node_keys, node_config, ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;
     hold_and_release(&cluster, "quiet", "first").await;
-    done(&cluster, "acquire busy/a --holder dead --ttl 1s").await;
-    let token = done(&cluster, "acquire busy/a --holder next --wait 1m").await;
-    done(&cluster, &format!("release busy/a --token {token}")).await;
+    run_ok(&cluster, "acquire busy/a --holder dead --ttl 1s").await;
+    let token = run_ok(&cluster, "acquire busy/a --holder next --wait 1m").await;
+    run_ok(&cluster, &format!("release busy/a --token {token}")).await;
     for _ in 0..5 {
         hold_and_release(&cluster, "busy/b", "busy").await;
     }
@@ -267,14 +272,14 @@ async fn busy_resources_displace_neither_another_prefix_nor_an_expired_lease() {
 #[tokio::test]
 async fn get_and_list_have_a_header_on_a_terminal_and_status_shows_versions() {
     let cluster = Cluster::start(1).await;
-    done(&cluster, "acquire job --ttl 1h").await;
+    run_ok(&cluster, "acquire job --ttl 1h").await;
     for line in ["get job", "list"] {
-        assert!(done(&cluster, line).await.starts_with("job\t"), "a script gets no header");
+        assert!(run_ok(&cluster, line).await.starts_with("job\t"), "a script gets no header");
         let mut terminal = cluster.program(launch());
         let output =
             terminal.args(["terminal", "leasehold"]).args(line.split(' ')).output().unwrap();
         assert!(text(&output).starts_with("RESOURCE  TOKEN"), "{output:?}");
     }
-    let status = done(&cluster, "status").await;
+    let status = run_ok(&cluster, "status").await;
     assert_eq!(status.matches(env!("CARGO_PKG_VERSION")).count(), 2, "{status}");
 }

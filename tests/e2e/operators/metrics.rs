@@ -8,11 +8,11 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::{GetRequest, RenewRequest};
 use leasehold_testkit::{Daemon, free_address};
 
-use super::{done, move_store_to_small_disk, run, until_missed};
-use crate::harness::patient::{eventually, until};
+use super::{move_store_to_small_disk, run, run_ok, wait_until_unreachable};
+use crate::harness::timing::{eventually, wait_for_status};
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, Options, full_disk, wait_for};
-use crate::security::Files;
+use crate::security::SecurityFiles;
 
 const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
 const HTTP: &str = "[http]\nlisten = '127.0.0.1:0'\n";
@@ -25,7 +25,7 @@ fn get(address: &str, path: &str) -> Option<(u16, String)> {
     Some((answer.get(9..12)?.parse().ok()?, answer.split_once("\r\n\r\n")?.1.to_owned()))
 }
 
-fn ask(daemon: &Daemon, path: &str) -> (u16, String) {
+fn get_from(daemon: &Daemon, path: &str) -> (u16, String) {
     wait_for(&format!("{path} of {}", daemon.name), || {
         let log = daemon.log();
         let line = log.lines().rfind(|line| line.contains("serving /metrics"))?;
@@ -41,7 +41,7 @@ pub(crate) fn scrape(cluster: &Cluster) -> BTreeMap<String, f64> {
 fn scrape_daemons<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> BTreeMap<String, f64> {
     let mut sums = BTreeMap::new();
     for daemon in daemons.filter(|it| it.is_up() && !it.is_paused()) {
-        for line in ask(daemon, "/metrics").1.lines().filter(|line| !line.starts_with('#')) {
+        for line in get_from(daemon, "/metrics").1.lines().filter(|line| !line.starts_with('#')) {
             let (series, value) = line.trim_start_matches("leasehold_").rsplit_once(' ').unwrap();
             *sums.entry(series.replace('"', "")).or_default() += value.parse::<f64>().unwrap();
         }
@@ -50,25 +50,25 @@ fn scrape_daemons<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> BTreeMap<Str
 }
 
 /// Compares scrapes with the one before, and remembers which metrics have moved.
-struct Observer {
+struct MetricTracker {
     last: BTreeMap<String, f64>,
-    moved: BTreeSet<String>,
+    changed: BTreeSet<String>,
 }
 
-impl Observer {
+impl MetricTracker {
     /// Waits for changes such as `leases{prefix=other} -3`. `+` alone stands for any increase. A
     /// name without labels stands for the sum of its series.
-    async fn sees(&mut self, cluster: &Cluster, changes: &[&str]) {
+    async fn wait_for(&mut self, cluster: &Cluster, changes: &[&str]) {
         for (name, expected) in changes.iter().map(|it| it.split_once(' ').unwrap()) {
             let sum = |all: &_| sum(all, name);
-            let has_moved = |change: f64| match expected {
+            let has_changed = |change: f64| match expected {
                 "+" => change > 0.0,
                 "-" => change < 0.0,
                 _ => Ok(change) == expected.parse(),
             };
-            let look = async || has_moved(sum(&scrape(cluster)) - sum(&self.last)).then_some(());
-            eventually(&format!("{name} {expected} after {}", sum(&self.last)), look).await;
-            self.moved.insert(family(name).trim_end_matches("_count").to_owned());
+            let poll = async || has_changed(sum(&scrape(cluster)) - sum(&self.last)).then_some(());
+            eventually(&format!("{name} {expected} after {}", sum(&self.last)), poll).await;
+            self.changed.insert(family(name).trim_end_matches("_count").to_owned());
         }
         self.last = scrape(cluster);
     }
@@ -111,7 +111,7 @@ async fn renew_late(cluster: &Cluster) {
 
 #[tokio::test]
 async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
-    let files = Files::new();
+    let files = SecurityFiles::new();
     let Options { node_keys, node_config, store_config, .. } = files.options();
     let settings =
         "[timing]\nelection_min = '8s'\nelection_max = '9s'\n[cluster]\nclaims_max = 6\n";
@@ -123,9 +123,9 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     };
     let mut cluster = Cluster::start_with(3, options).await;
     let first = wait_for_all_links(&cluster).await;
-    let mut observer = Observer { last: first.clone(), moved: BTreeSet::new() };
+    let mut tracker = MetricTracker { last: first.clone(), changed: BTreeSet::new() };
 
-    let old = done(&cluster, "acquire jobs/nightly/a --ttl 1h").await;
+    let old = run_ok(&cluster, "acquire jobs/nightly/a --ttl 1h").await;
     let changes = [
         "grants_total{prefix=jobs/nightly/} +1",
         "leases{prefix=jobs/nightly/} +3",
@@ -136,83 +136,83 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
         "commit_seconds_count +",
         "sync_seconds_count +",
     ];
-    observer.sees(&cluster, &changes).await;
+    tracker.wait_for(&cluster, &changes).await;
     let rival = acquire("jobs/nightly/a", "rival", Duration::from_secs(9));
     cluster.lease_client(0).acquire(rival).await.unwrap_err();
     let changes =
         ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
-    observer.sees(&cluster, &changes).await;
+    tracker.wait_for(&cluster, &changes).await;
     // Only an increase is certain for a command, because it repeats a request that is slow.
     assert_eq!(run(&cluster, "--timeout=1m acquire jobs/nightly/a").await.0, 75);
-    observer.sees(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
-    done(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
-    observer.sees(&cluster, &["renewals_total{late=false} +"]).await;
-    done(&cluster, "cluster backup -").await;
-    observer.sees(&cluster, &["last_backup_timestamp_seconds +"]).await;
+    tracker.wait_for(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
+    run_ok(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
+    tracker.wait_for(&cluster, &["renewals_total{late=false} +"]).await;
+    run_ok(&cluster, "cluster backup -").await;
+    tracker.wait_for(&cluster, &["last_backup_timestamp_seconds +"]).await;
 
     let wait = ["lock", "jobs/nightly/a", "--wait=1h", "--", "true"];
     let mut waiter = cluster.command(&wait).spawn().unwrap();
-    observer.sees(&cluster, &["waiters{prefix=jobs/nightly/} +3"]).await;
+    tracker.wait_for(&cluster, &["waiters{prefix=jobs/nightly/} +3"]).await;
     let pid = rustix::process::Pid::from_child(&waiter);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     waiter.wait().unwrap();
     let changes = ["waiters -3", "ends_total{prefix=jobs/nightly/,reason=gave_up} +1"];
-    observer.sees(&cluster, &changes).await;
+    tracker.wait_for(&cluster, &changes).await;
 
-    done(&cluster, &format!("force-release jobs/nightly/a --token {old} --reason test")).await;
+    run_ok(&cluster, &format!("force-release jobs/nightly/a --token {old} --reason test")).await;
     let changes = ["ends_total{prefix=jobs/nightly/,reason=forced} +1", "held_seconds_count +1"];
-    observer.sees(&cluster, &changes).await;
-    let new = done(&cluster, "acquire jobs/b --ttl 1h").await;
-    done(&cluster, &format!("release jobs/b --token {new}")).await;
-    observer.sees(&cluster, &["ends_total{prefix=jobs/,reason=released} +1"]).await;
-    done(&cluster, &format!("data put jobs/b k v --token {new}")).await;
+    tracker.wait_for(&cluster, &changes).await;
+    let new = run_ok(&cluster, "acquire jobs/b --ttl 1h").await;
+    run_ok(&cluster, &format!("release jobs/b --token {new}")).await;
+    tracker.wait_for(&cluster, &["ends_total{prefix=jobs/,reason=released} +1"]).await;
+    run_ok(&cluster, &format!("data put jobs/b k v --token {new}")).await;
     assert_eq!(run(&cluster, &format!("data put jobs/b k v --token {old}")).await.0, 73);
-    observer.sees(&cluster, &["stale_refusals_total{prefix=jobs/} +"]).await;
+    tracker.wait_for(&cluster, &["stale_refusals_total{prefix=jobs/} +"]).await;
     renew_late(&cluster).await;
     let changes = ["ends_total{prefix=other,reason=expired} +", "renewals_total{late=true} +"];
-    observer.sees(&cluster, &changes).await;
+    tracker.wait_for(&cluster, &changes).await;
 
     for number in 0..4 {
         run(&cluster, &format!("acquire a\"}}{number} --holder h{number} --ttl 1h")).await;
     }
-    observer.sees(&cluster, &["limit_reached_total{limit=claims_max} +"]).await;
-    assert!(observer.last.keys().eq(first.keys()), "all series exist from the start");
+    tracker.wait_for(&cluster, &["limit_reached_total{limit=claims_max} +"]).await;
+    assert!(tracker.last.keys().eq(first.keys()), "all series exist from the start");
 
-    done(&cluster, "cluster set claims_max 100").await;
-    observer.sees(&cluster, &["limit_max{limit=claims_max} +282"]).await;
+    run_ok(&cluster, "cluster set claims_max 100").await;
+    tracker.wait_for(&cluster, &["limit_max{limit=claims_max} +282"]).await;
     files.write("grant.keys", "no key");
-    observer.sees(&cluster, &["file_invalid +3"]).await;
+    tracker.wait_for(&cluster, &["file_invalid +3"]).await;
     super::doctor::sign(&files, "server", "127.0.0.1", 4000);
     let changes = ["certificate_end_timestamp_seconds +", "certificate_left_ratio -"];
-    observer.sees(&cluster, &changes).await;
+    tracker.wait_for(&cluster, &changes).await;
 
-    observer.last = wait_for_all_links(&cluster).await;
+    tracker.last = wait_for_all_links(&cluster).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
     cluster.pause(follower);
-    until_missed(&cluster, follower).await;
-    observer.sees(&cluster, &["spare_voters -1", "peer_reachable -4"]).await;
-    observer.sees(&cluster, &["peer_lag_entries +", "peer_round_trip_seconds_count +"]).await;
+    wait_until_unreachable(&cluster, follower).await;
+    tracker.wait_for(&cluster, &["spare_voters -1", "peer_reachable -4"]).await;
+    tracker.wait_for(&cluster, &["peer_lag_entries +", "peer_round_trip_seconds_count +"]).await;
     cluster.resume(follower);
     let pauses = |all: BTreeMap<String, f64>| {
         (all["pause_seconds_bucket{le=+Inf}"] > all["pause_seconds_bucket{le=0.25}"]).then_some(())
     };
     eventually("the pause", async || pauses(scrape(&cluster))).await;
-    observer.sees(&cluster, &["pause_seconds_count +", "clock_raw_seconds +"]).await;
+    tracker.wait_for(&cluster, &["pause_seconds_count +", "clock_raw_seconds +"]).await;
 
     // The baseline omits the leader, because its counters disappear with it.
     wait_for_all_links(&cluster).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
-    observer.last =
+    tracker.last =
         scrape_daemons(cluster.daemons().filter(|it| it.name != cluster.nodes[leader].name));
     assert!(cluster.terminate(leader).success());
-    observer.sees(&cluster, &["leader_changes_total +"]).await;
+    tracker.wait_for(&cluster, &["leader_changes_total +"]).await;
     cluster.kill(follower);
-    observer.last = scrape(&cluster);
+    tracker.last = scrape(&cluster);
     let mut survivor = cluster.lease_client(3 - leader - follower);
     survivor.acquire(acquire("jobs/c", "h", Duration::from_secs(9))).await.unwrap_err();
-    observer.sees(&cluster, &["leaderless_seconds_total +"]).await;
+    tracker.wait_for(&cluster, &["leaderless_seconds_total +"]).await;
     let is_down = |all: &BTreeMap<String, f64>| (all["is_leader"], all["ready"]) == (0.0, 1.0);
     let poll = async || Some(scrape(&cluster)).filter(is_down);
     let last = eventually("only the store to be ready", poll).await;
@@ -223,9 +223,9 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
         disk_free_bytes build_info election_min_seconds";
     let names = first.keys().map(|it| family(it)).filter(|name| !name.starts_with("process_"));
     let names = names.filter(|name| !name.ends_with("_bucket") && !name.ends_with("_sum"));
-    let mut unmoved: BTreeSet<_> = names.map(|name| name.trim_end_matches("_count")).collect();
-    unmoved.retain(|name| !observer.moved.contains(*name));
-    assert_eq!(unmoved, others.split_whitespace().collect());
+    let mut unchanged: BTreeSet<_> = names.map(|name| name.trim_end_matches("_count")).collect();
+    unchanged.retain(|name| !tracker.changed.contains(*name));
+    assert_eq!(unchanged, others.split_whitespace().collect());
 }
 
 #[tokio::test]
@@ -241,16 +241,16 @@ async fn a_node_that_has_installed_a_snapshot_knows_the_number_of_leases() {
             .unwrap();
     }
     let leader = cluster.wait_for_leader().await;
-    until(&cluster, leader, |status| status.snapshot_index > 20).await;
+    wait_for_status(&cluster, leader, |status| status.snapshot_index > 20).await;
     cluster.start_node(follower);
     let has_all = async || {
-        ask(&cluster.nodes[follower], "/metrics")
+        get_from(&cluster.nodes[follower], "/metrics")
             .1
             .contains("leases{prefix=\"other\"} 30")
             .then_some(())
     };
     eventually("30 leases", has_all).await;
-    let metrics = ask(&cluster.nodes[follower], "/metrics").1;
+    let metrics = get_from(&cluster.nodes[follower], "/metrics").1;
     assert!(metrics.contains("grants_total{prefix=\"other\"} 0\n"), "{metrics}");
 }
 
@@ -259,19 +259,19 @@ async fn a_node_without_a_cluster_or_a_majority_is_live_but_not_ready() {
     let mut cluster =
         Cluster::start_with(3, Options { node_config: HTTP.into(), ..Options::default() }).await;
     let new = cluster.start_new_node();
-    let says = async |node: &Daemon, status: u16, text: &str| {
-        let is_said = |(code, body): &(u16, String)| *code == status && body.contains(text);
-        eventually(text, async || Some(ask(node, "/readyz")).filter(is_said)).await;
-        assert_eq!(ask(node, "/livez"), (200, "ok\n".to_owned()));
+    let assert_probes = async |node: &Daemon, status: u16, text: &str| {
+        let matches = |(code, body): &(u16, String)| *code == status && body.contains(text);
+        eventually(text, async || Some(get_from(node, "/readyz")).filter(matches)).await;
+        assert_eq!(get_from(node, "/livez"), (200, "ok\n".to_owned()));
     };
-    says(&cluster.nodes[new], 503, "belongs to no cluster").await;
-    says(&cluster.nodes[0], 200, "ok").await;
+    assert_probes(&cluster.nodes[new], 503, "belongs to no cluster").await;
+    assert_probes(&cluster.nodes[0], 200, "ok").await;
     cluster.kill(1);
     cluster.kill(2);
-    says(&cluster.nodes[0], 503, "no leader with a majority").await;
+    assert_probes(&cluster.nodes[0], 503, "no leader with a majority").await;
     cluster.start_node(1);
-    says(&cluster.nodes[0], 200, "ok").await;
-    assert_eq!(ask(&cluster.nodes[0], "/other").0, 404);
+    assert_probes(&cluster.nodes[0], 200, "ok").await;
+    assert_eq!(get_from(&cluster.nodes[0], "/other").0, 404);
 }
 
 #[tokio::test]

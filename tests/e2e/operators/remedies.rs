@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use super::doctor::sign;
-use super::{done, json};
-use crate::harness::patient::{eventually, until, until_rejoined};
+use super::{json, run_ok};
+use crate::harness::timing::{eventually, wait_for_rejoin, wait_for_status};
 use crate::harness::{Cluster, Options, free_ports, text};
-use crate::security::Files;
+use crate::security::SecurityFiles;
 
 /// The exit code and the findings of `status`.
 async fn status(cluster: &Cluster) -> (i32, Vec<Value>) {
@@ -37,7 +37,7 @@ async fn shell(cluster: &Cluster, line: &str) {
     assert!(output.status.success(), "{line}: {output:?}");
 }
 
-async fn until_healthy_without(cluster: &Cluster, reason: &str) {
+async fn wait_until_resolved(cluster: &Cluster, reason: &str) {
     let is_gone = async || {
         let (code, findings) = status(cluster).await;
         (code == 0 && findings.iter().all(|it| it["reason"] != reason)).then_some(())
@@ -48,7 +48,7 @@ async fn until_healthy_without(cluster: &Cluster, reason: &str) {
 /// Follows a remedy whose first command is enough.
 async fn repair(cluster: &Cluster, code: i32, reason: &str) {
     shell(cluster, &remedy(cluster, code, reason).await[0]).await;
-    until_healthy_without(cluster, reason).await;
+    wait_until_resolved(cluster, reason).await;
 }
 
 /// Restarts a node on a copy of its disk from before its last start.
@@ -57,18 +57,18 @@ async fn roll_back(cluster: &mut Cluster, node: usize) {
     cluster.kill(node);
     shell(cluster, &format!("cp -Rp {data} copy #")).await;
     cluster.start_node(node);
-    done(cluster, "lock r -- leasehold data fence r --timeout=1m").await;
-    until_healthy_without(cluster, "").await;
+    run_ok(cluster, "lock r -- leasehold data fence r --timeout=1m").await;
+    wait_until_resolved(cluster, "").await;
     cluster.kill(node);
     shell(cluster, &format!("rm -r {data} && mv copy {data} #")).await;
     cluster.start_node(node);
 }
 
 #[tokio::test]
-async fn the_remedies_for_one_member_work_also_if_it_announces_an_unreachable_address() {
+async fn the_remedies_for_one_member_work_even_if_it_advertises_an_unreachable_address() {
     let node_keys = "client_address = '127.0.0.1:9'".to_owned();
     let mut cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
-    until_healthy_without(&cluster, "").await;
+    wait_until_resolved(&cluster, "").await;
     cluster.kill(1);
     assert_eq!(remedy(&cluster, 1, "MEMBER_MISSING").await, ["leasehold status"]);
     cluster.nodes[1].wipe().unwrap();
@@ -86,7 +86,7 @@ async fn the_remedies_for_one_member_work_also_if_it_announces_an_unreachable_ad
     remedy(&cluster, 1, "DISK_LOST").await;
     let log = cluster.log(2);
     shell(&cluster, log.split('`').find(|it| it.contains("cluster replace")).unwrap()).await;
-    until_healthy_without(&cluster, "DISK_LOST").await;
+    wait_until_resolved(&cluster, "DISK_LOST").await;
 }
 
 #[tokio::test]
@@ -105,16 +105,16 @@ async fn the_remedies_for_the_list_of_members_work() {
     cluster.start_daemons().unwrap();
     // The remedy names only the nodes that answer.
     for node in 0..4 {
-        until(&cluster, node, |status| status.members.len() == 4).await;
+        wait_for_status(&cluster, node, |status| status.members.len() == 4).await;
     }
     repair(&cluster, 69, "MOVED").await;
 }
 
 #[tokio::test]
-async fn the_remedies_for_a_lost_majority_keep_the_settings_and_those_for_all_disks_work() {
+async fn the_remedies_for_a_lost_quorum_and_for_the_loss_of_all_disks_work() {
     let mut cluster = Cluster::start(3).await;
-    done(&cluster, "cluster set ttl_max 7m").await;
-    until_rejoined(&cluster, 0).await;
+    run_ok(&cluster, "cluster set ttl_max 7m").await;
+    wait_for_rejoin(&cluster, 0).await;
     cluster.kill(1);
     cluster.start_wiped(2);
     remedy(&cluster, 69, "MEMBER_MISSING").await;
@@ -126,7 +126,7 @@ async fn the_remedies_for_a_lost_majority_keep_the_settings_and_those_for_all_di
     cluster.start_wiped(0);
     shell(&cluster, &commands[1]).await;
     repair(&cluster, 69, "WRONG_CLUSTER").await;
-    assert!(done(&cluster, "cluster set").await.contains("ttl_max = 7m"));
+    assert!(run_ok(&cluster, "cluster set").await.contains("ttl_max = 7m"));
 
     (0..3).for_each(|node| cluster.start_wiped(node));
     shell(&cluster, &remedy(&cluster, 69, "NO_CLUSTER").await[0]).await;
@@ -141,7 +141,7 @@ async fn the_remedies_for_stores_settings_and_limits_work() {
     cluster.store().wipe().unwrap();
     cluster.start_store();
     shell(&cluster, remedy(&cluster, 69, "UNBOUND").await.last().unwrap()).await;
-    done(&cluster, &format!("data fence r --token {}", u64::MAX / 2)).await;
+    run_ok(&cluster, &format!("data fence r --token {}", u64::MAX / 2)).await;
     repair(&cluster, 69, "STORE_AHEAD").await;
 
     cluster.configure(0, |config| config + "[cluster]\nttl_max = '1h 30m'");
@@ -153,21 +153,24 @@ async fn the_remedies_for_stores_settings_and_limits_work() {
     repair(&cluster, 69, "WRONG_CLUSTER").await;
     repair(&cluster, 0, "SETTING_DIFFERS").await;
 
-    done(&cluster, "cluster set claims_max 2").await;
-    done(&cluster, "acquire held --ttl 1h").await;
+    run_ok(&cluster, "cluster set claims_max 2").await;
+    run_ok(&cluster, "acquire held --ttl 1h").await;
     repair(&cluster, 0, "NEAR_LIMIT").await;
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_named_briefly_and_a_new_one_needs_no_restart() {
-    let files = Files::new();
+async fn an_expired_certificate_is_reported_briefly_and_replaced_without_a_restart() {
+    let files = SecurityFiles::new();
     sign(&files, "server", "127.0.0.1", 2020);
     let cluster = Cluster::start_with(3, files.options()).await;
     for command in [&["status"][..], &["doctor"], &["history", "r"]] {
         let output = files.cli(&cluster, "ann", command).await;
-        let said = str::from_utf8(&output.stderr).unwrap();
-        assert!(said.contains("has expired") && said.contains("replace the certificate"), "{said}");
-        assert!(output.status.code() == Some(69) && said.len() < 300, "{said}");
+        let stderr = str::from_utf8(&output.stderr).unwrap();
+        assert!(
+            stderr.contains("has expired") && stderr.contains("replace the certificate"),
+            "{stderr}"
+        );
+        assert!(output.status.code() == Some(69) && stderr.len() < 300, "{stderr}");
     }
     sign(&files, "server", "127.0.0.1", 4000);
     let status = async || files.cli(&cluster, "ann", &["status"]).await.status;

@@ -20,12 +20,12 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status, Streaming};
 
-use super::{EVERYTHING, Files, channel};
-use crate::harness::patient::steady_cluster_with;
+use super::{ALL_PERMISSIONS, SecurityFiles, channel};
+use crate::harness::timing::stable_cluster_with;
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, TIMEOUT};
 
-const RIGHTS: [&str; 6] = ["hold", "inspect", "read", "write", "force", "admin"];
+const PERMISSIONS: [&str; 6] = ["hold", "inspect", "read", "write", "force", "admin"];
 /// Longer than the test.
 const TTL: Duration = Duration::from_secs(3_600);
 const LEASES: &str = "leasehold.lease.v1.LeaseService";
@@ -40,26 +40,26 @@ const ATTEMPT: u64 = 1;
 const LATE_NOTE: &str = "written after the change of the rules";
 
 #[derive(Clone, Copy, Debug)]
-enum Needs {
+enum Requirement {
     /// All these rights for this resource.
-    Rights(&'static [&'static str], &'static str),
+    Permissions(&'static [&'static str], &'static str),
     /// The right `inspect` for all names with this prefix.
-    Below(&'static str),
+    InspectPrefix(&'static str),
     /// The right `hold` for at least one resource.
     HoldAny,
     Nothing,
     Admin,
-    AnyRight,
+    AnyPermission,
     /// No rule allows the message, because its token or its proof belongs to another client.
     Impossible,
 }
 
 #[derive(Clone)]
-struct Row {
+struct Case {
     method: String,
     is_for_store: bool,
     message: Vec<u8>,
-    needs: Needs,
+    needs: Requirement,
 }
 
 /// The leases that the messages name. None of them belongs to a client of the table.
@@ -74,13 +74,13 @@ struct Leases {
     revision: u64,
 }
 
-fn table(leases: &Leases) -> Vec<Row> {
-    use Needs::{Admin, AnyRight, Below, Impossible, Nothing, Rights};
+fn table(leases: &Leases) -> Vec<Case> {
+    use Requirement::{Admin, AnyPermission, Impossible, InspectPrefix, Nothing, Permissions};
     let Leases { cluster_id, owned, shared, public, revision } = leases;
     let mut rows = Vec::new();
     let mut row = |service: &str, method: &str, message, needs| {
         let is_for_store = service.contains(".store.");
-        rows.push(Row { method: format!("{service}/{method}"), is_for_store, message, needs });
+        rows.push(Case { method: format!("{service}/{method}"), is_for_store, message, needs });
     };
     let (resource, token) = (owned.resource.clone(), owned.token);
     let renew =
@@ -91,13 +91,13 @@ fn table(leases: &Leases) -> Vec<Row> {
     for (command, needs) in [
         (
             Command::Acquire(Box::new(acquire(&resource, "held by ann", TTL))),
-            Rights(&["hold"], "t/owned"),
+            Permissions(&["hold"], "t/owned"),
         ),
         (renew(public.token), Nothing),
         (renew(token), Impossible),
         (Command::Release(release), Impossible),
         (Command::Cancel(cancel), Nothing),
-        (Command::SetNote(set_note), Needs::HoldAny),
+        (Command::SetNote(set_note), Requirement::HoldAny),
     ] {
         let (method, message) = match &command {
             Command::Acquire(it) => ("Acquire", it.encode_to_vec()),
@@ -112,7 +112,7 @@ fn table(leases: &Leases) -> Vec<Row> {
     }
     for name in ["t/owned", "t/shared"] {
         let get = pb::GetRequest { resource: name.into() };
-        row(LEASES, "Get", get.encode_to_vec(), Rights(&["inspect"], name));
+        row(LEASES, "Get", get.encode_to_vec(), Permissions(&["inspect"], name));
     }
     let watch = |prefix: &str, exact| {
         let after_revision = Some(*revision);
@@ -120,22 +120,23 @@ fn table(leases: &Leases) -> Vec<Row> {
     };
     for prefix in ["t", "t/", "t/public"] {
         let list = pb::ListRequest { prefix: prefix.into(), ..Default::default() };
-        row(LEASES, "List", list.encode_to_vec(), Below(prefix));
-        row(LEASES, "Watch", watch(prefix, false), Below(prefix));
+        row(LEASES, "List", list.encode_to_vec(), InspectPrefix(prefix));
+        row(LEASES, "Watch", watch(prefix, false), InspectPrefix(prefix));
     }
-    row(LEASES, "Watch", watch("t/public", true), Rights(&["inspect"], "t/public"));
+    row(LEASES, "Watch", watch("t/public", true), Permissions(&["inspect"], "t/public"));
 
     let diagnostics = "leasehold.admin.v1.DiagnosticsService";
     for (prefix, exact) in [("t", false), ("t/", false), ("t/owned", false), ("t/owned", true)] {
         let history =
             admin::HistoryRequest { prefix: prefix.into(), exact, limit: 9, ..Default::default() };
-        let needs = if exact { Rights(&["inspect"], prefix) } else { Below(prefix) };
+        let needs = if exact { Permissions(&["inspect"], prefix) } else { InspectPrefix(prefix) };
         row(diagnostics, "History", history.encode_to_vec(), needs);
     }
-    row(diagnostics, "Diagnose", Vec::new(), AnyRight);
+    row(diagnostics, "Diagnose", Vec::new(), AnyPermission);
     row(diagnostics, "RecordBackup", Vec::new(), Admin);
 
-    let (write, read) = (Rights(&["write"], "t/owned"), Rights(&["read", "write"], "t/owned"));
+    let (write, read) =
+        (Permissions(&["write"], "t/owned"), Permissions(&["read", "write"], "t/owned"));
     let changed = |change: fn(&mut pb::Lease)| {
         let mut lease = owned.clone();
         change(&mut lease);
@@ -146,7 +147,7 @@ fn table(leases: &Leases) -> Vec<Row> {
         (changed(|lease| lease.token += 100), Impossible, Impossible),
         (changed(|lease| lease.proof.clear()), Impossible, Impossible),
         (changed(|lease| lease.resource.push('2')), Impossible, Impossible),
-        (shared.clone(), Impossible, Rights(&["read", "write"], "t/shared")),
+        (shared.clone(), Impossible, Permissions(&["read", "write"], "t/shared")),
         (owned.clone(), write, read),
     ] {
         let pb::Lease { resource, token, proof, .. } = lease;
@@ -168,17 +169,22 @@ fn table(leases: &Leases) -> Vec<Row> {
         let list = store::ListRequest { resource, token, cluster_id, proof, ..Default::default() };
         row(STORE, "List", list.encode_to_vec(), to_read);
     }
-    row(STORE, "Get", wire::read(&resource, "k").encode_to_vec(), Rights(&["read"], "t/owned"));
+    row(
+        STORE,
+        "Get",
+        wire::read(&resource, "k").encode_to_vec(),
+        Permissions(&["read"], "t/owned"),
+    );
     let list = store::ListRequest { resource: resource.clone(), ..Default::default() };
-    row(STORE, "List", list.encode_to_vec(), Rights(&["read"], "t/owned"));
-    row(STORE, "Status", Vec::new(), AnyRight);
-    row("leasehold.lease.v1.ClusterService", "Status", Vec::new(), AnyRight);
+    row(STORE, "List", list.encode_to_vec(), Permissions(&["read"], "t/owned"));
+    row(STORE, "Status", Vec::new(), AnyPermission);
+    row("leasehold.lease.v1.ClusterService", "Status", Vec::new(), AnyPermission);
 
     // These requests change nothing even if they are allowed.
     let operators = "leasehold.admin.v1.AdminService";
     let force = admin::ForceReleaseRequest { resource, ..Default::default() };
-    row(operators, "ForceRelease", force.encode_to_vec(), Rights(&["force"], "t/owned"));
-    row(operators, "Ping", Vec::new(), AnyRight);
+    row(operators, "ForceRelease", force.encode_to_vec(), Permissions(&["force"], "t/owned"));
+    row(operators, "Ping", Vec::new(), AnyPermission);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
     for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
@@ -188,53 +194,56 @@ fn table(leases: &Leases) -> Vec<Row> {
         row("leasehold.store.v1.StoreAdminService", method, Vec::new(), Admin);
     }
     let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));
-    let to_store = Vec::from_iter(of_both.map(|row| Row { is_for_store: true, ..row.clone() }));
+    let to_store = Vec::from_iter(of_both.map(|row| Case { is_for_store: true, ..row.clone() }));
     [rows, to_store].concat()
 }
 
 /// A client with its rule, its connections and its open streams.
-struct Visitor {
+struct TestClient {
     name: String,
     resources: &'static str,
     may: Vec<&'static str>,
     node: Channel,
     store: Channel,
     streams: BTreeMap<String, (mpsc::UnboundedSender<Vec<u8>>, Streaming<Bytes>)>,
-    watches: Vec<(Needs, Streaming<Bytes>)>,
+    watches: Vec<(Requirement, Streaming<Bytes>)>,
     /// All bytes that the servers have sent to this client.
     received: Vec<u8>,
 }
 
 /// Each right alone, everything but each right, and all rights for a prefix or for one name.
 fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
-    let others = |right| RIGHTS.into_iter().filter(|other| *other != right).collect();
-    let pairs = RIGHTS.into_iter().flat_map(|right| [("", vec![right]), ("", others(right))]);
-    let all = || RIGHTS.to_vec();
+    let others =
+        |permission| PERMISSIONS.into_iter().filter(|other| *other != permission).collect();
+    let pairs = PERMISSIONS
+        .into_iter()
+        .flat_map(|permission| [("", vec![permission]), ("", others(permission))]);
+    let all = || PERMISSIONS.to_vec();
     let scopes = ["t/", "t", "", "t/public", "t/owned"].map(|resources| (resources, all()));
     pairs.chain(scopes).chain([("", Vec::new())]).collect()
 }
 
-impl Visitor {
-    fn is_allowed(&self, needs: Needs) -> bool {
+impl TestClient {
+    fn is_allowed(&self, needs: Requirement) -> bool {
         let is_below = |name: &str| {
             self.resources.is_empty() || self.resources == "t/" && name.starts_with("t/")
         };
         match needs {
-            Needs::Rights(rights, name) => {
+            Requirement::Permissions(permissions, name) => {
                 let is_covered = is_below(name) || name == self.resources;
-                is_covered && rights.iter().all(|right| self.may.contains(right))
+                is_covered && permissions.iter().all(|permission| self.may.contains(permission))
             }
-            Needs::Below(prefix) => is_below(prefix) && self.may.contains(&"inspect"),
-            Needs::HoldAny => self.may.contains(&"hold"),
-            Needs::Nothing => true,
-            Needs::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
-            Needs::AnyRight => !self.may.is_empty(),
-            Needs::Impossible => false,
+            Requirement::InspectPrefix(prefix) => is_below(prefix) && self.may.contains(&"inspect"),
+            Requirement::HoldAny => self.may.contains(&"hold"),
+            Requirement::Nothing => true,
+            Requirement::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
+            Requirement::AnyPermission => !self.may.is_empty(),
+            Requirement::Impossible => false,
         }
     }
 
     /// Sends a message, and returns whether it was denied. Streams stay open for the next message.
-    async fn is_denied(&mut self, row: &Row) -> bool {
+    async fn is_denied(&mut self, row: &Case) -> bool {
         let start = self.received.len();
         if let Err(status) = self.exchange(row.clone()).await {
             assert_ne!(reason(&status), "", "{}: {status:?}", row.method);
@@ -244,8 +253,8 @@ impl Visitor {
         denials.iter().any(|denial| contains(&self.received[start..], denial.as_bytes()))
     }
 
-    async fn exchange(&mut self, row: Row) -> Result<(), Status> {
-        let Row { method, is_for_store, message, needs } = row;
+    async fn exchange(&mut self, row: Case) -> Result<(), Status> {
+        let Case { method, is_for_store, message, needs } = row;
         let method = method.as_str();
         let is_stream = STREAMS.contains(&method);
         let (requests, mut answers) = match self.streams.remove(method) {
@@ -263,7 +272,7 @@ impl Visitor {
                 grpc.ready().await.unwrap();
                 let path = PathAndQuery::try_from(format!("/{method}")).unwrap();
                 let sent = Request::new(UnboundedReceiverStream::new(sent));
-                (requests, grpc.streaming(sent, path, Raw).await?.into_inner())
+                (requests, grpc.streaming(sent, path, RawCodec).await?.into_inner())
             }
         };
         while let Some(answer) = answers.message().await? {
@@ -298,7 +307,7 @@ impl Visitor {
 
     /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them what
     /// it needs, and whether it showed the note.
-    async fn watches_go_on(&mut self) -> Vec<(Needs, bool)> {
+    async fn drain_watches(&mut self) -> Vec<(Requirement, bool)> {
         let mut results = Vec::new();
         for (needs, mut watch) in self.watches.drain(..) {
             let start = self.received.len();
@@ -319,9 +328,9 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 /// Writes the access file, and waits until node and store use it.
-async fn install(files: &Files, cluster: &Cluster, visitors: &[Visitor]) {
-    let mut file = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{EVERYTHING}");
-    for Visitor { name, resources, may, .. } in visitors.iter().filter(|it| !it.may.is_empty()) {
+async fn install(files: &SecurityFiles, cluster: &Cluster, clients: &[TestClient]) {
+    let mut file = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}");
+    for TestClient { name, resources, may, .. } in clients.iter().filter(|it| !it.may.is_empty()) {
         file += &format!(
             "[[rule]]\nprincipals = [\"cn:{name}\"]\nresources = [{resources:?}]\nmay = {may:?}\n"
         );
@@ -337,18 +346,18 @@ async fn install(files: &Files, cluster: &Cluster, visitors: &[Visitor]) {
     }
 }
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future).await.expect(what)
 }
 
 /// Each client sends each message. Then the clients exchange their rights, and go on with the same
 /// streams.
 #[tokio::test]
-async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
-    let files = Files::new();
+async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
+    let files = SecurityFiles::new();
     let names: Vec<String> = (0..rules().len()).map(|number| format!("v{number}")).collect();
-    files.make_certificates("certs", &names.iter().map(String::as_str).collect::<Vec<_>>());
-    let cluster = steady_cluster_with(1, files.options()).await;
+    files.create_certificates("certs", &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let cluster = stable_cluster_with(1, files.options()).await;
     let mut ann = LeaseServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
     let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let first = ann.acquire(acquire("t/owned", "ann", TTL)).await.unwrap().into_inner();
@@ -371,7 +380,7 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
     let table = table(&leases);
     assert_has_every_message(&table);
 
-    let visitor = |(name, (resources, may)): (String, _)| Visitor {
+    let client = |(name, (resources, may)): (String, _)| TestClient {
         node: channel(&files.connector(&name), cluster.address(0)),
         store: channel(&files.connector(&name), cluster.store_address()),
         name,
@@ -381,37 +390,37 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
         watches: Vec::new(),
         received: Vec::new(),
     };
-    let mut visitors: Vec<Visitor> = names.into_iter().zip(rules()).map(visitor).collect();
+    let mut clients: Vec<TestClient> = names.into_iter().zip(rules()).map(client).collect();
     let mut watches_ended = 0;
     for round in 0..2 {
-        for (at, visitor) in visitors.iter_mut().enumerate() {
-            (visitor.resources, visitor.may) = rules().swap_remove(at ^ round);
+        for (at, client) in clients.iter_mut().enumerate() {
+            (client.resources, client.may) = rules().swap_remove(at ^ round);
         }
-        soon("the new rules", install(&files, &cluster, &visitors)).await;
+        with_timeout("the new rules", install(&files, &cluster, &clients)).await;
         // An event for all watches.
         let note = if round == 0 { "early" } else { LATE_NOTE }.to_owned();
         let request_id = leases.public.request_id.clone();
         anonymous.set_note(pb::SetNoteRequest { request_id, note, sequence: 0 }).await.unwrap();
-        for visitor in &mut visitors {
-            let who = format!("{:?} on {:?} in round {round}", visitor.may, visitor.resources);
-            for (needs, goes_on) in soon("the watches", visitor.watches_go_on()).await {
-                assert_eq!(goes_on, visitor.is_allowed(needs), "a watch needs {needs:?}, {who}");
-                watches_ended += usize::from(!goes_on);
+        for client in &mut clients {
+            let who = format!("{:?} on {:?} in round {round}", client.may, client.resources);
+            for (needs, is_open) in with_timeout("the watches", client.drain_watches()).await {
+                assert_eq!(is_open, client.is_allowed(needs), "a watch needs {needs:?}, {who}");
+                watches_ended += usize::from(!is_open);
             }
             // Only streams can remember old rights.
             let rows = table.iter().filter(|row| round == 0 || STREAMS.contains(&&*row.method));
-            for row @ Row { method, needs, .. } in rows {
-                let is_denied = soon(method, visitor.is_denied(row)).await;
+            for row @ Case { method, needs, .. } in rows {
+                let is_denied = with_timeout(method, client.is_denied(row)).await;
                 assert_eq!(
                     !is_denied,
-                    visitor.is_allowed(*needs),
+                    client.is_allowed(*needs),
                     "{method} needs {needs:?}, {who}"
                 );
             }
             if round == 0 {
-                for (right, text) in [("force", "cn:ann"), ("inspect", "held by")] {
-                    let has_it = contains(&visitor.received, text.as_bytes());
-                    assert!(!has_it || visitor.may.contains(&right), "{who} got {text:?}");
+                for (permission, text) in [("force", "cn:ann"), ("inspect", "held by")] {
+                    let has_it = contains(&client.received, text.as_bytes());
+                    assert!(!has_it || client.may.contains(&permission), "{who} got {text:?}");
                 }
             }
         }
@@ -420,8 +429,8 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
     // All sessions have renewed this lease by its token, so the node pushes its end to them.
     let request_id = leases.public.request_id.clone();
     anonymous.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
-    for visitor in &mut visitors {
-        soon("the end of the lease", visitor.read_until_release()).await;
+    for client in &mut clients {
+        with_timeout("the end of the lease", client.read_until_release()).await;
     }
 
     let all = [&leases.owned, &leases.shared, &leases.public, &reader];
@@ -430,7 +439,7 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
         all.iter().flat_map(|lease| [&lease.request_id, &lease.proof]).chain([&key, &waiter_id])
     {
         let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-        for Visitor { name, received, .. } in &visitors {
+        for TestClient { name, received, .. } in &clients {
             let has_it = contains(received, secret) || contains(received, digits.as_bytes());
             assert!(!has_it, "{name} got the secret {digits}");
         }
@@ -438,7 +447,7 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
 }
 
 /// Compares this table and that of the servers with the proto files.
-fn assert_has_every_message(table: &[Row]) {
+fn assert_has_every_message(table: &[Case]) {
     let all = FileDescriptorSet::decode(leasehold_api::DESCRIPTORS).unwrap().file;
     let methods_of = |file: &FileDescriptorProto| -> Vec<String> {
         let services = file.service.iter();
@@ -459,9 +468,9 @@ fn assert_has_every_message(table: &[Row]) {
 }
 
 /// A codec that passes the bytes of messages on, so that the test sees all fields.
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Bytes;
     type Encoder = Self;
@@ -476,7 +485,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -486,7 +495,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -17,13 +17,13 @@ use tonic::Request;
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
-use super::{EVERYTHING, Files, connector, sha256};
+use super::{ALL_PERMISSIONS, SecurityFiles, connector, sha256};
 use crate::harness::TIMEOUT;
 
-struct Mirror;
+struct EchoPrincipal;
 
 #[tonic::async_trait]
-impl ClusterService for Mirror {
+impl ClusterService for EchoPrincipal {
     async fn status(
         &self,
         request: Request<pb::StatusRequest>,
@@ -35,7 +35,7 @@ impl ClusterService for Mirror {
 
 /// Writes a key, and a certificate with those of its issuers. The certificate can also sign, if its
 /// name ends with `ca`.
-fn certify(files: &Files, name: &str, hosts: &[&str], issuer: Option<&str>) {
+fn write_certificate(files: &SecurityFiles, name: &str, hosts: &[&str], issuer: Option<&str>) {
     let params = |name: &str, hosts: Vec<String>| {
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -60,7 +60,7 @@ fn certify(files: &Files, name: &str, hosts: &[&str], issuer: Option<&str>) {
 }
 
 /// The section of a config file with this certificate and these further keys.
-fn section(files: &Files, own: &str, keys: &str) -> PortSecurity {
+fn section(files: &SecurityFiles, own: &str, keys: &str) -> PortSecurity {
     let pair = format!("certificate = '@/{own}.pem'\nkey = '@/{own}.key'\n");
     let text = format!("{}{}", if own.is_empty() { "" } else { &pair }, keys.replace("; ", "\n"));
     let text = text.replace("trusts", "ca = '@/both.pem'");
@@ -69,8 +69,8 @@ fn section(files: &Files, own: &str, keys: &str) -> PortSecurity {
 }
 
 #[tokio::test]
-async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows_their_names() {
-    let files = Files(tempfile::tempdir().unwrap());
+async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_config_allows() {
+    let files = SecurityFiles(tempfile::tempdir().unwrap());
     for (name, hosts, issuer) in [
         ("ca", &[][..], None),
         ("second-ca", &[], None),
@@ -83,14 +83,14 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
         ("bob", &[], Some("second-ca")),
         ("eve", &[], Some("foreign-ca")),
     ] {
-        certify(&files, name, hosts, issuer);
+        write_certificate(&files, name, hosts, issuer);
     }
     let both =
         ["ca.pem", "second-ca.pem"].map(|it| std::fs::read_to_string(files.path(it)).unwrap());
     files.write("both.pem", &both.concat());
     files.write("bearer", "secret");
     let bearer = format!("[[bearer]]\nname = 'ci'\nsha256 = '{}'", sha256("secret"));
-    files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{EVERYTHING}{bearer}"));
+    files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{ALL_PERMISSIONS}{bearer}"));
     let access = Protection::load(Some(&files.path("access.toml")), None, false).unwrap().rules;
 
     let nameless = TlsFiles { ca: Some(files.path("ca.pem")), ..TlsFiles::default() };
@@ -138,7 +138,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
         };
         let _port = Port::open(
             "test",
-            Routes::default().add_service(ClusterServiceServer::new(Mirror)),
+            Routes::default().add_service(ClusterServiceServer::new(EchoPrincipal)),
             incoming,
             options,
         );

@@ -8,20 +8,20 @@ use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Connector, StoreClient, StoreConfig};
 use leasehold_types::FencingToken;
 
-use super::{EVERYTHING, Files, channel};
-use crate::harness::patient::{RENEWED_TTL, steady_cluster_with};
+use super::{ALL_PERMISSIONS, SecurityFiles, channel};
+use crate::harness::timing::{RENEWED_TTL, stable_cluster_with};
 use crate::harness::{TIMEOUT, wait_for};
 
 #[tokio::test]
-async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write() {
-    let files = Files::new();
+async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write() {
+    let files = SecurityFiles::new();
     let rules = format!(
-        "[[rule]]\nprincipals = [\"anonymous\"]\n{EVERYTHING}
+        "[[rule]]\nprincipals = [\"anonymous\"]\n{ALL_PERMISSIONS}
          [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"a\"]\n\
          may = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
     );
     files.write("access.toml", &rules);
-    let cluster = steady_cluster_with(1, files.options()).await;
+    let cluster = stable_cluster_with(1, files.options()).await;
     let bob = files.client(&cluster, "bob");
     let endpoints = vec![format!("https://{}", cluster.store_address())];
     let connector = Arc::new(files.connector("bob"));
@@ -78,8 +78,8 @@ async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_are_exchanged() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(3, files.options()).await;
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(3, files.options()).await;
     let ann = files.client(&cluster, "ann");
     let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
     let store = |cluster_id: &str| {

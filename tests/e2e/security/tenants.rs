@@ -10,15 +10,15 @@ use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_client::internal::Channel;
 
-use super::{EVERYTHING, Files, channel};
-use crate::harness::patient::steady_cluster_with;
-use crate::harness::wire::{self, acquire, definite, reason};
+use super::{ALL_PERMISSIONS, SecurityFiles, channel};
+use crate::harness::timing::stable_cluster_with;
+use crate::harness::wire::{self, acquire, reason, retry_until_definite};
 use crate::harness::{Options, text, wait_for};
 
 const TTL: Duration = Duration::from_secs(3_600);
 
-fn let_bob(files: &Files, resources: &str, may: &[&str]) {
-    let others = format!("[[rule]]\nprincipals = ['anonymous', 'cn:ann']\n{EVERYTHING}");
+fn set_permissions_of_bob(files: &SecurityFiles, resources: &str, may: &[&str]) {
+    let others = format!("[[rule]]\nprincipals = ['anonymous', 'cn:ann']\n{ALL_PERMISSIONS}");
     let bob = format!("principals = ['cn:bob']\nresources = ['{resources}']\nmay = {may:?}");
     files.write("access.toml", &format!("{others}[[rule]]\n{bob}"));
 }
@@ -40,9 +40,9 @@ async fn on_session(
 }
 
 #[tokio::test]
-async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_more() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(3, files.options()).await;
+async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_notes() {
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(3, files.options()).await;
     let connect = |name, node| {
         LeaseServiceClient::new(channel(&files.connector(name), cluster.address(node)))
     };
@@ -56,10 +56,12 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     };
     let (mut bob, held, ended) = (connect("bob", 0), slot(), slot());
     for (name, node, claim) in [("ann", 1, &slot()), ("bob", 0, &held), ("bob", 0, &ended)] {
-        definite(async || connect(name, node).acquire(claim.clone()).await).await.unwrap();
+        retry_until_definite(async || connect(name, node).acquire(claim.clone()).await)
+            .await
+            .unwrap();
     }
     let cancel = pb::CancelRequest { request_id: ended.request_id, work_stopped: false };
-    definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
+    retry_until_definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
     on_session(&mut bob, Command::Acquire(Box::new(waiter))).await;
@@ -93,7 +95,8 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     let mut list =
         pb::ListRequest { principal: "cn:bob".into(), page_size: 1, ..Default::default() };
     for node in 0..2 {
-        let page = definite(async || connect("ann", node).list(list.clone()).await).await;
+        let page =
+            retry_until_definite(async || connect("ann", node).list(list.clone()).await).await;
         let page = page.unwrap().into_inner();
         assert_eq!(page.resources[0].lease.is_some(), node == 0);
         list.page_token = page.next_page_token;
@@ -101,22 +104,29 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
 
     let request_id = held.request_id;
     let note = pb::SetNoteRequest { request_id: request_id.clone(), ..Default::default() };
-    definite(async || bob.set_note(note.clone()).await).await.unwrap();
-    let_bob(&files, "other/", &["hold", "force"]);
+    retry_until_definite(async || bob.set_note(note.clone()).await).await.unwrap();
+    set_permissions_of_bob(&files, "other/", &["hold", "force"]);
     let note = pb::SetNoteRequest { note: "forged".into(), ..note };
     for node in 0..3 {
         let get = pb::GetRequest { resource: "jobs/a".into() };
-        while definite(async || connect("bob", node).get(get.clone()).await).await.is_ok() {
+        while retry_until_definite(async || connect("bob", node).get(get.clone()).await)
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         for mut client in [connect("bob", node), connect("ann", node)] {
-            let refusal = definite(async || client.set_note(note.clone()).await).await.unwrap_err();
+            let refusal = retry_until_definite(async || client.set_note(note.clone()).await)
+                .await
+                .unwrap_err();
             assert_eq!(reason(&refusal), "NOT_ALLOWED");
             let (answer, _) = on_session(&mut client, Command::SetNote(note.clone())).await;
             assert!(matches!(answer, Message::Failed(no) if no.reason == "NOT_ALLOWED"));
         }
         let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(node)));
-        let refusal = definite(async || anonymous.set_note(note.clone()).await).await.unwrap_err();
+        let refusal = retry_until_definite(async || anonymous.set_note(note.clone()).await)
+            .await
+            .unwrap_err();
         assert_eq!(reason(&refusal), "NOT_ALLOWED");
     }
     assert_eq!(columns("get jobs/pool").await[1], second);
@@ -128,10 +138,10 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
 }
 
 #[tokio::test]
-async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_token() {
-    let files = Files::new();
-    let_bob(&files, "jobs/", &["hold", "force"]);
-    let cluster = steady_cluster_with(1, files.options()).await;
+async fn a_client_without_the_permission_to_inspect_learns_no_name_from_a_guessed_token() {
+    let files = SecurityFiles::new();
+    set_permissions_of_bob(&files, "jobs/", &["hold", "force"]);
+    let cluster = stable_cluster_with(1, files.options()).await;
     let mut owner = LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let lease = owner.acquire(acquire("secret/a", "secret", TTL)).await.unwrap().into_inner();
     let pb::Lease { token, request_id, .. } = lease.lease.unwrap();
@@ -143,10 +153,10 @@ async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_tok
     ] {
         for name in ["ann", "bob"] {
             let output = files.cli(&cluster, name, &Vec::from_iter(line.split(' '))).await;
-            let said = String::from_utf8_lossy(&output.stderr);
+            let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(
-                said.contains("jobs/a") && said.contains("secret") == (name == "ann"),
-                "{said}"
+                stderr.contains("jobs/a") && stderr.contains("secret") == (name == "ann"),
+                "{stderr}"
             );
         }
     }
@@ -160,8 +170,8 @@ async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_tok
 
 #[tokio::test]
 async fn a_backup_of_the_cluster_leaves_an_audit_line() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(1, files.options()).await;
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(1, files.options()).await;
     let mut ann = AdminServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
     ann.backup(admin::BackupRequest::default()).await.unwrap();
     let is_it = |line: &str| line.contains("audit: takes a backup") && line.contains("cn:ann");
@@ -169,9 +179,9 @@ async fn a_backup_of_the_cluster_leaves_an_audit_line() {
 }
 
 #[tokio::test]
-async fn a_neighbour_on_the_same_address_makes_no_ended_request_id_forgotten() {
+async fn a_client_on_the_same_address_cannot_evict_an_ended_request_id() {
     let node_config = "[cluster]\nended_memory = '1h'\nended_memory_max = 4\n".to_owned();
-    let cluster = steady_cluster_with(1, Options { node_config, ..Options::default() }).await;
+    let cluster = stable_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let connect = || LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let claims = Vec::from_iter((0..10).map(|_| acquire("a", "", TTL)));
     for claim in &claims {

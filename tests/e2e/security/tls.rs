@@ -8,23 +8,23 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, ClientConfig, TlsConnector, TlsFiles};
 
-use super::{Files, channel, connector};
-use crate::harness::patient::{
-    KEPT_TTL, LONG_TTL as TTL, assert_held, status, steady_cluster_with, until_rejoined,
+use super::{SecurityFiles, channel, connector};
+use crate::harness::timing::{
+    FAILOVER_TTL, LONG_TTL as TTL, assert_held, stable_cluster_with, status, wait_for_rejoin,
 };
 use crate::harness::wire::acquire;
 use crate::harness::{Cluster, TIMEOUT, binary, text, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
-    let files = Files::new();
+    let files = SecurityFiles::new();
     let mut cluster = Cluster::start(3).await;
     let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
     let config = ClientConfig { endpoints, request_timeout: TIMEOUT, ..ClientConfig::default() };
     let client = Client::new(config).unwrap();
     let mut leases = Vec::new();
     for number in 0..20 {
-        leases.push(client.acquire(&format!("kept/{number}")).ttl(KEPT_TTL).await.unwrap());
+        leases.push(client.acquire(&format!("kept/{number}")).ttl(FAILOVER_TTL).await.unwrap());
     }
     let both = files.tls("tls", ["server", "ca"], true);
     for plain_text in [true, false] {
@@ -36,7 +36,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
                 format!("{before}{both}{peers}")
             });
             cluster.start_node(node);
-            until_rejoined(&cluster, node).await;
+            wait_for_rejoin(&cluster, node).await;
             assert_held(&client, &leases).await;
         }
     }
@@ -51,9 +51,9 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
 }
 
 #[tokio::test]
-async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(1, files.options()).await;
+async fn certificates_and_cas_are_rotated_without_a_dropped_connection() {
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(1, files.options()).await;
     let old = files.path("old");
     let copy = |from: &Path, to: &Path| {
         std::fs::create_dir_all(to).unwrap();
@@ -65,9 +65,9 @@ async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
     copy(&files.path("certs"), &old);
     let mut connected =
         LeaseServiceClient::new(channel(&connector(&old, "ann"), cluster.address(0)));
-    let asked = acquire("jobs/a", "ann", TTL);
-    let token = connected.acquire(asked).await.unwrap().into_inner().lease.unwrap().token;
-    files.make_certificates("new", &["ann", "bob"]);
+    let request = acquire("jobs/a", "ann", TTL);
+    let token = connected.acquire(request).await.unwrap().into_inner().lease.unwrap().token;
+    files.create_certificates("new", &["ann", "bob"]);
     copy(&files.path("new"), &files.path("certs"));
     let get = pb::GetRequest { resource: "jobs/a".into() };
     let deadline = std::time::Instant::now() + TIMEOUT;
@@ -88,12 +88,12 @@ async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
 
 /// Certificates that must not be accepted: of another CA, expired, and none.
 #[tokio::test]
-async fn strangers_are_refused_in_the_handshake() {
+async fn unauthenticated_clients_are_refused_in_the_handshake() {
     use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
-    let files = Files::new();
-    let cluster = steady_cluster_with(1, files.options()).await;
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(1, files.options()).await;
     let certs = files.path("certs");
-    files.make_certificates("foreign", &["ann"]);
+    files.create_certificates("foreign", &["ann"]);
     let copy = |from: &Path, name: &str| {
         for extension in ["pem", "key"] {
             std::fs::copy(
@@ -133,8 +133,8 @@ async fn strangers_are_refused_in_the_handshake() {
     std::io::Write::write_all(&mut leaver, &[22, 3, 1, 0]).unwrap();
     drop(leaver);
     ask(files.connector("ann")).await.unwrap();
-    for stranger in ["foreign", "expired", "nameless"] {
-        assert!(ask(files.connector(stranger)).await.is_err(), "{stranger}");
+    for certificate in ["foreign", "expired", "nameless"] {
+        assert!(ask(files.connector(certificate)).await.is_err(), "{certificate}");
     }
     let nobody = TlsFiles { ca: Some(certs.join("ca.pem")), ..TlsFiles::default() };
     assert!(ask(TlsConnector::load(&nobody, None).unwrap()).await.is_err());
@@ -160,11 +160,11 @@ async fn strangers_are_refused_in_the_handshake() {
 /// Connections that begin a handshake and do not finish it: silent, half, too long, and no
 /// handshake at all.
 #[tokio::test]
-async fn unfinished_handshakes_end_soon_and_delay_nobody() {
+async fn unfinished_handshakes_time_out_and_block_no_other_client() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let files = Files::new();
-    let cluster = steady_cluster_with(1, files.options()).await;
-    let mut strangers = tokio::task::JoinSet::new();
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(1, files.options()).await;
+    let mut connections = tokio::task::JoinSet::new();
     // The header of a handshake message of 16 MiB, in records of 16 KiB.
     let record =
         [&[0x16, 3, 1, 0x40, 0][..], &[1, 0xFF, 0xFF, 0xFF], &[0; (16 << 10) - 4]].concat();
@@ -177,7 +177,7 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
             2 => record.repeat(20),
             _ => b"\x16 this is no handshake".to_vec(),
         };
-        strangers.spawn(async move {
+        connections.spawn(async move {
             // Fails if the node closes the connection before it has read all.
             let _ = stream.write_all(&bytes).await;
             let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -187,11 +187,13 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
     for number in 0..20 {
         ann.acquire(&format!("jobs/{number}")).ttl(TTL).await.unwrap().check().unwrap();
     }
-    tokio::time::timeout(TIMEOUT, strangers.join_all()).await.expect("the node closes all of them");
+    tokio::time::timeout(TIMEOUT, connections.join_all())
+        .await
+        .expect("the node closes all of them");
 }
 
 #[test]
-fn dev_with_tls_gives_its_command_a_certificate_without_which_nobody_gets_in() {
+fn dev_with_tls_requires_a_client_certificate_and_gives_one_to_its_command() {
     let script = "\"$LEASEHOLD\" lock a -- \
          sh -c '\"$LEASEHOLD\" data put a k v --token $LEASEHOLD_TOKEN' && \
          test \"$(\"$LEASEHOLD\" data get a k)\" = v && \"$LEASEHOLD\" status && \

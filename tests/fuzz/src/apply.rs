@@ -26,8 +26,8 @@ pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, body)) => run(pieces(body).filter_map(|piece| Batch::decode(piece).ok())),
         Some((_, body)) => {
-            if let Some(Story(steps)) = value(body) {
-                run_story(steps);
+            if let Some(Steps(steps)) = value(body) {
+                run_steps(steps);
             }
         }
         None => {}
@@ -52,20 +52,20 @@ fn settings() -> Settings {
 }
 
 fn run(batches: impl Iterator<Item = Batch>) {
-    let mut world = World::new();
-    batches.take(BATCHES_MAX).for_each(|batch| world.apply(batch.at, &batch.commands));
+    let mut harness = Harness::new();
+    batches.take(BATCHES_MAX).for_each(|batch| harness.apply(batch.at, &batch.commands));
 }
 
 /// One run: the state, the state that is restored after every batch, the model, and the checks of
 /// the history.
-struct World {
+struct Harness {
     state: LeaseState,
     restored: LeaseState,
     model: model::Model,
     history: history::History,
 }
 
-impl World {
+impl Harness {
     fn new() -> Self {
         let state = LeaseState::new(settings()).with_version(DataVersion::NEWEST);
         let model = model::Model::of(&state, 0);
@@ -88,9 +88,9 @@ impl World {
 
 /// Generated steps with small numbers.
 #[derive(Debug)]
-struct Story(Vec<Step>);
+struct Steps(Vec<Step>);
 
-impl<'a> Arbitrary<'a> for Story {
+impl<'a> Arbitrary<'a> for Steps {
     fn arbitrary(bytes: &mut Unstructured<'a>) -> arbitrary::Result<Self> {
         bytes.arbitrary_iter()?.take(BATCHES_MAX).collect::<arbitrary::Result<_>>().map(Self)
     }
@@ -99,7 +99,7 @@ impl<'a> Arbitrary<'a> for Story {
 #[derive(Arbitrary, Debug)]
 struct Step {
     stamp: Stamp,
-    commands: Vec<Deed>,
+    commands: Vec<Op>,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
@@ -112,18 +112,18 @@ enum Stamp {
 }
 
 #[derive(Arbitrary, Debug)]
-enum Deed {
-    Acquire { who: u8, resource: u8, ttl: u8, wait: u8, caller: u8 },
-    Renew { tokens: Vec<u8>, who: Vec<u8> },
+enum Op {
+    Acquire { client: u8, resource: u8, ttl: u8, wait: u8, caller: u8 },
+    Renew { tokens: Vec<u8>, client: Vec<u8> },
     Release { token: u8, resource: u8 },
-    Cancel { who: u8, caller: u8 },
+    Cancel { client: u8, caller: u8 },
     Pulse,
 }
 
-fn run_story(steps: Vec<Step>) {
-    let mut world = World::new();
+fn run_steps(steps: Vec<Step>) {
+    let mut harness = Harness::new();
     for Step { stamp, commands } in steps {
-        let (now, due) = (world.state.now(), world.state.next_deadline().unwrap_or_default());
+        let (now, due) = (harness.state.now(), harness.state.next_deadline().unwrap_or_default());
         let at = match stamp {
             Stamp::After(ms) => now.plus_ms(ms.into()),
             Stamp::LongAfter(ms) => now.plus_ms(ms.into()),
@@ -132,16 +132,16 @@ fn run_story(steps: Vec<Step>) {
             Stamp::Before(ms) => LeaseTime(now.0.saturating_sub(ms.into())),
         };
         let commands: Vec<Command> = commands.iter().take(COMMANDS_MAX).map(command).collect();
-        world.apply(at, &commands);
+        harness.apply(at, &commands);
     }
 }
 
-fn command(deed: &Deed) -> Command {
-    match deed {
-        Deed::Acquire { who, resource, ttl, wait, caller } => Command::Acquire(Acquire {
+fn command(op: &Op) -> Command {
+    match op {
+        Op::Acquire { client, resource, ttl, wait, caller } => Command::Acquire(Acquire {
             resource: name(*resource),
-            holder: Holder::new(&format!("h{}", who % 3)).expect("a holder"),
-            request: request(*who),
+            holder: Holder::new(&format!("h{}", client % 3)).expect("a holder"),
+            request: request(*client),
             ttl: LeaseTtl::from_ms(1 + u64::from(*ttl) * 100).expect("a ttl"),
             wait: WaitLimit::from_ms(u64::from(*wait) * 64).expect("a wait"),
             caller: self::caller(*caller),
@@ -149,12 +149,12 @@ fn command(deed: &Deed) -> Command {
             principal: Default::default(),
             connection: Default::default(),
         }),
-        Deed::Renew { tokens, who } => Command::Renew(Renew {
+        Op::Renew { tokens, client } => Command::Renew(Renew {
             tokens: tokens.iter().take(8).map(|number| token(*number)).collect(),
-            requests: who.iter().take(8).map(|who| request(*who)).collect(),
+            requests: client.iter().take(8).map(|client| request(*client)).collect(),
             caller: self::caller(tokens.len() as u8),
         }),
-        Deed::Release { token: number, resource } => {
+        Op::Release { token: number, resource } => {
             let caller = (resource % 5 > 0).then(|| self::caller(*resource));
             Command::Release {
                 resource: name(*resource),
@@ -163,13 +163,13 @@ fn command(deed: &Deed) -> Command {
                 work_stopped: *number >= 128,
             }
         }
-        Deed::Cancel { who, caller } => Command::Cancel {
-            request: request(*who),
+        Op::Cancel { client, caller } => Command::Cancel {
+            request: request(*client),
             caller: self::caller(*caller),
             work_stopped: *caller >= 128,
             connection: Default::default(),
         },
-        Deed::Pulse => Command::Pulse,
+        Op::Pulse => Command::Pulse,
     }
 }
 
@@ -188,8 +188,8 @@ fn name(number: u8) -> ResourceName {
     ResourceName::new(["a", "a/b", "b", "ÿ"][usize::from(number % 4)]).expect("a name")
 }
 
-fn request(who: u8) -> RequestId {
-    RequestId::from_bytes([who % 24 + 1; 16])
+fn request(client: u8) -> RequestId {
+    RequestId::from_bytes([client % 24 + 1; 16])
 }
 
 fn caller(number: u8) -> Caller {

@@ -31,7 +31,7 @@ enum Step {
         ttl: u16,
         wait: u16,
     },
-    Pass {
+    AdvanceClock {
         ms: u16,
         slept: u8,
         slewed: i8,
@@ -46,7 +46,7 @@ enum Step {
         retry_after: Option<Duration>,
     },
     /// An answer to a request that was never sent.
-    AnswerNobody {
+    UnsolicitedReply {
         number: u64,
     },
     Push {
@@ -69,10 +69,10 @@ enum Step {
 #[derive(Arbitrary, Debug)]
 enum NodeMessage {
     /// The kind of answer that the request expects.
-    Fitting(Vec<Item>),
+    Expected(Vec<Item>),
     Released(bool),
     Cancelled(bool),
-    Failed(No),
+    Failed(ErrorKind),
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
@@ -80,11 +80,11 @@ enum Item {
     Held { token: u8, valid_for: u64, other_request: bool },
     Short { token: u8, valid_for: u16 },
     Waiting { valid_for: u32 },
-    No(No),
+    Failed(ErrorKind),
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum No {
+enum ErrorKind {
     Held,
     WaitOver,
     Ended(u8),
@@ -99,10 +99,10 @@ enum No {
 /// Runs any sequence of steps.
 pub fn check(bytes: &[u8]) {
     let Some(steps) = value::<Vec<Step>>(bytes) else { return };
-    let mut world = World::new();
+    let mut harness = Harness::new();
     for step in steps.iter().take(STEPS_MAX) {
-        world.step(step);
-        world.listen();
+        harness.step(step);
+        harness.check_events();
     }
 }
 
@@ -117,7 +117,7 @@ impl Random for Counter {
     }
 }
 
-struct Question {
+struct PendingRequest {
     number: u64,
     sent: Reading,
     command: Command,
@@ -125,28 +125,28 @@ struct Question {
 
 /// What was reported about one claim.
 #[derive(Default)]
-struct Told {
+struct ClaimReport {
     granted: Option<FencingToken>,
     failed: bool,
     lost: bool,
     over: bool,
 }
 
-struct World {
+struct Harness {
     claims: Claims,
     now: Reading,
     keys: u64,
-    open: Vec<Question>,
+    open: Vec<PendingRequest>,
     /// The resource of each request id. Each claim has its own resource.
     about: BTreeMap<RequestId, ResourceName>,
     /// What answers have proved about each resource: the time of the request, and how long the
     /// claim is valid.
     proofs: BTreeMap<ResourceName, Vec<(Reading, Duration)>>,
     tokens: BTreeSet<(ResourceName, FencingToken)>,
-    told: BTreeMap<ClaimKey, Told>,
+    reported: BTreeMap<ClaimKey, ClaimReport>,
 }
 
-impl World {
+impl Harness {
     fn new() -> Self {
         let second = Duration::from_secs(1);
         let settings = Settings { request_timeout: second * 10, request_memory: second * 60 };
@@ -159,7 +159,7 @@ impl World {
             about: BTreeMap::new(),
             proofs: BTreeMap::new(),
             tokens: BTreeSet::new(),
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
         }
     }
 
@@ -168,19 +168,19 @@ impl World {
         match step {
             Step::Acquire { ttl, wait } => {
                 self.keys += 1;
-                let ask = wish(self.keys, *ttl, *wait);
+                let ask = acquire_request(self.keys, *ttl, *wait);
                 let notice = ask.ttl.as_duration() / 10;
                 self.claims.acquire(ClaimKey(self.keys), ask, notice, now);
-                self.told.insert(ClaimKey(self.keys), Told::default());
+                self.reported.insert(ClaimKey(self.keys), ClaimReport::default());
             }
-            Step::Pass { ms, slept, slewed } => self.pass(*ms, *slept, *slewed),
+            Step::AdvanceClock { ms, slept, slewed } => self.advance_clock(*ms, *slept, *slewed),
             Step::Send { room } => self.send(usize::from(*room)),
             Step::Reply { which, answer, retry_after } => {
                 if let Some(at) = self.open.len().checked_sub(1 + usize::from(*which % 8)) {
                     self.answer(at, answer, *retry_after);
                 }
             }
-            Step::AnswerNobody { number } => {
+            Step::UnsolicitedReply { number } => {
                 let nobody = self.open.iter().all(|question| question.number != *number);
                 let held = Item::Held { token: 4, valid_for: 9_000_000, other_request: false };
                 for request in self.about.keys().filter(|_| nobody) {
@@ -212,7 +212,7 @@ impl World {
         ClaimKey(u64::from(key) % (self.keys + 1))
     }
 
-    fn pass(&mut self, ms: u16, slept: u8, slewed: i8) {
+    fn advance_clock(&mut self, ms: u16, slept: u8, slewed: i8) {
         let awake = Duration::from_millis(ms.into());
         let slept = Duration::from_millis(u64::from(slept) * 8);
         let raw = awake.as_micros() as i64 + i64::from(slewed) * 10;
@@ -228,7 +228,7 @@ impl World {
 
     fn send(&mut self, room: usize) {
         self.claims.tick(self.now);
-        self.listen();
+        self.check_events();
         let sent = self.now;
         for (number, command) in self.claims.take_messages(sent, room) {
             match &command {
@@ -236,36 +236,38 @@ impl World {
                     self.about.insert(ask.request, ask.resource.clone());
                 }
                 Command::Release { resource, token, .. } => {
-                    let told = &self.told[&key_of(resource)];
-                    assert_eq!(told.granted, Some(*token), "another's lease");
-                    assert!(told.lost, "released while it is said to be held");
+                    let reported = &self.reported[&key_of(resource)];
+                    assert_eq!(reported.granted, Some(*token), "another's lease");
+                    assert!(reported.lost, "released while it is said to be held");
                 }
                 Command::Renew(_) | Command::Cancel { .. } => {}
             }
-            self.open.push(Question { number, sent, command });
+            self.open.push(PendingRequest { number, sent, command });
         }
     }
 
     fn answer(&mut self, at: usize, said: &NodeMessage, retry_after: Option<Duration>) {
-        let Question { number, sent, command } = self.open.remove(at);
+        let PendingRequest { number, sent, command } = self.open.remove(at);
         let answer = match (said, command) {
             (NodeMessage::Released(was_held), _) => Reply::Released { was_held: *was_held },
             (NodeMessage::Cancelled(was_live), _) => Reply::Cancelled { was_live: *was_live },
-            (NodeMessage::Failed(no), _) => Reply::Failed { problem: problem(*no), retry_after },
-            (NodeMessage::Fitting(items), Command::Acquire(ask)) => {
-                let item = items.first().copied().unwrap_or(Item::No(No::Unknown));
+            (NodeMessage::Failed(error), _) => {
+                Reply::Failed { problem: problem(*error), retry_after }
+            }
+            (NodeMessage::Expected(items), Command::Acquire(ask)) => {
+                let item = items.first().copied().unwrap_or(Item::Failed(ErrorKind::Unknown));
                 match self.prove(&item, ask.request, sent) {
                     Ok(claim) => Reply::Acquired(claim),
                     Err(problem) => Reply::Failed { problem, retry_after },
                 }
             }
-            (NodeMessage::Fitting(items), Command::Renew(requests)) => {
+            (NodeMessage::Expected(items), Command::Renew(requests)) => {
                 let items = items.iter().copied().cycle().zip(requests);
                 Reply::Renewed(
                     items.map(|(item, request)| self.prove(&item, request, sent)).collect(),
                 )
             }
-            (NodeMessage::Fitting(_), _) => Reply::Released { was_held: true },
+            (NodeMessage::Expected(_), _) => Reply::Released { was_held: true },
         };
         self.claims.answered(number, answer, self.now);
     }
@@ -298,7 +300,7 @@ impl World {
             Item::Waiting { valid_for } => {
                 (Standing::Waiting { place: 1 }, u64::from(*valid_for), false)
             }
-            Item::No(no) => return Err(problem(*no)),
+            Item::Failed(error) => return Err(problem(*error)),
         };
         let resource = self.about.get(&request).cloned().unwrap_or_else(|| name(0));
         let request = if other { RequestId::from_bytes([0xEE; 16]) } else { request };
@@ -318,33 +320,33 @@ impl World {
         })
     }
 
-    fn listen(&mut self) {
+    fn check_events(&mut self) {
         for (key, change) in self.claims.take_events() {
             let best = self.longest_proof(key);
-            let told = self.told.get_mut(&key).expect("a claim that was asked for");
-            assert!(!told.over, "nothing comes after the end: {change:?}");
+            let reported = self.reported.get_mut(&key).expect("a claim that was asked for");
+            assert!(!reported.over, "nothing comes after the end: {change:?}");
             match change {
                 ClaimEvent::Granted { token, validity, .. } => {
-                    assert!(told.granted.is_none() && !told.failed, "one fate");
+                    assert!(reported.granted.is_none() && !reported.failed, "one fate");
                     let named = self.tokens.contains(&(name(key.0), token));
                     assert!(named, "no answer named token {token}");
                     assert!(validity.bound().remaining(&self.now) <= best, "longer than proven");
                     assert!(!validity.bound().has_come(&self.now), "granted, and over already");
-                    told.granted = Some(token);
+                    reported.granted = Some(token);
                 }
                 ClaimEvent::Proven(validity) => {
-                    assert!(told.granted.is_some() && !told.lost, "lost is lost");
+                    assert!(reported.granted.is_some() && !reported.lost, "lost is lost");
                     assert!(validity.bound().remaining(&self.now) <= best, "longer than proven");
                 }
                 ClaimEvent::Failed(_) => {
-                    assert!(told.granted.is_none() && !told.failed, "one fate");
-                    told.failed = true;
+                    assert!(reported.granted.is_none() && !reported.failed, "one fate");
+                    reported.failed = true;
                 }
                 ClaimEvent::Lost(_) => {
-                    assert!(told.granted.is_some() && !told.lost, "lost once");
-                    told.lost = true;
+                    assert!(reported.granted.is_some() && !reported.lost, "lost once");
+                    reported.lost = true;
                 }
-                ClaimEvent::Over(_) => told.over = true,
+                ClaimEvent::Over(_) => reported.over = true,
             }
         }
     }
@@ -370,7 +372,7 @@ fn token_of(number: u8) -> FencingToken {
     FencingToken::new(u64::from(number % 5) + 1).expect("above 0")
 }
 
-fn wish(key: u64, ttl: u16, wait: u16) -> Acquire {
+fn acquire_request(key: u64, ttl: u16, wait: u16) -> Acquire {
     Acquire {
         resource: name(key),
         holder: Holder::new("h").expect("a holder"),
@@ -384,11 +386,11 @@ fn wish(key: u64, ttl: u16, wait: u16) -> Acquire {
     }
 }
 
-fn problem(no: No) -> Problem {
+fn problem(error: ErrorKind) -> Problem {
     let reasons =
         [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
-    match no {
-        No::Held => Refusal::Held {
+    match error {
+        ErrorKind::Held => Refusal::Held {
             resource: name(0),
             by: Some(HeldBy {
                 holder: Holder::new("o").expect("a holder"),
@@ -399,13 +401,13 @@ fn problem(no: No) -> Problem {
             }),
         }
         .into(),
-        No::WaitOver => Refusal::WaitOver.into(),
-        No::Ended(why) => Refusal::Ended { why: reasons[usize::from(why % 4)] }.into(),
-        No::NotHolder => Refusal::NotHolder { token: token_of(1) }.into(),
-        No::GracePeriod => Refusal::GracePeriod { remaining_ms: 5 }.into(),
-        No::BadField => BadField::new("ttl", "0 ms", "more").into(),
-        No::Leaderless => Fault::NoLeader { leader_address: None }.into(),
-        No::QueueFull => Fault::QueueFull {
+        ErrorKind::WaitOver => Refusal::WaitOver.into(),
+        ErrorKind::Ended(why) => Refusal::Ended { why: reasons[usize::from(why % 4)] }.into(),
+        ErrorKind::NotHolder => Refusal::NotHolder { token: token_of(1) }.into(),
+        ErrorKind::GracePeriod => Refusal::GracePeriod { remaining_ms: 5 }.into(),
+        ErrorKind::BadField => BadField::new("ttl", "0 ms", "more").into(),
+        ErrorKind::Leaderless => Fault::NoLeader { leader_address: None }.into(),
+        ErrorKind::QueueFull => Fault::QueueFull {
             reached: leasehold_types::LimitReached {
                 name: "any_max".into(),
                 limit: 1,
@@ -414,6 +416,6 @@ fn problem(no: No) -> Problem {
             },
         }
         .into(),
-        No::Unknown => Fault::OutcomeUnknown { why: "lost".into() }.into(),
+        ErrorKind::Unknown => Fault::OutcomeUnknown { why: "lost".into() }.into(),
     }
 }

@@ -53,12 +53,12 @@ fn store(text: &str) {
     assert!(!config.data_dir.as_os_str().is_empty());
     assert!((1..=1_000_000_000).contains(&config.resources_max));
     assert!((1..=256).contains(&config.runtime_threads));
-    let again = StoreConfig::parse(&store_spelled_out(&config));
+    let again = StoreConfig::parse(&store_config_to_toml(&config));
     let again = again.expect("what was accepted is accepted again");
     assert_eq!(StoreConfig { monitor: config.monitor.clone(), ..again }, config);
 }
 
-fn store_spelled_out(config: &StoreConfig) -> String {
+fn store_config_to_toml(config: &StoreConfig) -> String {
     format!(
         "data_dir = {}\nlisten = \"{}\"\nfloor = {}\ncluster_id = {}\nresources_max = {}\n\
          resources_per_client_max = {}\n\

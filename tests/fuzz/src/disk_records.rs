@@ -20,22 +20,22 @@ const RECORDS_MAX: usize = 4;
 
 #[derive(Arbitrary, Debug)]
 struct Segment {
-    groups: Vec<Vec<Forged>>,
+    groups: Vec<Vec<RecordSpec>>,
     marker: Option<u8>,
     /// The number of synced groups in the manifest, if there is a manifest.
     manifest: Option<u8>,
 }
 
 #[derive(Arbitrary, Debug)]
-struct Forged {
+struct RecordSpec {
     kind: u8,
     len: u8,
-    wrong: Option<Wrong>,
+    wrong: Option<Corruption>,
 }
 
 /// One error in a record.
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum Wrong {
+enum Corruption {
     Magic,
     Length(u32),
     PayloadBit(u8),
@@ -45,7 +45,7 @@ enum Wrong {
     Life(u8),
     Remaining(i8),
     Checksum(u32),
-    Place(u8),
+    Offset(u8),
 }
 
 /// This target generates all segments. `stream_recovery` takes recorded ones.
@@ -189,7 +189,7 @@ fn write(segment: &Segment) -> (Vec<u8>, BTreeMap<usize, Header>) {
         let count = records.len().min(RECORDS_MAX);
         for (index, record) in records.iter().take(RECORDS_MAX).enumerate() {
             let remaining = u32::try_from(count - index - 1).expect("few");
-            let (header, bytes) = forge(record, at, sequence, group, remaining);
+            let (header, bytes) = encode_record(record, at, sequence, group, remaining);
             put(&mut file, at, &bytes);
             headers.insert(at, header);
             at += bytes.len().next_multiple_of(8);
@@ -201,14 +201,14 @@ fn write(segment: &Segment) -> (Vec<u8>, BTreeMap<usize, Header>) {
     (file, headers)
 }
 
-fn forge(
-    record: &Forged,
+fn encode_record(
+    record: &RecordSpec,
     at: usize,
     sequence: u64,
     group: u64,
     remaining: u32,
 ) -> (Header, Vec<u8>) {
-    let Forged { kind, len, wrong } = record;
+    let RecordSpec { kind, len, wrong } = record;
     let mut payload = vec![group as u8 ^ 0x5a; usize::from(*len)];
     let payload_checksum = crc32c::crc32c(&payload);
     let mut header = Header {
@@ -222,41 +222,45 @@ fn forge(
         payload: Some(payload.clone()),
         len: payload.len(),
     };
-    let (mut magic, mut place, mut flip) = (*b"LhRc", at, 0);
+    let (mut magic, mut checksum_offset, mut flip) = (*b"LhRc", at, 0);
     match wrong {
         None => {}
-        Some(Wrong::Magic) => (magic, header.intact) = (*b"LhRd", false),
-        Some(Wrong::Length(other)) if *other as usize != payload.len() => {
+        Some(Corruption::Magic) => (magic, header.intact) = (*b"LhRd", false),
+        Some(Corruption::Length(other)) if *other as usize != payload.len() => {
             header.len = *other as usize;
             // A shorter or longer payload has this checksum only by chance, and zeros never have
             // it.
             header.payload = None;
         }
-        Some(Wrong::PayloadBit(bit)) if !payload.is_empty() => {
+        Some(Corruption::PayloadBit(bit)) if !payload.is_empty() => {
             let bit = usize::from(*bit) % (payload.len() * 8);
             payload[bit / 8] ^= 1 << (bit % 8);
             header.payload = None;
         }
-        Some(Wrong::Sequence(by)) => header.sequence = sequence.wrapping_add_signed((*by).into()),
-        Some(Wrong::Group(by)) => header.group = group.wrapping_add_signed((*by).into()),
-        Some(Wrong::Synced(by)) => header.synced = (group - 1).wrapping_add_signed((*by).into()),
-        Some(Wrong::Life(life)) => header.life = (*life).into(),
-        Some(Wrong::Remaining(by)) => {
+        Some(Corruption::Sequence(by)) => {
+            header.sequence = sequence.wrapping_add_signed((*by).into())
+        }
+        Some(Corruption::Group(by)) => header.group = group.wrapping_add_signed((*by).into()),
+        Some(Corruption::Synced(by)) => {
+            header.synced = (group - 1).wrapping_add_signed((*by).into())
+        }
+        Some(Corruption::Life(life)) => header.life = (*life).into(),
+        Some(Corruption::Remaining(by)) => {
             header.remaining = remaining.wrapping_add_signed((*by).into())
         }
-        Some(Wrong::Checksum(by)) => (flip, header.intact) = (*by, *by == 0),
-        Some(Wrong::Place(by)) => {
-            place += usize::from(*by) * 8;
+        Some(Corruption::Checksum(by)) => (flip, header.intact) = (*by, *by == 0),
+        Some(Corruption::Offset(by)) => {
+            checksum_offset += usize::from(*by) * 8;
             header.intact = *by == 0;
         }
-        Some(Wrong::Length(_) | Wrong::PayloadBit(_)) => {}
+        Some(Corruption::Length(_) | Corruption::PayloadBit(_)) => {}
     }
     let mut bytes = [&magic[..], &[*kind, 0, 0, 0], &(header.len as u32).to_le_bytes()].concat();
     bytes.extend(payload_checksum.to_le_bytes());
     let numbers = [header.sequence, header.group, header.synced, header.life];
     bytes.extend(numbers.map(u64::to_le_bytes).concat());
     bytes.extend(header.remaining.to_le_bytes());
-    bytes.extend((checksum_at(place, &bytes) ^ flip).to_le_bytes());
+    bytes.extend((checksum_at(checksum_offset, &bytes) ^ flip).to_le_bytes());
     bytes.extend(payload);
     (header, bytes)
 }

@@ -14,7 +14,7 @@ use leasehold_types::{FencingToken, LeaseTime, LeaseTtl, WaitLimit};
 
 use crate::input::value;
 
-const GRAIN_NS: u128 = 2_000_000;
+const GRANULARITY_NS: u128 = 2_000_000;
 const DAY_MS: u128 = 86_400_000;
 
 #[derive(Arbitrary, Debug)]
@@ -107,7 +107,7 @@ fn proofs(numbers: &Numbers) {
         let best = before.max(fresh.bound().remaining(&now));
         assert_eq!(known.bound().remaining(&now), best, "the latest proven bound counts");
         assert!(known.renew_at().remaining(&now) <= best, "renewed before it is lost");
-        told(known, now);
+        check_validity(known, now);
     }
 }
 
@@ -130,13 +130,13 @@ fn bound(sent: Reading, now: Reading, valid_for: Duration) {
     let bound = proven_until(sent, valid_for);
     let trusted = bound.remaining(&sent).as_nanos();
     let exact = (valid_for.as_nanos() * 999 / 1001).min(u64::MAX.into());
-    assert_eq!(trusted, exact.saturating_sub(GRAIN_NS));
+    assert_eq!(trusted, exact.saturating_sub(GRANULARITY_NS));
     let elapsed = now.holder_elapsed_since(&sent);
     assert!(bound.remaining(&now) <= valid_for.saturating_sub(elapsed), "never longer than told");
     assert_eq!(bound.has_come(&now), bound.remaining(&now).is_zero());
 }
 
-fn told(known: Validity, now: Reading) {
+fn check_validity(known: Validity, now: Reading) {
     match known.state(&now) {
         LeaseState::Held { remaining } => {
             assert!(!known.is_doubted() && remaining == known.bound().remaining(&now));

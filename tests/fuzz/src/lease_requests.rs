@@ -44,7 +44,7 @@ pub(crate) fn read<M: Message + Default + PartialEq + Debug>(body: &[u8], then: 
 
 /// Checks that a request is accepted exactly if no field is wrong, and that a refusal names a wrong
 /// field.
-pub(crate) fn judge<T>(checked: Result<T, BadField>, wrong: &[String]) -> Option<T> {
+pub(crate) fn check_validation<T>(checked: Result<T, BadField>, wrong: &[String]) -> Option<T> {
     match checked {
         Ok(checked) => {
             assert!(wrong.is_empty(), "accepted in spite of {wrong:?}");
@@ -58,7 +58,7 @@ pub(crate) fn judge<T>(checked: Result<T, BadField>, wrong: &[String]) -> Option
 }
 
 /// The names of the wrong fields.
-pub(crate) fn wrong<const N: usize>(fields: [(&str, bool); N]) -> Vec<String> {
+pub(crate) fn invalid_fields<const N: usize>(fields: [(&str, bool); N]) -> Vec<String> {
     let wrong = fields.into_iter().filter(|(_, good)| !good);
     wrong.map(|(name, _)| name.to_owned()).collect()
 }
@@ -81,7 +81,7 @@ pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
     let is_slot = raw.kind() == pb::LeaseKind::Slot;
     let stem = raw.resource.trim_end_matches(|c: char| c.is_ascii_digit());
     let names_a_slot = stem.ends_with('#') && stem != raw.resource;
-    wrong([
+    invalid_fields([
         ("resource", is_text(&raw.resource, 1, if is_slot { 200 } else { 256 }) && !names_a_slot),
         ("kind", (0..=3).contains(&raw.kind)),
         ("slots", is_slot == (raw.slots > 0) && raw.slots <= 1_000_000),
@@ -97,7 +97,10 @@ pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
 
 fn acquire(raw: pb::AcquireRequest) {
     let wrong = wrong_in_acquire(&raw);
-    let Some(checked) = judge(acquire_from_wire(raw.clone(), Caller::NODE), &wrong) else { return };
+    let Some(checked) = check_validation(acquire_from_wire(raw.clone(), Caller::NODE), &wrong)
+    else {
+        return;
+    };
     assert_eq!(checked.resource.as_str(), raw.resource);
     assert!(
         !raw.wait
@@ -118,15 +121,20 @@ fn renew(raw: pb::RenewRequest) {
     wrong.extend(zero.map(|(at, _)| format!("tokens[{at}]")));
     let short = raw.request_ids.iter().enumerate().filter(|(_, id)| id.len() != 16);
     wrong.extend(short.map(|(at, _)| format!("request_ids[{at}]")));
-    let Some(checked) = judge(renew_from_wire(raw.clone(), Caller::NODE), &wrong) else { return };
+    let Some(checked) = check_validation(renew_from_wire(raw.clone(), Caller::NODE), &wrong) else {
+        return;
+    };
     let tokens = checked.tokens.iter().map(|token| token.get()).collect();
     let ids = checked.requests.iter().map(|id| id.as_bytes().to_vec().into()).collect();
     assert_eq!(pb::RenewRequest { tokens, request_ids: ids }, raw);
 }
 
 fn release(raw: pb::ReleaseRequest) {
-    let wrong = wrong([("resource", is_text(&raw.resource, 1, 256)), ("token", raw.token != 0)]);
-    let Some(checked) = judge(CheckedRelease::try_from(raw.clone()), &wrong) else { return };
+    let wrong =
+        invalid_fields([("resource", is_text(&raw.resource, 1, 256)), ("token", raw.token != 0)]);
+    let Some(checked) = check_validation(CheckedRelease::try_from(raw.clone()), &wrong) else {
+        return;
+    };
     let CheckedRelease { resource, token, work_stopped } = checked;
     let back =
         pb::ReleaseRequest { resource: resource.to_string(), token: token.get(), work_stopped };
@@ -135,31 +143,39 @@ fn release(raw: pb::ReleaseRequest) {
 }
 
 fn cancel(raw: pb::CancelRequest) {
-    let wrong = wrong([("request_id", raw.request_id.len() == 16)]);
-    let Some(checked) = judge(CheckedCancel::try_from(raw.clone()), &wrong) else { return };
+    let wrong = invalid_fields([("request_id", raw.request_id.len() == 16)]);
+    let Some(checked) = check_validation(CheckedCancel::try_from(raw.clone()), &wrong) else {
+        return;
+    };
     assert_eq!(checked.request.as_bytes()[..], raw.request_id[..]);
 }
 
 fn set_note(raw: pb::SetNoteRequest) {
-    let wrong =
-        wrong([("request_id", raw.request_id.len() == 16), ("note", is_text(&raw.note, 0, 1_024))]);
-    let Some(checked) = judge(CheckedSetNote::try_from(raw.clone()), &wrong) else { return };
+    let wrong = invalid_fields([
+        ("request_id", raw.request_id.len() == 16),
+        ("note", is_text(&raw.note, 0, 1_024)),
+    ]);
+    let Some(checked) = check_validation(CheckedSetNote::try_from(raw.clone()), &wrong) else {
+        return;
+    };
     assert_eq!((checked.note.as_str(), checked.sequence), (&*raw.note, raw.sequence));
 }
 
 fn get(raw: pb::GetRequest) {
-    let wrong = wrong([("resource", is_text(&raw.resource, 1, 256))]);
-    let Some(name) = judge(ResourceName::try_from(raw.clone()), &wrong) else { return };
+    let wrong = invalid_fields([("resource", is_text(&raw.resource, 1, 256))]);
+    let Some(name) = check_validation(ResourceName::try_from(raw.clone()), &wrong) else { return };
     assert_eq!(name.as_str(), raw.resource);
 }
 
 fn list(raw: pb::ListRequest) {
-    let wrong = wrong([
+    let wrong = invalid_fields([
         ("prefix", raw.prefix.len() <= 256),
         ("page_size", raw.page_size <= 1_000),
         ("page_token", raw.page_token.is_empty() || is_text(&raw.page_token, 1, 256)),
     ]);
-    let Some(checked) = judge(CheckedList::try_from(raw.clone()), &wrong) else { return };
+    let Some(checked) = check_validation(CheckedList::try_from(raw.clone()), &wrong) else {
+        return;
+    };
     let page_size = if raw.page_size == 0 { 100 } else { raw.page_size as usize };
     assert_eq!((checked.prefix.as_str(), checked.page_size), (raw.prefix.as_str(), page_size));
     let after = checked.after.as_ref().map_or("", |name| name.as_str());
@@ -167,8 +183,10 @@ fn list(raw: pb::ListRequest) {
 }
 
 fn watch(raw: pb::WatchRequest) {
-    let wrong = wrong([("prefix", raw.prefix.len() <= 256)]);
-    let Some(checked) = judge(CheckedWatch::try_from(raw.clone()), &wrong) else { return };
+    let wrong = invalid_fields([("prefix", raw.prefix.len() <= 256)]);
+    let Some(checked) = check_validation(CheckedWatch::try_from(raw.clone()), &wrong) else {
+        return;
+    };
     let pb::WatchRequest { prefix, after_revision, exact } = raw;
     assert_eq!(checked, CheckedWatch { prefix, after: after_revision.map(Revision), exact });
 }

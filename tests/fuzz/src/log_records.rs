@@ -21,13 +21,13 @@ const RECORDS_MAX: usize = 64;
 /// front. Each record begins with its kind.
 pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
-        Some((mode, body)) if mode % 2 == 0 => one(body),
+        Some((mode, body)) if mode % 2 == 0 => single_record(body),
         Some((_, body)) => whole_log(body),
         None => {}
     }
 }
 
-fn one(body: &[u8]) {
+fn single_record(body: &[u8]) {
     let Some((kind, payload)) = body.split_first() else { return };
     let Ok(read) = fuzz::log_record(*kind, payload.to_vec().into()) else { return };
     assert_eq!(read.kind, *kind);
@@ -49,16 +49,16 @@ fn whole_log(body: &[u8]) {
         stream.append_group(&group, Vec::new, false).expect("the disk is well");
     }
     drop(stream);
-    let read: Option<Vec<Read>> =
-        records.iter().map(|(kind, payload)| Read::new(*kind, payload)).collect();
+    let read: Option<Vec<ParsedRecord>> =
+        records.iter().map(|(kind, payload)| ParsedRecord::new(*kind, payload)).collect();
     let expected = read.and_then(|records| replay(&records));
     let found = fuzz::recover(disk.mount(), OPTIONS);
-    assert_eq!(found.as_ref().ok().map(Shape::of), expected, "{found:?}");
+    assert_eq!(found.as_ref().ok().map(LogSummary::of), expected, "{found:?}");
     assert_eq!(fuzz::recover(disk.mount(), OPTIONS), found, "the same at the next start");
 }
 
 /// The parts of a record that a replay needs.
-enum Read {
+enum ParsedRecord {
     Vote(pb::Vote),
     Entry((u64, u64)),
     TruncatedAfter(Option<(u64, u64)>),
@@ -66,7 +66,7 @@ enum Read {
     Committed(Option<(u64, u64)>),
 }
 
-impl Read {
+impl ParsedRecord {
     fn new(kind: u8, payload: &[u8]) -> Option<Self> {
         fuzz::log_record(kind, payload.to_vec().into()).ok()?;
         let id = |id: pb::LogId| (id.term, id.index);
@@ -83,14 +83,14 @@ impl Read {
 
 /// The parts of a log that are compared.
 #[derive(Debug, Default, PartialEq)]
-struct Shape {
+struct LogSummary {
     vote: Option<(u64, u64, bool)>,
     committed: Option<(u64, u64)>,
     purged: Option<(u64, u64)>,
     entries: Vec<(u64, u64)>,
 }
 
-impl Shape {
+impl LogSummary {
     fn of(log: &RecoveredLog) -> Self {
         let id = |id: &pb::LogId| (id.term, id.index);
         Self {
@@ -103,12 +103,12 @@ impl Shape {
 }
 
 /// Replays the records in a naive way. Returns `None` if there is a gap.
-fn replay(records: &[Read]) -> Option<Shape> {
-    let mut log = Shape::default();
+fn replay(records: &[ParsedRecord]) -> Option<LogSummary> {
+    let mut log = LogSummary::default();
     for record in records {
         match record {
-            Read::Vote(vote) => log.vote = Some((vote.term, vote.node_id, vote.committed)),
-            Read::Entry(id) => {
+            ParsedRecord::Vote(vote) => log.vote = Some((vote.term, vote.node_id, vote.committed)),
+            ParsedRecord::Entry(id) => {
                 let follows =
                     log.entries.last().is_none_or(|last| last.1.checked_add(1) == Some(id.1));
                 if !follows {
@@ -116,14 +116,14 @@ fn replay(records: &[Read]) -> Option<Shape> {
                 }
                 log.entries.push(*id);
             }
-            Read::TruncatedAfter(last) => {
+            ParsedRecord::TruncatedAfter(last) => {
                 log.entries.retain(|id| last.is_some_and(|last| id.1 <= last.1));
             }
-            Read::Purged(upto) => {
+            ParsedRecord::Purged(upto) => {
                 log.entries.retain(|id| id.1 > upto.1);
                 log.purged = log.purged.max(Some(*upto));
             }
-            Read::Committed(upto) => log.committed = log.committed.max(*upto),
+            ParsedRecord::Committed(upto) => log.committed = log.committed.max(*upto),
         }
     }
     let next = log.purged.map_or(Some(0), |purged| purged.1.checked_add(1));

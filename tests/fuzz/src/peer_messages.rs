@@ -26,11 +26,13 @@ pub fn check(bytes: &[u8]) {
     match kind % 9 {
         0 => read(body, append),
         // Only `PeerAuth` reads `reached`, so the conversion drops this field.
-        1 => read(body, |raw| back(pb::AppendReply { reached: 0, ..raw }, fuzz::append_reply)),
-        2 => read(body, |raw| back(raw, fuzz::vote_request)),
-        3 => read(body, |raw| back(raw, fuzz::vote_reply)),
-        4 => read(body, |raw| back(raw, fuzz::transfer_request)),
-        5 => read(body, |raw| back(raw, fuzz::transfer_reply)),
+        1 => read(body, |raw| {
+            check_round_trip(pb::AppendReply { reached: 0, ..raw }, fuzz::append_reply)
+        }),
+        2 => read(body, |raw| check_round_trip(raw, fuzz::vote_request)),
+        3 => read(body, |raw| check_round_trip(raw, fuzz::vote_reply)),
+        4 => read(body, |raw| check_round_trip(raw, fuzz::transfer_request)),
+        5 => read(body, |raw| check_round_trip(raw, fuzz::transfer_reply)),
         6 => read(body, fault),
         7 => snapshot(body),
         _ => sealed(body),
@@ -57,14 +59,17 @@ fn sealed(raw: &[u8]) {
 }
 
 /// Checks that a message is refused, or is the same after the conversion.
-fn back<M: Clone + PartialEq + Debug>(raw: M, there_and_back: impl Fn(M) -> Result<M, String>) {
-    if let Ok(again) = there_and_back(raw.clone()) {
+fn check_round_trip<M: Clone + PartialEq + Debug>(
+    raw: M,
+    round_trip: impl Fn(M) -> Result<M, String>,
+) {
+    if let Ok(again) = round_trip(raw.clone()) {
         assert_eq!(again, raw);
     }
 }
 
 fn append(raw: pb::AppendRequest) {
-    let whole = raw.vote.is_some() && follows(&raw) && can_be_counted_on(&raw);
+    let whole = raw.vote.is_some() && is_contiguous(&raw) && cannot_overflow(&raw);
     let applies = |entry: &pb::Entry| !is_membership(entry) && can_be_applied(entry);
     let Ok(once) = fuzz::append_request(raw.clone()) else {
         let good = whole && raw.entries.iter().all(applies);
@@ -73,11 +78,11 @@ fn append(raw: pb::AppendRequest) {
     assert!(whole && raw.entries.iter().all(can_be_applied));
     assert_eq!(fuzz::append_request(once.clone()).as_ref(), Ok(&once), "one spelling");
     once.entries.iter().filter_map(membership).for_each(every_voter_is_a_member);
-    assert_eq!(without_spelling(once), without_spelling(raw));
+    assert_eq!(normalize(once), normalize(raw));
 }
 
 /// Whether each entry has the index after the previous one.
-fn follows(request: &pb::AppendRequest) -> bool {
+fn is_contiguous(request: &pb::AppendRequest) -> bool {
     let mut due = request.previous.as_ref().map_or(Some(0), |last| last.index.checked_add(1));
     request.entries.iter().all(|entry| {
         let index = entry.log_id.as_ref().map(|id| id.index);
@@ -88,7 +93,7 @@ fn follows(request: &pb::AppendRequest) -> bool {
 }
 
 /// Whether all terms and indexes are in the lower half of their range.
-fn can_be_counted_on(request: &pb::AppendRequest) -> bool {
+fn cannot_overflow(request: &pb::AppendRequest) -> bool {
     let entries = request.entries.iter().filter_map(|entry| entry.log_id);
     let ids = entries.chain(request.previous).chain(request.committed);
     let numbers = ids.flat_map(|id| [id.term, id.index]).chain(request.vote.map(|vote| vote.term));
@@ -127,7 +132,7 @@ fn every_voter_is_a_member(members: &pb::Membership) {
 
 /// Removes memberships, which have several encodings, and the fields that only `PeerAuth`
 /// reads.
-fn without_spelling(mut request: pb::AppendRequest) -> pb::AppendRequest {
+fn normalize(mut request: pb::AppendRequest) -> pb::AppendRequest {
     request.known.clear();
     request.others.clear();
     request.reached = 0;
@@ -162,10 +167,10 @@ fn snapshot(body: &[u8]) {
     let chunks: Vec<pb::SnapshotChunk> =
         pieces(body).filter_map(|piece| pb::SnapshotChunk::decode(piece).ok()).collect();
     let gathered = fuzz::gather(chunks.clone(), SNAPSHOT_BYTES_MAX).ok();
-    assert_eq!(gathered, put_together(&chunks));
+    assert_eq!(gathered, reassemble(&chunks));
 }
 
-fn put_together(chunks: &[pb::SnapshotChunk]) -> Option<(pb::Vote, Bytes)> {
+fn reassemble(chunks: &[pb::SnapshotChunk]) -> Option<(pb::Vote, Bytes)> {
     let first = chunks.first()?;
     let mut whole = Vec::new();
     for chunk in chunks {

@@ -18,13 +18,13 @@ use crate::lease_requests::read;
 pub fn check(bytes: &[u8]) {
     let Some((who, body)) = bytes.split_first() else { return };
     match who % 3 {
-        0 => read(body, asked),
-        1 => read(body, answered),
-        _ => read(body, |raw: pb::Failure| failed(&Failure::from(raw))),
+        0 => read(body, check_request),
+        1 => read(body, check_response),
+        _ => read(body, |raw: pb::Failure| check_failure(&Failure::from(raw))),
     }
 }
 
-fn asked(raw: pb::SessionRequest) {
+fn check_request(raw: pb::SessionRequest) {
     let command = match raw.command.clone() {
         Some(Wire::Acquire(raw)) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
         Some(Wire::Renew(raw)) => {
@@ -58,7 +58,7 @@ fn asked(raw: pb::SessionRequest) {
     }
 }
 
-fn answered(raw: pb::SessionResponse) {
+fn check_response(raw: pb::SessionResponse) {
     let attempt = raw.attempt;
     match node_message(raw) {
         Err(_) => {}
@@ -72,13 +72,13 @@ fn answered(raw: pb::SessionResponse) {
             let Ok(NodeMessage::Answered(_, again)) = node_message(wire) else {
                 panic!("an answer")
             };
-            assert_eq!(spoken(again), spoken(answer));
+            assert_eq!(without_retry_delay(again), without_retry_delay(answer));
         }
     }
 }
 
 /// Removes the pause before a retry, because the problem determines it.
-fn spoken(answer: Reply) -> Reply {
+fn without_retry_delay(answer: Reply) -> Reply {
     match answer {
         Reply::Failed { problem, .. } => Reply::Failed { problem, retry_after: None },
         other => other,
@@ -114,7 +114,7 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
 
 /// Checks that the problem has the facts of the failure, and no others. `applied` is left out,
 /// because it follows from the reason.
-fn failed(raw: &Failure) {
+fn check_failure(raw: &Failure) {
     let problem = raw.problem();
     same_problem(&problem);
     let again = Failure::from(&problem);
@@ -122,10 +122,10 @@ fn failed(raw: &Failure) {
         return;
     }
     for (name, fact) in again.metadata.iter().filter(|(name, _)| *name != "applied") {
-        let told = raw.metadata.get(name).unwrap_or(fact);
+        let sent = raw.metadata.get(name).unwrap_or(fact);
         let number = |text: &str| text.parse::<u64>().ok();
-        let same = told == fact || (number(told).is_some() && number(told) == number(fact));
-        assert!(same, "{name} of {} was {told:?} and became {fact:?}", raw.reason);
+        let same = sent == fact || (number(sent).is_some() && number(sent) == number(fact));
+        assert!(same, "{name} of {} was {sent:?} and became {fact:?}", raw.reason);
     }
 }
 

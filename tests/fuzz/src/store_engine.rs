@@ -35,8 +35,8 @@ pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
         Some((0, body)) => run(recorded(body)),
         Some((_, body)) => {
-            if let Some(deeds) = value::<Vec<Deed>>(body) {
-                run(deeds.iter().map(step));
+            if let Some(ops) = value::<Vec<Op>>(body) {
+                run(ops.iter().map(step));
             }
         }
         None => {}
@@ -89,12 +89,12 @@ fn compare(store: &Store, model: &Model) {
             let stored = entry.map(|entry| (entry.version, entry.token, entry.value.to_vec()));
             assert_eq!(stored.as_ref(), known.values.get(key));
         }
-        pages(store, name, known);
+        check_pages(store, name, known);
     }
 }
 
 /// Checks that the pages of a list have all keys with the prefix, in byte order.
-fn pages(store: &Store, name: &str, known: &model::Known) {
+fn check_pages(store: &Store, name: &str, known: &model::ResourceModel) {
     let (prefix, mut found, mut after) = ("b", Vec::new(), None);
     loop {
         let ask = CheckedStoreList {
@@ -117,7 +117,7 @@ fn pages(store: &Store, name: &str, known: &model::Known) {
 }
 
 #[derive(Arbitrary, Debug)]
-enum Deed {
+enum Op {
     Group(Vec<Write>),
     Restart,
     RestartWithFloor(u8),
@@ -141,15 +141,15 @@ struct Change {
     len: u8,
 }
 
-fn step(deed: &Deed) -> Step {
-    match deed {
-        Deed::Group(writes) => Step::Group(writes.iter().take(GROUP_MAX).map(ask).collect()),
-        Deed::Restart => Step::Restart { floor: 0 },
-        Deed::RestartWithFloor(floor) => Step::Restart { floor: u64::from(floor % 8) },
+fn step(op: &Op) -> Step {
+    match op {
+        Op::Group(writes) => Step::Group(writes.iter().take(GROUP_MAX).map(to_request).collect()),
+        Op::Restart => Step::Restart { floor: 0 },
+        Op::RestartWithFloor(floor) => Step::Restart { floor: u64::from(floor % 8) },
     }
 }
 
-fn ask(write: &Write) -> StoreRequest {
+fn to_request(write: &Write) -> StoreRequest {
     let Write { resource, token, sequence, cluster, changes } = write;
     let resources = ["r", "r/1", "s", "t", "u", "v"];
     let resource = ResourceName::new(resources[usize::from(resource % 6)]).expect("a name");

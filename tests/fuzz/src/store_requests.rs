@@ -2,7 +2,7 @@
 //! it. A refusal names a wrong field. An accepted request keeps all its values.
 
 use crate::input::is_text;
-use crate::lease_requests::{judge, read, wrong};
+use crate::lease_requests::{check_validation, invalid_fields, read};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_types::{
@@ -29,36 +29,36 @@ fn parts(mutation: &pb::Mutation) -> Option<(&str, &[u8])> {
     })
 }
 
-fn wrong_in_mutations(mutations: &[pb::Mutation]) -> Vec<String> {
-    let mut wrong = Vec::new();
+fn invalid_mutation_fields(mutations: &[pb::Mutation]) -> Vec<String> {
+    let mut invalid_fields = Vec::new();
     let mut bytes = 0;
     for (at, mutation) in mutations.iter().enumerate() {
         let Some((key, value)) = parts(mutation) else {
-            wrong.push(format!("mutations[{at}].operation"));
+            invalid_fields.push(format!("mutations[{at}].operation"));
             continue;
         };
         bytes += key.len() + value.len();
         if !is_text(key, 1, 1_024) {
-            wrong.push(format!("mutations[{at}].key"));
+            invalid_fields.push(format!("mutations[{at}].key"));
         }
         if value.len() > 1 << 20 {
-            wrong.push(format!("mutations[{at}].value"));
+            invalid_fields.push(format!("mutations[{at}].value"));
         }
     }
     if mutations.len() > 1_000 || bytes > WRITE_BYTES_MAX {
-        wrong.push("mutations".to_owned());
+        invalid_fields.push("mutations".to_owned());
     }
-    wrong
+    invalid_fields
 }
 
 fn write(raw: pb::WriteRequest) {
-    let mut bad = wrong([
+    let mut bad = invalid_fields([
         ("resource", is_text(&raw.resource, 1, 256)),
         ("token", raw.token != 0),
         ("cluster_id", is_text(&raw.cluster_id, 0, 256)),
     ]);
-    bad.extend(wrong_in_mutations(&raw.mutations));
-    let Some(checked) = judge(CheckedWrite::try_from(raw.clone()), &bad) else { return };
+    bad.extend(invalid_mutation_fields(&raw.mutations));
+    let Some(checked) = check_validation(CheckedWrite::try_from(raw.clone()), &bad) else { return };
     // The service checks the proof and the id of the database, so they are no part of the checked
     // request.
     assert_eq!(
@@ -67,7 +67,7 @@ fn write(raw: pb::WriteRequest) {
     );
 }
 
-fn told(cluster_id: Option<ClusterId>) -> String {
+fn cluster_id_to_wire(cluster_id: Option<ClusterId>) -> String {
     cluster_id.map_or_else(String::new, |id| id.to_string())
 }
 
@@ -87,25 +87,27 @@ pub(crate) fn to_wire(checked: CheckedWrite) -> pb::WriteRequest {
         token: token.get(),
         sequence,
         mutations: mutations.into_iter().map(mutation).collect(),
-        cluster_id: told(cluster_id),
+        cluster_id: cluster_id_to_wire(cluster_id),
         proof: Default::default(),
         database_id: 0,
     }
 }
 
 fn get(raw: pb::GetRequest) {
-    let bad = wrong([
+    let bad = invalid_fields([
         ("resource", is_text(&raw.resource, 1, 256)),
         ("key", is_text(&raw.key, 1, 1_024)),
         ("token", raw.token != Some(0)),
         ("cluster_id", is_text(&raw.cluster_id, 0, 256)),
     ]);
-    let Some(checked) = judge(CheckedStoreGet::try_from(raw.clone()), &bad) else { return };
+    let Some(checked) = check_validation(CheckedStoreGet::try_from(raw.clone()), &bad) else {
+        return;
+    };
     let back = pb::GetRequest {
         resource: checked.resource.to_string(),
         key: checked.key,
         token: checked.token.map(|token| token.get()),
-        cluster_id: told(checked.cluster_id),
+        cluster_id: cluster_id_to_wire(checked.cluster_id),
         proof: raw.proof.clone(),
         database_id: raw.database_id,
     };
@@ -113,7 +115,7 @@ fn get(raw: pb::GetRequest) {
 }
 
 fn list(raw: pb::ListRequest) {
-    let bad = wrong([
+    let bad = invalid_fields([
         ("resource", is_text(&raw.resource, 1, 256)),
         ("prefix", raw.prefix.len() <= 1_024),
         ("page_size", raw.page_size <= 1_000),
@@ -121,7 +123,9 @@ fn list(raw: pb::ListRequest) {
         ("token", raw.token != Some(0)),
         ("cluster_id", is_text(&raw.cluster_id, 0, 256)),
     ]);
-    let Some(checked) = judge(CheckedStoreList::try_from(raw.clone()), &bad) else { return };
+    let Some(checked) = check_validation(CheckedStoreList::try_from(raw.clone()), &bad) else {
+        return;
+    };
     let asked = if raw.page_size == 0 { 100 } else { raw.page_size };
     let back = pb::ListRequest {
         resource: checked.resource.to_string(),
@@ -129,7 +133,7 @@ fn list(raw: pb::ListRequest) {
         page_size: u32::try_from(checked.page_size).expect("at most 1,000"),
         page_token: checked.after.unwrap_or_default(),
         token: checked.token.map(|token| token.get()),
-        cluster_id: told(checked.cluster_id),
+        cluster_id: cluster_id_to_wire(checked.cluster_id),
         proof: raw.proof.clone(),
         database_id: raw.database_id,
     };

@@ -25,7 +25,7 @@ const CARRIED: u8 = 9;
 struct Plan {
     seed: u64,
     steps: Vec<Step>,
-    harm: Option<Harm>,
+    corruption: Option<Corruption>,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ enum Step {
 
 /// One damage to the files at rest.
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum Harm {
+enum Corruption {
     Flip { file: u8, bit: u32 },
     Cut { file: u8, len: u32 },
     ZeroBlock { file: u8, block: u8 },
@@ -53,7 +53,7 @@ pub fn check(bytes: &[u8]) {
         Some((0, body)) => raw(body),
         Some((_, body)) => {
             if let Some(plan) = value::<Plan>(body) {
-                Story::new(plan.seed).run(&plan);
+                Harness::new(plan.seed).run(&plan);
             }
         }
         None => {}
@@ -68,8 +68,8 @@ fn raw(body: &[u8]) {
     while let Some(byte) = bytes.next() {
         match byte {
             0 => {
-                let told = usize::from(*bytes.next().unwrap_or(&1));
-                let zeros = if told < 128 { told } else { (told - 127) * 64 };
+                let length = usize::from(*bytes.next().unwrap_or(&1));
+                let zeros = if length < 128 { length } else { (length - 127) * 64 };
                 file.resize(file.len() + zeros, 0);
             }
             byte => file.push(*byte),
@@ -93,7 +93,7 @@ fn raw(body: &[u8]) {
 }
 
 /// A stream, and the groups that it has acknowledged.
-struct Story {
+struct Harness {
     disk: FakeDisk,
     acknowledged: Vec<Group>,
     appended: u64,
@@ -105,7 +105,7 @@ struct Group {
     payloads: Vec<Vec<u8>>,
 }
 
-impl Story {
+impl Harness {
     fn new(seed: u64) -> Self {
         Self { disk: FakeDisk::new(seed), acknowledged: Vec::new(), appended: 0 }
     }
@@ -130,8 +130,8 @@ impl Story {
         }
         drop(stream);
         self.disk.kill_process();
-        if let Some(harm) = plan.harm {
-            self.suffer(harm);
+        if let Some(corruption) = plan.corruption {
+            self.corrupt(corruption);
         }
     }
 
@@ -195,36 +195,36 @@ impl Story {
         self.acknowledged.iter().flat_map(|group| group.payloads.clone()).collect()
     }
 
-    fn suffer(mut self, harm: Harm) {
+    fn corrupt(mut self, corruption: Corruption) {
         let names = self.disk.names();
         let name = |number: u8| &names[usize::from(number) % names.len()];
         let bytes = |name: &str| self.disk.contents(name).expect("it is there");
-        match harm {
-            Harm::Flip { file, bit } => {
+        match corruption {
+            Corruption::Flip { file, bit } => {
                 let len = bytes(name(file)).len() as u64 * 8;
                 self.disk.flip_bit(name(file), u64::from(bit) % len.max(1)).expect("there");
             }
-            Harm::Cut { file, len } => {
+            Corruption::Cut { file, len } => {
                 let len = u64::from(len) % (bytes(name(file)).len() as u64 + 1);
                 self.disk.truncate(name(file), len).expect("it is there");
             }
-            Harm::ZeroBlock { file, block } => {
+            Corruption::ZeroBlock { file, block } => {
                 let mut contents = bytes(name(file));
                 let start = usize::from(block) * 4_096;
                 contents.iter_mut().skip(start).take(4_096).for_each(|byte| *byte = 0);
                 self.disk.overwrite(name(file), &contents).expect("it is there");
             }
-            Harm::Swap { one, other } => {
+            Corruption::Swap { one, other } => {
                 let (first, second) = (bytes(name(one)), bytes(name(other)));
                 self.disk.overwrite(name(one), &second).expect("it is there");
                 self.disk.overwrite(name(other), &first).expect("it is there");
             }
-            Harm::Lose { file } => self.disk.lose(name(file)).expect("it is there"),
+            Corruption::Lose { file } => self.disk.lose(name(file)).expect("it is there"),
         }
-        self.judge();
+        self.check_recovery();
     }
 
-    fn judge(&mut self) {
+    fn check_recovery(&mut self) {
         let writes = self.disk.writes();
         let opened = RecordStream::open(self.disk.mount(), OPTIONS);
         let Ok((stream, records, _)) = opened else {

@@ -39,7 +39,7 @@ fn frame(file: &[u8]) {
     }
 }
 
-fn holding(name: &str, payload: &[u8]) -> FakeDisk {
+fn disk_with_file(name: &str, payload: &[u8]) -> FakeDisk {
     let disk = FakeDisk::new(1);
     replace_atomically(&*disk.mount(), name, payload).expect("room");
     disk
@@ -53,9 +53,9 @@ fn number(bytes: &[u8], at: usize) -> u64 {
 }
 
 fn identity(payload: &[u8]) {
-    let disk = holding("identity", payload);
+    let disk = disk_with_file("identity", payload);
     let incarnation = number(payload, 16);
-    let past_end = 48 + past_bytes(incarnation);
+    let past_end = 48 + start_history_bytes(incarnation);
     let ours = incarnation > 0 && payload.len() == past_end;
     let boot = |of: u8| BootId([of; 16]);
     let writes = disk.writes();
@@ -84,7 +84,7 @@ fn identity(payload: &[u8]) {
 }
 
 /// The size of the history of starts: twelve bytes for each earlier start, and at most 128 starts.
-fn past_bytes(incarnation: u64) -> usize {
+fn start_history_bytes(incarnation: u64) -> usize {
     12 * usize::try_from(incarnation.saturating_sub(1)).map_or(128, |before| before.min(128))
 }
 
@@ -97,7 +97,7 @@ fn entries(mut payload: &[u8]) -> Option<Entries> {
     let mut read = BTreeMap::new();
     while !payload.is_empty() {
         let incarnation = number(payload, 8);
-        let (entry, rest) = payload.split_at_checked(48 + past_bytes(incarnation))?;
+        let (entry, rest) = payload.split_at_checked(48 + start_history_bytes(incarnation))?;
         let array = |at: usize| std::array::from_fn(|byte| entry[at + byte]);
         let past = Past::read(incarnation, &entry[48..])?;
         assert_eq!(past.bytes(), &entry[48..]);
@@ -114,7 +114,7 @@ fn entries(mut payload: &[u8]) -> Option<Entries> {
 }
 
 fn peers(payload: &[u8]) {
-    let disk = holding("peers", payload);
+    let disk = disk_with_file("peers", payload);
     let expected = entries(payload);
     let Ok(mut memory) = PeerMemory::open(disk.mount()) else {
         return assert_eq!(expected, None);

@@ -8,20 +8,20 @@ use std::thread;
 use leasehold_fuzz::TARGETS;
 
 #[test]
-fn every_stored_input_holds() {
+fn every_corpus_and_regression_input_passes() {
     thread::scope(|scope| {
         for (name, check) in TARGETS {
             scope.spawn(move || {
                 for kind in ["regressions", "corpus"] {
-                    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(kind).join(name);
-                    let files = fs::read_dir(&folder).map(|files| files.collect::<Vec<_>>());
+                    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(kind).join(name);
+                    let files = fs::read_dir(&directory).map(|files| files.collect::<Vec<_>>());
                     let files = files.unwrap_or_default();
                     assert!(kind == "regressions" || !files.is_empty(), "{name} has no inputs");
                     for file in files {
                         let path = file.expect("a readable directory").path();
                         let bytes = fs::read(&path).expect("a readable file");
-                        let ended = catch_unwind(|| check(&bytes));
-                        assert!(ended.is_ok(), "{name} fails with {}", path.display());
+                        let result = catch_unwind(|| check(&bytes));
+                        assert!(result.is_ok(), "{name} fails with {}", path.display());
                     }
                 }
             });

@@ -10,7 +10,7 @@ use redb::StorageBackend;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory(Arc<Mutex<Vec<u8>>>);
 
-fn place(offset: u64, len: usize) -> io::Result<std::ops::Range<usize>> {
+fn byte_range(offset: u64, len: usize) -> io::Result<std::ops::Range<usize>> {
     let start = usize::try_from(offset).map_err(io::Error::other)?;
     Ok(start..start + len)
 }
@@ -22,7 +22,8 @@ impl StorageBackend for Memory {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let bytes = self.0.lock();
-        let found = bytes.get(place(offset, out.len())?).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let found =
+            bytes.get(byte_range(offset, out.len())?).ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(found);
         Ok(())
     }
@@ -38,7 +39,7 @@ impl StorageBackend for Memory {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut bytes = self.0.lock();
-        let target = bytes.get_mut(place(offset, data.len())?);
+        let target = bytes.get_mut(byte_range(offset, data.len())?);
         target.ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(data);
         Ok(())
     }

@@ -15,7 +15,7 @@ type Value = (u64, u64, Vec<u8>);
 
 /// The state of one resource.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct ResourceModel {
     pub(crate) mark: (u64, u64),
     /// The write that set the mark and its answer, if this write had a sequence.
     answer: Option<(Vec<CheckedMutation>, Outcome)>,
@@ -25,7 +25,7 @@ pub(crate) struct Known {
 
 #[derive(Debug)]
 pub(crate) struct Model {
-    pub(crate) resources: BTreeMap<String, Known>,
+    pub(crate) resources: BTreeMap<String, ResourceModel>,
     pub(crate) cluster_id: Option<ClusterId>,
     /// Accepted writes.
     pub(crate) revision: u64,
@@ -52,7 +52,7 @@ impl Model {
             }
         };
         let token = token.get();
-        self.pass(token, cluster_id.as_ref())?;
+        self.check_floor_and_cluster(token, cluster_id.as_ref())?;
         let before = self.resources.get(name.as_str()).cloned();
         let mut known = before.clone().unwrap_or_default();
         let (mark_token, mark_sequence) = known.mark;
@@ -79,7 +79,7 @@ impl Model {
             (known.mark, known.answer) = ((token, 0), None);
         }
         known.mark.1 = known.mark.1.max(sequence);
-        let outcome = self.judge(&mut known, token, mutations);
+        let outcome = self.apply_mutations(&mut known, token, mutations);
         if sequence != 0 {
             known.answer = Some((mutations.unwrap_or_default().to_vec(), outcome.clone()));
         }
@@ -87,7 +87,11 @@ impl Model {
         outcome
     }
 
-    fn pass(&self, token: u64, cluster_id: Option<&ClusterId>) -> Result<(), StoreRefusal> {
+    fn check_floor_and_cluster(
+        &self,
+        token: u64,
+        cluster_id: Option<&ClusterId>,
+    ) -> Result<(), StoreRefusal> {
         if let (Some(pinned), Some(presented)) = (&self.cluster_id, cluster_id)
             && pinned != presented
         {
@@ -100,9 +104,9 @@ impl Model {
         }
     }
 
-    fn judge(
+    fn apply_mutations(
         &mut self,
-        known: &mut Known,
+        known: &mut ResourceModel,
         token: u64,
         mutations: Option<&[CheckedMutation]>,
     ) -> Outcome {

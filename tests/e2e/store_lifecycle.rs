@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::harness::patient::{status, until};
+use crate::harness::timing::{status, wait_for_status};
 use crate::harness::{Cluster, Options, wait_for};
 
 /// Runs a command that must end with this code. Returns all that it has printed.
@@ -19,7 +19,7 @@ async fn acquire(cluster: &Cluster, line: &str) -> u64 {
     printed.lines().next().unwrap().parse().unwrap()
 }
 
-async fn empty_the_store(cluster: &mut Cluster) {
+async fn wipe_store(cluster: &mut Cluster) {
     cluster.kill_store();
     cluster.store().wipe().unwrap();
     cluster.start_store();
@@ -30,7 +30,7 @@ async fn empty_the_store(cluster: &mut Cluster) {
 async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses_old_ones() {
     let mut cluster = Cluster::start(1).await;
     let init = format!("cluster init --single {}", cluster.address(0));
-    empty_the_store(&mut cluster).await;
+    wipe_store(&mut cluster).await;
     assert!(run(&cluster, 0, &init).await.contains("is bound"));
     let old = acquire(&cluster, "job").await;
     let adopt = format!("data adopt {}", status(&cluster, 0).await.cluster_id);
@@ -41,7 +41,7 @@ async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses
     run(&cluster, 73, &format!("data fence job --token {}", old - 1)).await;
     run(&cluster, 0, &format!("data put job key value --token {old}")).await;
 
-    empty_the_store(&mut cluster).await;
+    wipe_store(&mut cluster).await;
     assert!(run(&cluster, 0, &init).await.contains("unbound"));
     run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
     let late = format!("data put job key late --token {old}");
@@ -55,24 +55,24 @@ async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_with_a_grace_period_binds_a_store_only_in_the_run_that_makes_it() {
+async fn init_with_a_grace_period_binds_a_store_only_on_its_first_run() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
     let node = cluster.address(node).to_owned();
     let init = format!("--endpoints {node} cluster init --single {node} --grace-period 1h");
     for expected in ["is bound", "unbound"] {
-        empty_the_store(&mut cluster).await;
+        wipe_store(&mut cluster).await;
         assert!(run(&cluster, 0, &init).await.contains(expected));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_fails_for_a_cluster_that_went_back_to_a_snapshot() {
+async fn status_fails_for_a_cluster_whose_disk_was_rolled_back() {
     let mut cluster = Cluster::start(1).await;
     // The watcher follows the first node, and would notice the second grant.
     let node = cluster.start_new_node();
     let at = format!("--endpoints {}", cluster.address(node));
-    empty_the_store(&mut cluster).await;
+    wipe_store(&mut cluster).await;
     run(&cluster, 0, &format!("{at} cluster init --single {}", cluster.address(node))).await;
     let (data, snapshot) = (cluster.nodes[node].data.clone(), cluster.directory().join("snapshot"));
     cluster.kill(node);
@@ -96,14 +96,14 @@ async fn status_fails_for_a_cluster_that_went_back_to_a_snapshot() {
     assert!(cluster.log(node).contains("no longer the file"), "{}", cluster.log(node));
 
     cluster.start_node(node);
-    until(&cluster, node, |status| status.leader_id != 0).await;
+    wait_for_status(&cluster, node, |status| status.leader_id != 0).await;
     assert!(run(&cluster, 69, &format!("{at} status")).await.contains("cluster restore"));
     assert_eq!(acquire(&cluster, &format!("job {at}")).await, token);
     assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orders_go_on_for_ever_with_prunes_and_no_holder_is_refused() {
+async fn prune_makes_room_for_new_resources_and_fences_out_no_current_holder() {
     let options = Options { store_config: "resources_max = 10".into(), ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;
     let fence = |resource: &str, token| format!("data fence {resource} --token {token}");

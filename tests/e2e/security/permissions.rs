@@ -13,15 +13,15 @@ use leasehold_client::{Connector, Mutation, StoreClient, StoreConfig, TlsConnect
 use leasehold_types::FencingToken;
 use tonic::{Code, Request};
 
-use super::{EVERYTHING, Files, channel, sha256};
-use crate::harness::patient::{LONG_TTL as TTL, RENEWED_TTL, steady_cluster_with};
+use super::{ALL_PERMISSIONS, SecurityFiles, channel, sha256};
+use crate::harness::timing::{LONG_TTL as TTL, RENEWED_TTL, stable_cluster_with};
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{TIMEOUT, binary, text, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(3, files.options()).await;
+async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(3, files.options()).await;
     let bob = files.client(&cluster, "bob");
     let lease = bob.acquire("jobs/a").ttl(RENEWED_TTL).await.unwrap();
     let refused = bob.acquire("other/a").ttl(TTL).await.unwrap_err();
@@ -40,21 +40,21 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     }
     let connector = files.connector("bob");
     let mut session = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-    let mut asked = acquire("jobs/held", "bob", TIMEOUT);
-    asked.wait = Some(TIMEOUT.try_into().unwrap());
-    let command = Some(pb::session_request::Command::Acquire(Box::new(asked)));
+    let mut request = acquire("jobs/held", "bob", TIMEOUT);
+    request.wait = Some(TIMEOUT.try_into().unwrap());
+    let command = Some(pb::session_request::Command::Acquire(Box::new(request)));
     let first = pb::SessionRequest { attempt: 1, command };
     let requests = futures_util::stream::iter([first]).chain(futures_util::stream::pending());
     let mut session = session.session(requests).await.unwrap().into_inner();
     let mut unary = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-    let mut asked = acquire("jobs/held", "bob", RENEWED_TTL);
-    asked.wait = Some(TIMEOUT.try_into().unwrap());
-    let in_call = tokio::spawn(async move { unary.acquire(asked).await });
+    let mut request = acquire("jobs/held", "bob", RENEWED_TTL);
+    request.wait = Some(TIMEOUT.try_into().unwrap());
+    let in_call = tokio::spawn(async move { unary.acquire(request).await });
     while ann.get("jobs/held").await.unwrap().queue_length < 2 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // New rules take the right away. The lease stays, also beyond its ttl. What waits ends.
-    let rules = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{EVERYTHING}");
+    let rules = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &rules);
     while bob.acquire("jobs/b").ttl(TTL).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -85,8 +85,8 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
 
 #[tokio::test]
 async fn a_token_is_public_and_a_request_id_is_the_key() {
-    let files = Files::new();
-    let cluster = steady_cluster_with(1, files.options()).await;
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(1, files.options()).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
     let mut events = bob
@@ -94,15 +94,15 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         .await
         .unwrap()
         .into_inner();
-    let asked = acquire("jobs/a", "ann", TTL);
-    let lease = ann.acquire(asked.clone()).await.unwrap().into_inner().lease.unwrap();
-    assert_eq!(lease.request_id, asked.request_id);
+    let request = acquire("jobs/a", "ann", TTL);
+    let lease = ann.acquire(request.clone()).await.unwrap().into_inner().lease.unwrap();
+    assert_eq!(lease.request_id, request.request_id);
     let event = loop {
         if let Some(event) = events.message().await.unwrap().unwrap().events.into_iter().next() {
             break event;
         }
     };
-    assert_eq!((event.request_id.len(), event.claim), (0, claim_number(&asked.request_id)));
+    assert_eq!((event.request_id.len(), event.claim), (0, claim_number(&request.request_id)));
     let got = bob.get(pb::GetRequest { resource: "jobs/a".into() }).await.unwrap().into_inner();
     let seen = got.state.unwrap().lease.unwrap();
     assert_eq!((seen.token, seen.request_id.len(), seen.proof.len()), (lease.token, 0, 0));
@@ -119,7 +119,7 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
     assert_eq!(no.reason, "NOT_OWNER");
     // The owner can. It gets the id and the proof only where it has presented the id, in a call and
     // on a session.
-    let both = pb::RenewRequest { request_ids: vec![asked.request_id.clone()], ..by_token };
+    let both = pb::RenewRequest { request_ids: vec![request.request_id.clone()], ..by_token };
     let command = Some(pb::session_request::Command::Renew(both.clone()));
     let requests = futures_util::stream::iter([pb::SessionRequest { attempt: 1, command }]);
     let mut session = ann.session(requests).await.unwrap().into_inner();
@@ -142,16 +142,16 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
     }
     // The request id is enough for everybody who knows it, for example after a change of
     // certificates.
-    let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![asked.request_id.clone()] };
+    let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![request.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
-    let cancel = pb::CancelRequest { request_id: asked.request_id, work_stopped: false };
+    let cancel = pb::CancelRequest { request_id: request.request_id, work_stopped: false };
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
 #[tokio::test]
 async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_locked() {
-    let files = Files::new();
+    let files = SecurityFiles::new();
     // Without keys for proofs, a store must believe every token.
     let mut options = files.options();
     let without = |text: &str| {
@@ -160,7 +160,7 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     };
     (options.node_keys, options.store_config) =
         (without(&options.node_keys), without(&options.store_config));
-    let cluster = steady_cluster_with(3, options).await;
+    let cluster = stable_cluster_with(3, options).await;
     let run = async |client: &str, arguments: &[&str]| files.cli(&cluster, client, arguments).await;
     let old = text(&run("bob", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let force =
@@ -222,13 +222,13 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
 }
 
 #[tokio::test]
-async fn a_backup_of_the_store_leaves_its_beginning_and_its_outcome_in_the_audit() {
+async fn the_audit_log_has_the_start_and_the_outcome_of_a_store_backup() {
     use leasehold_api::pb::store::v1::BackupRequest;
     use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
-    let files = Files::new();
-    let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{EVERYTHING}");
+    let files = SecurityFiles::new();
+    let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &everything);
-    let cluster = steady_cluster_with(1, files.options()).await;
+    let cluster = stable_cluster_with(1, files.options()).await;
     let ann = channel(&files.connector("ann"), cluster.store_address());
     let _parts = StoreAdminServiceClient::new(ann).backup(BackupRequest {}).await.unwrap();
     for what in ["audit: begins a backup", "audit: ends a backup"] {
@@ -241,8 +241,8 @@ async fn a_backup_of_the_store_leaves_its_beginning_and_its_outcome_in_the_audit
 }
 
 #[tokio::test]
-async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all() {
-    let files = Files::new();
+async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connections() {
+    let files = SecurityFiles::new();
     let token = "5b1f".repeat(16);
     let digest = sha256(&token);
     let rules = std::fs::read_to_string(files.path("access.toml")).unwrap();
@@ -258,7 +258,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     let keys = "certificate_needed = false\nallowed = [\"cn:ann\", \"anonymous\"]\n[peer_tls]";
     options.node_config = options.node_config.replacen("[peer_tls]", keys, 1);
     options.store_config += "certificate_needed = false\n";
-    let cluster = steady_cluster_with(1, options).await;
+    let cluster = stable_cluster_with(1, options).await;
     let ca = Some(files.path("certs").join("ca.pem"));
     let ask = async |bearer: Option<&str>, resource: &str| {
         let bearer = bearer.map(|token| {
@@ -328,8 +328,8 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
 }
 
 #[tokio::test]
-async fn the_rule_that_decides_is_named() {
-    let files = Files::new();
+async fn access_check_names_the_matching_rule() {
+    let files = SecurityFiles::new();
     let check = |arguments: &[&str]| {
         let mut command = Command::new(binary());
         command.args(["access", "check", "--file"]).arg(files.path("access.toml"));
@@ -346,14 +346,14 @@ async fn the_rule_that_decides_is_named() {
 /// Each limit stops one client, and the next one goes on.
 #[tokio::test]
 async fn each_client_has_limits_of_its_own() {
-    let files = Files::new();
-    let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{EVERYTHING}");
+    let files = SecurityFiles::new();
+    let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &everything);
     let mut options = files.options();
     options.node_config += "[limits]\nstreams_per_client_max = 1\nrequests_per_client_max = 20\n\
                             [cluster]\nclaims_per_client_max = 2\nwaiters_per_client_max = 1\n";
     options.store_config = format!("bytes_per_client_max = 10\n{}", options.store_config);
-    let cluster = steady_cluster_with(1, options).await;
+    let cluster = stable_cluster_with(1, options).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
 

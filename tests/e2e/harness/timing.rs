@@ -17,16 +17,16 @@ pub const LONG_TTL: Duration = Duration::from_secs(3_600);
 /// The ttl of a lease whose test waits for a renewal.
 pub const RENEWED_TTL: Duration = Duration::from_secs(15);
 /// The ttl of a lease that must outlive changes of the cluster. See [`assert_held`].
-pub const KEPT_TTL: Duration = Duration::from_secs(45);
+pub const FAILOVER_TTL: Duration = Duration::from_secs(45);
 
 /// Starts a cluster whose leader survives a stall, for a test that repeats no call.
-pub async fn steady_cluster(nodes: usize) -> Cluster {
-    steady_cluster_with(nodes, Options::default()).await
+pub async fn stable_cluster(nodes: usize) -> Cluster {
+    stable_cluster_with(nodes, Options::default()).await
 }
 
-/// As [`steady_cluster`]. The election timeouts also determine a node's request deadlines, so they
+/// As [`stable_cluster`]. The election timeouts also determine a node's request deadlines, so they
 /// matter for a single node too.
-pub async fn steady_cluster_with(nodes: usize, mut options: Options) -> Cluster {
+pub async fn stable_cluster_with(nodes: usize, mut options: Options) -> Cluster {
     options.node_config += "\n[timing]\nelection_min = '5s'\nelection_max = '6s'\n";
     Cluster::start_with(nodes, options).await
 }
@@ -57,7 +57,7 @@ pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>)
 }
 
 /// Waits until a node reports a status that is `wanted`.
-pub async fn until(
+pub async fn wait_for_status(
     cluster: &Cluster,
     node: usize,
     wanted: impl Fn(&StatusResponse) -> bool,
@@ -68,12 +68,12 @@ pub async fn until(
 
 /// The status of a node that runs or is starting.
 pub async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
-    until(cluster, node, |_| true).await
+    wait_for_status(cluster, node, |_| true).await
 }
 
 /// Waits until a restarted node answers a read. Then the cluster keeps its majority without another
 /// node.
-pub async fn until_rejoined(cluster: &Cluster, node: usize) {
+pub async fn wait_for_rejoin(cluster: &Cluster, node: usize) {
     let get = leasehold_api::pb::lease::v1::GetRequest { resource: "any".into() };
     let read = async || cluster.lease_client(node).get(get.clone()).await.ok();
     eventually(&format!("node-{} to rejoin", node + 1), read).await;
