@@ -1,4 +1,4 @@
-//! Tests of where backups go, and of slow transfers.
+//! Tests of backup destinations and slow transfers.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -11,7 +11,7 @@ use crate::harness::timing::status;
 use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text};
 use crate::operators::metrics::scrape;
 
-/// Runs a script that must end with this code. Returns its stdout.
+/// Runs a script that must exit with this code. Returns its stdout.
 fn sh(cluster: &Cluster, code: i32, script: &str) -> String {
     let mut shell = cluster.program("sh");
     let output = shell.args(["-ec", script]).current_dir(cluster.directory()).output().unwrap();
@@ -98,7 +98,7 @@ async fn a_restarted_survivor_backs_up_its_last_entry_without_a_quorum() {
     assert!(sh(&cluster, 0, &script).contains("ttl_max = 7h"));
 }
 
-/// A proxy that passes on 80 KiB a second from the store, and stalls after `bytes_max`.
+/// A proxy that forwards 80 KiB a second from the store, and stalls after `bytes_max`.
 fn slow_link(cluster: &Cluster, bytes_max: u64) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (own, store) = (listener.local_addr().unwrap(), cluster.store_address().to_owned());

@@ -43,7 +43,7 @@ async fn run_until_enough_samples(
             }
         }
     }
-    panic!("no run has done enough");
+    panic!("no run has enough samples");
 }
 
 /// Returns the text as an error if the condition is false.

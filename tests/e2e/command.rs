@@ -27,7 +27,10 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
 
     let held = run(&["acquire", "jobs/nightly", "--ttl", "1h"]).await;
     assert_eq!(code(&held), 75, "not acquired in time: {held:?}");
-    assert!(text(&held).is_empty() && !held.stderr.is_empty(), "why goes to stderr: {held:?}");
+    assert!(
+        text(&held).is_empty() && !held.stderr.is_empty(),
+        "the reason goes to stderr: {held:?}"
+    );
     assert_eq!(code(&run(&["acquire", "jobs/nightly", "--wait", "300ms"]).await), 75);
 
     assert_eq!(code(&run(&["renew", "jobs/nightly", "--token", &token]).await), 0);
@@ -57,7 +60,7 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
 #[tokio::test]
 async fn a_lease_from_the_queue_has_its_whole_ttl_when_acquire_ends() {
     let cluster = stable_cluster(1).await;
-    // A pause of the command also shortens what it prints, so one good attempt is enough.
+    // A stall of the CLI also shortens the validity that it prints, so one good attempt is enough.
     for resource in ["a", "b", "c", "d", "e"] {
         assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "3s"]).await), 0);
         let waiting = ["--output=json", "acquire", resource, "--ttl", "30s", "--wait", "5m"];
@@ -140,7 +143,7 @@ async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
         stderr.contains("1 of 3 nodes does not answer") && stderr.contains(&refused),
         "{stderr}"
     );
-    // One address is enough, because the command learns the other addresses from that node.
+    // One address is enough, because the CLI learns the other addresses from that node.
     let status = ["status", "--endpoints", cluster.address(leader)];
     let stderr = String::from_utf8(wait_for_exit_code(&cluster, &status, 1).await.stderr).unwrap();
     assert!(stderr.contains(&refused), "{stderr}");
@@ -165,8 +168,8 @@ async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
     assert!(stderr.contains("still trying"), "{stderr}");
 }
 
-/// Starts a balancer that leads each connection to the next of `backends`, after `delay`. Returns
-/// its address.
+/// Starts a load balancer that forwards each connection to the next of `backends`, after `delay`.
+/// Returns its address.
 async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -298,7 +301,7 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
         std::process::Command::new(binary())
             .args(["dev", "--", "sh", "-c", script])
             .env("LEASEHOLD", binary())
-            // The settings of another server must not reach these.
+            // The settings of another server must not leak into the development cluster.
             .env("LEASEHOLD__DATA_DIR", "/dev/null")
             .output()
             .unwrap()

@@ -1,4 +1,4 @@
-//! Tests of both daemons in the places where they run: under a service manager, in a terminal, and
+//! Tests of the node and the store as daemons: under a service manager, in a terminal, and
 //! on a volume.
 
 use std::fs;
@@ -28,7 +28,7 @@ fn config(subcommand: &str) -> String {
     }
 }
 
-/// A process that writes to the file `log` in its folder. Dropping it kills the process.
+/// A process that writes to the file `log` in its directory. Dropping it kills the process.
 struct Process {
     child: Child,
     log: PathBuf,
@@ -49,7 +49,8 @@ impl Process {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits until the log has `text` this often. Panics if the process ends before.
+    /// Waits until the log contains `text` at least `times` times. Panics if the process exits
+    /// first.
     fn wait_for_log(&mut self, text: &str, times: usize) {
         wait_for(text, || {
             let ended = self.child.try_wait().unwrap();
@@ -156,7 +157,7 @@ async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to
     assert!(cluster.cli(&["data", "backup", &backup]).await.status.success());
     let root = tempfile::tempdir().unwrap();
     fs::set_permissions(root.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    // The other user may be unable to reach the folder of the build.
+    // The other user may be unable to reach the directory of the build.
     let program = root.path().join("leasehold");
     assert!(Command::new("cp").arg(binary()).arg(&program).status().unwrap().success());
     // The daemon, the volume's owner and mode, and what root does there first.

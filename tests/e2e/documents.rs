@@ -1,5 +1,4 @@
-//! Checks that the files that documents and comments name exist, and the headings that links point
-//! to.
+//! Checks the links and file paths in documents and comments.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +32,7 @@ fn files_with_suffix(suffixes: &[&str]) -> Vec<(PathBuf, String)> {
     found.into_iter().filter(wanted).map(read).collect()
 }
 
-/// The anchor of a heading, as links write it behind `#`.
+/// The anchor of a heading, as links write it after `#`.
 fn anchor(heading: &str) -> String {
     let text = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = text.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
@@ -71,7 +70,7 @@ fn no_document_has_a_broken_link() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// A path is a word with a slash and the ending of a source file. It can start at the root, in
+/// A path is a word with a slash and the extension of a source file. It can start at the root, in
 /// `crates`, or beside the file that names it.
 #[test]
 fn every_file_named_in_a_document_or_comment_exists() {

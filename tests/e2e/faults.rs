@@ -172,13 +172,13 @@ async fn grants_stop_without_a_quorum_and_resume_when_it_returns() {
     let status = call.await.expect("every call is answered").expect_err("no majority, no grant");
     assert!(
         matches!(reason(&status).as_str(), "NO_LEADER" | "OUTCOME_UNKNOWN"),
-        "not knowing is neither yes nor no: {status:?}"
+        "expected a fault: {status:?}"
     );
     for node in &followers {
         cluster.start_node(*node);
     }
     cluster.wait_for_leader().await;
-    cluster.acquire(request).await.expect("the same id, asked again");
+    cluster.acquire(request).await.expect("a retry with the same request id");
 }
 
 #[tokio::test]
@@ -217,15 +217,13 @@ async fn a_wiped_node_does_not_count_towards_the_quorum() {
     cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();
     let wiped = (leader + 1) % 3;
     cluster.start_wiped(wiped);
-    // Only the leader and the wiped node remain. They are no majority, because the wiped node must
+    // Only the leader and the wiped node remain. They have no quorum, because the wiped node must
     // not vote.
     let other = (leader + 2) % 3;
     cluster.kill(other);
     let mut client = cluster.lease_client(leader);
     let call = tokio::time::timeout(TIMEOUT, client.acquire(acquire("new", "ann", TTL)));
-    call.await
-        .expect("answered")
-        .expect_err("one node that remembers and one that forgot are no majority");
+    call.await.expect("answered").expect_err("a wiped node must not vote");
     cluster.start_node(other);
     cluster.wait_for_leader().await;
     assert!(holder_of(&cluster, "kept").await.is_some());

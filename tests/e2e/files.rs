@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::{Cluster, binary, wait_for};
 
-/// The files of a folder, with their content.
+/// The files of a directory, with their content.
 fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     let read = |entry: fs::DirEntry| {

@@ -1,4 +1,4 @@
-//! HTTP/JSON on the ports for clients. The requests are raw HTTP/1.1, as the simplest client sends
+//! HTTP/JSON on the client ports. The requests are raw HTTP/1.1, as the simplest client sends
 //! them. `tests/e2e/guides` tries curl, `buf curl` and Node.
 
 use base64::Engine;
@@ -62,7 +62,7 @@ impl HttpConnection {
     async fn raw_response(&mut self) -> (u16, Vec<u8>) {
         let (status, mut length) = (self.line().await[9..12].parse().unwrap(), 0);
         while let Some((name, value)) = self.line().await.split_once(": ") {
-            assert!(!name.starts_with("access-control"), "web pages are invited");
+            assert!(!name.starts_with("access-control"), "unexpected CORS header");
             if name == "content-length" {
                 length = value.parse().unwrap();
             }
@@ -204,7 +204,7 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
     http.write(format!("OPTIONS {path} HTTP/1.1\r\norigin: http://a.example\r\n\r\n")).await;
     assert_eq!(http.response().await.0, 405);
     assert_eq!(http.lease("List", json!({})).await["resources"], Value::Null);
-    // Many clients read no answer before they have sent everything.
+    // Many clients read no response before they have sent everything.
     http.send(&path, JSON, vec![b' '; 12 << 20]).await;
     let mut response = String::new();
     http.0.read_to_string(&mut response).await.unwrap();

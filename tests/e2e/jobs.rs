@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, Options, SEES_DAEMONS, is_running, pause, text, wait_for};
 
-/// A `leasehold` command in the background, in a folder of its own. Dropping it kills the command.
+/// A `leasehold` command in the background, in a directory of its own. Dropping it kills the
+/// command.
 struct Job {
     process: Child,
     directory: tempfile::TempDir,
@@ -31,7 +32,8 @@ impl Job {
         fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
-    /// Waits for the line that is the `count`th one to start with `word`. Returns its other words.
+    /// Waits for the line number `count` among those that start with `word`. Returns the rest of
+    /// that line.
     fn line(&self, word: &str, count: usize) -> String {
         wait_for(&format!("{word:?} number {count}"), || {
             let log = self.log();
@@ -54,7 +56,7 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may have exited.
         let _ = (self.process.kill(), self.process.wait());
         if std::thread::panicking() {
             eprintln!("{}", self.log());
@@ -69,7 +71,7 @@ fn run(cluster: &Cluster, arguments: &str) -> Output {
     cluster.command(&Vec::from_iter(arguments.split(' '))).output().unwrap()
 }
 
-/// The minutes for which a resource stays closed, rounded up. `None` while it is held.
+/// The minutes for which a resource stays in lock-delay, rounded up. `None` while it is held.
 fn lock_delay_minutes(cluster: &Cluster, resource: &str) -> Option<u64> {
     let state = text(&run(cluster, &format!("--output json get {resource}")));
     let state: Value = serde_json::from_str(&state).unwrap();
@@ -109,7 +111,7 @@ async fn hold_at_least_is_waived_only_if_the_job_fails_by_itself_and_leaves_no_p
         let mut job = Job::start(&cluster, &arguments, script);
         assert_eq!(job.status(), status, "{options} {script}");
         let closed = wait_for("the lease to end", || lock_delay_minutes(&cluster, &resource));
-        // Lease time goes on while the test looks.
+        // Rounds up, because the lock-delay counts down while the test polls.
         assert_eq!(closed.next_multiple_of(10), minutes, "{options} {script}");
     }
 }

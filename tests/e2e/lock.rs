@@ -144,7 +144,7 @@ async fn leftover_processes_are_stopped_unless_they_have_their_own_session() {
     assert_eq!(std::fs::read_to_string(directory.join("asked")).unwrap(), "bye\n");
     let daemon = std::fs::read_to_string(directory.join("daemon")).unwrap();
     let daemon: i32 = daemon.trim().parse().unwrap();
-    assert!(is_running(daemon.unsigned_abs()), "it is not the lock's business");
+    assert!(is_running(daemon.unsigned_abs()), "the daemon outlives the lease");
     kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
 }
 
@@ -206,7 +206,7 @@ async fn lock_keeps_its_lease_across_failovers() {
         wait_for_rejoin(&cluster, leader).await;
     }
     assert!(!next.wait().unwrap().success(), "only renewals keep the command running so long");
-    // The lease must be the same after the changes of leader.
+    // The lease must be the same after the failovers.
     let got = cluster.cli(&["--output", "json", "get", "steady"]).await;
     let got: serde_json::Value = serde_json::from_str(&text(&got)).unwrap();
     assert_eq!(got["token"].as_u64(), Some(job.token), "{got}");

@@ -51,7 +51,7 @@ async fn a_lost_majority_and_its_return_are_logged_once() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // True for a loss, false for a return. A busy machine can cause more of both.
+    // True if the quorum was lost, false if it was regained. A busy machine can cause more of both.
     let changes = |cluster: &Cluster| {
         let change = |line: &str| match line.contains("requests are refused with NO_LEADER") {
             true => Some(true),

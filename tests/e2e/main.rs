@@ -1,6 +1,6 @@
-//! Tests of the `leasehold` command, in one program because each further program must be linked.
+//! End-to-end tests of the `leasehold` binary. They form one test program, to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod backups;
 mod bench;

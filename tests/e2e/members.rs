@@ -13,7 +13,7 @@ use leasehold_api::pb::admin::v1::{ChangeMembersRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
 
-/// Leases that a client renews. They must outlive every change of the members.
+/// Leases that a client renews. They must outlive every membership change.
 struct HeldLeases {
     client: Client,
     leases: Vec<LeaseGuard>,
@@ -58,7 +58,7 @@ async fn run_failing(cluster: &Cluster, arguments: &[&str]) -> String {
     text(&output)
 }
 
-/// Runs a command that must find its work done.
+/// Runs a command that must succeed without changing anything.
 async fn run_noop(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
     let printed = text(&output);
@@ -97,12 +97,12 @@ async fn cluster_init_is_idempotent() {
     let addresses: Vec<String> = (0..3).map(|at| cluster.address(at).to_owned()).collect();
     let all: Vec<&str> = addresses.iter().map(String::as_str).collect();
     let before = run_ok(&cluster, &[&["init"], &all[..]].concat()).await;
-    // One of them is down, and another one starts with an empty disk.
+    // One node is down, and another one starts with an empty disk.
     cluster.kill(0);
     assert_eq!(run_noop(&cluster, &[&["init"], &all[..]].concat()).await, before);
     cluster.start_node(0);
     cluster.start_wiped(1);
-    // Until then, it counts as down.
+    // The wiped node counts as down until it listens.
     let starts = || cluster.log(1).matches("listening name").count();
     wait_for("the wiped node to listen", || (starts() == 2).then_some(()));
     let error = run_failing(&cluster, &[&["init"], &all[..]].concat()).await;
@@ -321,7 +321,7 @@ async fn an_interrupted_change_is_completed_by_the_same_command() {
         let _ = interrupted.kill();
         interrupted.wait().unwrap();
         let name = format!("node-{}", new + 1);
-        // The new node may have started again just now, and learns of the change a little later.
+        // The new node may have just restarted, and learns of the change a little later.
         let votes = |member: &Member| member.name == name && member.is_voter;
         wait_for_status(&cluster, new, |status| status.members.iter().any(votes)).await;
         held.check().await;
@@ -411,7 +411,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     assert!(error.contains("at most ttl_max (47000 ms)"), "{error}");
     let error = run_failing(&cluster, &["set", "ttl", "8s"]).await;
     assert!(error.contains("one of claim_bytes_max, claims_max, "), "{error}");
-    // All nodes know it, also after a restart.
+    // The setting survives a restart.
     cluster.kill(0);
     cluster.start_node(0);
     assert_eq!(run_ok(&cluster, &["set"]).await, after);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::harness::timing::eventually;
 use crate::harness::{Cluster, text};
 
-/// Runs a command whose words have no spaces. Returns its exit code and its output.
+/// Runs a command whose arguments contain no spaces. Returns its exit code and its output.
 async fn run(cluster: &Cluster, line: &str) -> (i32, String) {
     let output = cluster.cli(&Vec::from_iter(line.split(' '))).await;
     (output.status.code().unwrap(), text(&output))

@@ -1,4 +1,4 @@
-//! Tests of clients that meet another cluster than their own: at an endpoint, at the leader's
+//! Tests of clients that reach the wrong cluster: at an endpoint, at the leader's
 //! address, or after a restore.
 
 use std::process::{Output, Stdio};
@@ -15,7 +15,7 @@ async fn id_of(cluster: &Cluster, node: usize) -> String {
     status(cluster, node).await.cluster_id
 }
 
-/// Makes a cluster of one node, which belongs to none yet. Returns its id.
+/// Initialises a single-node cluster on a new node. Returns the cluster id.
 async fn init_single_node(cluster: &Cluster, node: usize, more: &[&str]) -> String {
     let init = ["cluster", "init", "--single", "--timeout", "30s", cluster.address(node)];
     let output = cluster.cli(&[&init, more].concat()).await;
@@ -41,7 +41,7 @@ fn assert_fails(output: &Output, code: i32, names: &[&str]) {
     assert!(names.iter().all(|name| stderr.contains(name)), "{names:?}: {stderr}");
 }
 
-/// Each subcommand that asks the lease cluster, without those that make or adopt one.
+/// Each subcommand that calls the lease cluster, except those that create or adopt a cluster.
 const SUBCOMMANDS: [&str; 19] = [
     "acquire r",
     "acquire r --wait forever",

@@ -32,8 +32,8 @@ fn recipe(file: &str) -> String {
     script.unwrap_or_else(|| panic!("docs/recipes.md has no {file}")).to_owned()
 }
 
-/// Hosts that share a cluster and a store. Each has a folder with a recipe and the script that the
-/// recipe starts.
+/// Hosts that share a cluster and a store. Each has a directory with a recipe and the script that
+/// the recipe starts.
 struct Hosts<'a> {
     cluster: &'a Cluster,
     directory: PathBuf,

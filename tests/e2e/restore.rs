@@ -1,5 +1,4 @@
-//! Tests that a restored cluster and its store keep everything that they must know of the lost
-//! ones.
+//! Tests that a restored cluster and its store keep their settings, tokens and floors.
 
 use std::fs;
 
@@ -26,7 +25,7 @@ waiters_per_resource_max = 506
 /// The node that is lost. The first node stays, because the watcher records its events.
 const NODE: usize = 1;
 
-/// Runs a command that must end with this code. Returns its JSON.
+/// Runs a command that must exit with this code. Returns its JSON.
 fn run(cluster: &Cluster, code: i32, line: &str) -> Value {
     let line = format!("--endpoints {} --timeout 30s --output json {line}", cluster.address(NODE));
     let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
@@ -57,7 +56,7 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     let first = acquire(&cluster, "short --ttl 1h --holder ann");
     assert!(first > 1 << 52);
 
-    // An empty store may replace a lost one, so it refuses the tokens of present holders, too.
+    // An empty store may replace a lost one, so it refuses the tokens of current holders, too.
     run(&cluster, 2, "data adopt another");
     run(&cluster, 0, &format!("data adopt {lost}"));
     assert_store(&cluster, first + 1, &lost).await;
@@ -78,7 +77,7 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     fs::create_dir(&cluster.nodes[NODE].data).unwrap();
     cluster.configure(NODE, |config| config.replace(SETTINGS, ""));
     cluster.start_node(NODE);
-    // The disk knows the lease that was granted after the backup.
+    // The data directory has the lease that was granted after the backup.
     for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
     {
         cluster.start_wiped(NODE);

@@ -1,5 +1,5 @@
-//! Tests of TLS, identities, rights and proofs, with real processes. [`docs/security.md`] names the
-//! test of each promise.
+//! Tests of TLS, identities, permissions and proofs, with real processes. [`docs/security.md`]
+//! names the test of each promise.
 //!
 //! The harness itself connects without TLS, so the ports here accept both, and the access files let
 //! anonymous clients do everything. The clients of the tests use TLS.
@@ -23,7 +23,7 @@ use tonic::transport::Endpoint;
 
 use crate::harness::{Cluster, Options, TIMEOUT, binary};
 
-/// A folder with certificates, an access file and keys for proofs.
+/// A directory with certificates, an access file and keys for proofs.
 pub(crate) struct SecurityFiles(tempfile::TempDir);
 
 const ALL_PERMISSIONS: &str = r#"resources = [""]
@@ -63,7 +63,7 @@ impl SecurityFiles {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// The sections of a port for clients that accepts TLS and plain text.
+    /// The TLS section of a config, for a client port or a peer port.
     fn tls(&self, section: &str, names: [&str; 2], plain_text: bool) -> String {
         let [own, ca] = names.map(|name| self.path("certs").join(name));
         let (own, ca) = (own.display(), ca.display());

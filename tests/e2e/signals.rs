@@ -2,8 +2,8 @@
 //! `docs/recipes.md`.
 //!
 //! The *command* is `leasehold lock` or `leasehold once`, and the *job* is the shell that it runs.
-//! Signals race with each other, so a series can have several correct outcomes. `SEED=7` in the
-//! environment selects other series.
+//! Signals race with each other, so a scenario can have several correct outcomes. `SEED=7` in the
+//! environment selects other scenarios.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -108,7 +108,7 @@ struct Scenario {
     has_stubborn_child: bool,
 }
 
-/// All ordered pairs of signals, the series of systemd in every situation, and random series.
+/// All ordered pairs of signals, systemd's stop sequence in every phase, and random scenarios.
 fn all_scenarios(seed: u64) -> Vec<Scenario> {
     use Target::{All, Command, Group, Job, Watchdog};
     let plain = |signals: &[Signal], target| Scenario {
@@ -197,14 +197,14 @@ impl Scenario {
         !(is_impossible || halts_command && halts_watchdog)
     }
 
-    /// Whether the claim may have to expire. Only such a series has a short ttl.
+    /// Whether the claim may have to expire. Only such a scenario has a short ttl.
     fn may_expire(&self) -> bool {
         self.stays_suspended
             || self.begins_early()
             || self.has(&[SIGKILL], Target::includes_command)
     }
 
-    /// The exit codes that the signals of this series can cause. If there is none, the test lets
+    /// The exit codes that the signals of this scenario can cause. If there is none, the test lets
     /// the job exit.
     fn forced_codes(&self) -> Vec<i32> {
         let code = |&(signal, target): &(Signal, Target)| match (signal, target) {
@@ -265,7 +265,7 @@ impl Scenario {
     }
 }
 
-/// What all series share.
+/// The cluster and the clients that all scenarios share.
 struct Fixture {
     seed: u64,
     cluster: Cluster,
@@ -273,11 +273,11 @@ struct Fixture {
     store: StoreClient,
     /// The last event of each command's claim, by resource.
     events: RefCell<HashMap<String, WatchEventKind>>,
-    /// Limits how many commands start at once, because only a start needs much CPU.
+    /// Limits how many commands start concurrently, because only a start needs much CPU.
     starts: Semaphore,
 }
 
-/// A command that gets a series. Dropping it kills its processes.
+/// One run of a scenario. Dropping it kills its processes.
 struct ScenarioRun<'a> {
     fixture: &'a Fixture,
     scenario: &'a Scenario,
@@ -360,7 +360,7 @@ impl<'a> ScenarioRun<'a> {
     }
 
     fn write_to_job(&mut self, line: &str) {
-        // The job may have ended.
+        // The job may have exited.
         let _ = self.command.stdin.as_mut().unwrap().write_all(line.as_bytes());
     }
 
@@ -502,7 +502,7 @@ fn is_suspended(pid: u32) -> bool {
     rustix::process::Pid::from_raw(pid.cast_signed()).and_then(process_state) == Some('T')
 }
 
-/// Runs a series, and checks its outcome. Returns the exit code and the last event of the claim.
+/// Runs a scenario, and checks its outcome. Returns the exit code and the last event of the claim.
 async fn run(fixture: &Fixture, number: usize, scenario: &Scenario) -> (i32, WatchEventKind) {
     let (resource, is_forced) = (format!("r{number}"), !scenario.forced_codes().is_empty());
     let start = fixture.starts.acquire().await.unwrap();
@@ -559,7 +559,7 @@ async fn lock_and_once_keep_their_promises_under_every_series_of_signals() {
         }
     };
     let mut all = all_scenarios(seed);
-    // The series that wait for an expiry come first, so that the others run meanwhile.
+    // The scenarios that wait for an expiry come first, so that the others run meanwhile.
     all.sort_by_key(|it| !(it.stays_suspended || it.forced_codes().contains(&KILLED)));
     let trials = stream::iter(all.iter().enumerate()).map(|(number, it)| run(&fixture, number, it));
     let outcomes: Vec<_> = tokio::select! {

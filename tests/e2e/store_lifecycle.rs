@@ -1,12 +1,12 @@
-//! Tests that the fence fails closed when disks are emptied or go back, and that a store can run
-//! for ever.
+//! Tests that the fence fails closed when disks are wiped or rolled back, and that pruning bounds a
+//! store's size.
 
 use std::fs;
 
 use crate::harness::timing::{status, wait_for_status};
 use crate::harness::{Cluster, Options, wait_for};
 
-/// Runs a command that must end with this code. Returns all that it has printed.
+/// Runs a command that must exit with this code. Returns all that it has printed.
 async fn run(cluster: &Cluster, code: i32, line: &str) -> String {
     let line = format!("--timeout 30s {line}");
     let output = cluster.cli(&line.split(' ').collect::<Vec<_>>()).await;

@@ -161,7 +161,7 @@ fn check_accepts_a_valid_config_without_binding_ports() {
         // Only root may bind port 1. For other users, this test fails if `--check` binds the ports.
         let output = leasehold(&[subcommand, "--config", config.to_str().unwrap(), "--check"]);
         assert_eq!(code(&output), Some(0), "{output:?}");
-        assert!(!data.exists(), "{subcommand} only looked");
+        assert!(!data.exists(), "{subcommand} --check created the directory");
     }
 }
 

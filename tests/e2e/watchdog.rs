@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::harness::timing::LONG_TTL;
 use crate::harness::{SEES_DAEMONS, TIMEOUT, binary, is_running, wait_for};
 
-/// The ttl of the tests that wait for the bound.
+/// The ttl of the tests that wait for the bound, which is the watchdog's deadline.
 const SHORT_TTL: Duration = Duration::from_secs(6);
 
 /// A shell that starts a child in its group, prints both process ids, and never ends.
@@ -74,7 +74,7 @@ impl Watchdog {
     }
 
     fn send(&mut self, message: &Value) {
-        // The watchdog may have ended. Its last message says why.
+        // The watchdog may have exited. Its last message says why.
         let _ = self.socket.write_all(format!("{message}\n").as_bytes());
     }
 

@@ -98,7 +98,7 @@ impl Cluster {
         StoreServiceClient::new(wire::channel(&self.store_address))
     }
 
-    /// Sends an acquire to one node after another until an answer is definite. Each retry has the
+    /// Sends an acquire to one node after another until a response is definite. Each retry has the
     /// same request id.
     pub async fn acquire(&self, request: AcquireRequest) -> Result<Lease, Status> {
         let all: Vec<usize> = (0..self.nodes.len()).collect();
@@ -135,7 +135,7 @@ impl Cluster {
     /// Waits for a leader that a majority follows.
     pub async fn wait_for_leader(&self) -> usize {
         let leader = self.processes.wait_for_leader(TIMEOUT).await;
-        leader.expect("a leader comes").node
+        leader.expect("a leader is elected").node
     }
 
     pub async fn wait_for_store(&self) {
@@ -157,7 +157,7 @@ impl Cluster {
         std::fs::write(config, change(std::fs::read_to_string(config).unwrap())).unwrap();
     }
 
-    /// Starts one more node, which belongs to no cluster yet. Returns its place.
+    /// Starts one more node, which belongs to no cluster yet. Returns its index.
     pub fn start_new_node(&mut self) -> usize {
         self.processes.add_node(free_address(), free_address()).unwrap();
         self.client_addresses = self.processes.endpoints();
@@ -172,7 +172,7 @@ impl Cluster {
         self.start_node(node);
     }
 
-    /// The exit status of a node that has ended by itself.
+    /// The exit status of a node that has exited by itself.
     pub fn ended(&mut self, node: usize) -> Option<ExitStatus> {
         self.nodes[node].ended().unwrap()
     }
@@ -220,7 +220,7 @@ impl Cluster {
         self.store().start().unwrap();
     }
 
-    /// Runs `leasehold` with these arguments against this cluster, and waits until it ends.
+    /// Runs `leasehold` with these arguments against this cluster, and waits until it exits.
     pub async fn cli(&self, arguments: &[&str]) -> Output {
         let mut command = self.command(arguments);
         tokio::task::spawn_blocking(move || command.output().expect("the binary was built"))
@@ -244,7 +244,7 @@ impl Cluster {
     }
 
     /// Prepares a program that may run `leasehold` and `launch`. Its PATH begins with the
-    /// folder `bin` of [`Self::directory`], where a test can put its own programs.
+    /// directory `bin` of [`Self::directory`], where a test can put its own programs.
     pub fn program(&self, program: impl AsRef<OsStr>) -> Command {
         let own = self.directory().join("bin");
         let [built, tools] = [binary(), launch()].map(|it| it.parent().unwrap().display());
@@ -310,7 +310,7 @@ pub fn blocked_pipe() -> Stdio {
     writer.into()
 }
 
-/// Each kind of output that takes no byte.
+/// Each kind of unwritable output: a closed pipe, a blocked pipe and a full disk.
 pub fn broken_outputs() -> impl Iterator<Item = Stdio> {
     [closed_pipe(), blocked_pipe()].into_iter().chain(full_disk())
 }
@@ -349,7 +349,7 @@ pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
 }
 
-/// Different free ports.
+/// Distinct free ports.
 pub fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| free_address().port()).collect()
 }

@@ -1,4 +1,4 @@
-//! Helpers that keep tests true on a busy machine, where any process can stall for seconds.
+//! Helpers that keep tests reliable on a busy machine, where any process can stall for seconds.
 //!
 //! A test whose client library renews leases also needs `flavor = "multi_thread"`, because
 //! `wait_for` and `Cluster::terminate` block the thread of the test.
@@ -16,10 +16,10 @@ use super::{Cluster, Options, TIMEOUT, wire};
 pub const LONG_TTL: Duration = Duration::from_secs(3_600);
 /// The ttl of a lease whose test waits for a renewal.
 pub const RENEWED_TTL: Duration = Duration::from_secs(15);
-/// The ttl of a lease that must outlive changes of the cluster. See [`assert_held`].
+/// The ttl of a lease that must survive failovers and membership changes. See [`assert_held`].
 pub const FAILOVER_TTL: Duration = Duration::from_secs(45);
 
-/// Starts a cluster whose leader survives a stall, for a test that repeats no call.
+/// Starts a cluster whose leader survives a stall, for a test that does not retry its calls.
 pub async fn stable_cluster(nodes: usize) -> Cluster {
     stable_cluster_with(nodes, Options::default()).await
 }
@@ -71,15 +71,15 @@ pub async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
     wait_for_status(cluster, node, |_| true).await
 }
 
-/// Waits until a restarted node answers a read. Then the cluster keeps its majority without another
-/// node.
+/// Waits until a restarted node answers a read. Then the cluster can lose another node and keep its
+/// quorum.
 pub async fn wait_for_rejoin(cluster: &Cluster, node: usize) {
     let get = leasehold_api::pb::lease::v1::GetRequest { resource: "any".into() };
     let read = async || cluster.lease_client(node).get(get.clone()).await.ok();
     eventually(&format!("node-{} to rejoin", node + 1), read).await;
 }
 
-/// Checks that both the client library and the cluster still know these leases as held.
+/// Checks that both the client library and the cluster still consider these leases held.
 pub async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
     let ids: Vec<_> = leases.iter().map(LeaseGuard::request_id).collect();
     for (lease, renewed) in leases.iter().zip(client.renew(&[], &ids).await.unwrap()) {

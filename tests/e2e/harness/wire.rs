@@ -1,4 +1,4 @@
-//! Builds messages of the public protocol and reads answers, as a generated client in another
+//! Builds messages of the public protocol and reads responses, as a generated client in another
 //! language does.
 
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub fn acquire_waiting(
     AcquireRequest { wait: Some(duration_from_std(wait)), ..acquire(resource, holder, ttl) }
 }
 
-/// Sends an acquire to one node after another until an answer is definite. Each retry has the same
+/// Sends an acquire to one node after another until a response is definite. Each retry has the same
 /// request id.
 pub async fn acquire_with_failover(
     clients: Vec<LeaseClient>,
@@ -69,7 +69,7 @@ pub async fn acquire_with_failover(
     Ok(answer.await?.into_inner().lease.expect("OK means a lease"))
 }
 
-/// Repeats a call until its answer is definite, because a busy machine causes faults.
+/// Retries a call until it succeeds or is refused, because a busy machine causes faults.
 pub async fn retry_until_definite<T>(
     mut call: impl AsyncFnMut() -> Result<T, Status>,
 ) -> Result<T, Status> {

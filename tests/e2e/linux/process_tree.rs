@@ -92,7 +92,7 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
         ("lock", "forced release, suspended watchdog", 76),
         ("lock", "killed watchdog", 1),
     ] {
-        // With this ttl, no deadline does the work.
+        // With this ttl, an expiry cannot be what stops the processes.
         let mut job =
             Job::start(&cluster, &[subcommand, "r", "--ttl", "1h"], ESCAPING_STEPS, STEPS);
         assert_eq!(job.running(), job.steps);
@@ -172,7 +172,8 @@ async fn the_lease_is_renewed_until_a_process_that_cannot_be_stopped_has_ended()
     let cluster = Cluster::start(1).await;
     let script = "timeout 600 sh -c 'echo $$; exec sleep 600' & wait";
     let mut job = Job::start(&cluster, &["lock", "r", "--ttl", "6s"], script, 1);
-    // The end of a traced process reaches its parent only after the tracer has waited for it.
+    // The exit status of a traced process reaches its parent only after the tracer has waited for
+    // it.
     let step = job.steps[0];
     let traced = nix::unistd::Pid::from_raw(step.try_into().unwrap());
     ptrace::seize(traced, ptrace::Options::empty()).unwrap();

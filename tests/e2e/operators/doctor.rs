@@ -33,8 +33,8 @@ fn findings(output: &Output) -> String {
     json(&text(output))["findings"].as_array().unwrap().iter().map(line).collect()
 }
 
-/// Runs `doctor` until it finds all that is expected, or nothing if nothing is. One run is not
-/// enough, because a stalled server is reported as missing.
+/// Runs `doctor` until it reports all expected findings, or no finding if `expected` is empty. One
+/// run is not enough, because a stalled server is reported as missing.
 async fn wait_for_findings(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Output {
     let poll = async || {
         let output = doctor().await;
@@ -175,7 +175,7 @@ async fn doctor_finds_wrong_addresses_of_stores() {
     assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);
 }
 
-/// Runs 5 % fast, and its time of day is two minutes ahead.
+/// Runs 5 % fast, and its wall clock is two minutes ahead.
 #[derive(Debug)]
 struct FastClock;
 
@@ -230,7 +230,7 @@ impl Connector for FaultyConnector {
     }
 }
 
-/// A disk, or a file on it, whose syncs take 300 ms.
+/// A disk, or a file on it, whose fsyncs take 300 ms.
 #[derive(Debug)]
 struct SlowFsync<T>(T);
 
@@ -280,7 +280,7 @@ async fn run_against(cluster: &testkit::Cluster, line: &str) -> Output {
     command.output().await.unwrap()
 }
 
-/// The nodes run in this process, because their machines must be wrong.
+/// The nodes run in this process, so that the test can inject a faulty clock, disk and network.
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     let directory = tempfile::tempdir().unwrap();

@@ -21,7 +21,7 @@ fn states(history: &Value) -> Vec<String> {
     history["claims"].as_array().unwrap().iter().map(state).collect()
 }
 
-/// The option `--at` for the second of a unix time.
+/// The option `--at` for a Unix time, truncated to seconds.
 fn at(time_ms: &Value) -> String {
     format!("--at {}Z", utc(time_ms.as_u64().unwrap())[..19].replace(' ', "T"))
 }
@@ -166,7 +166,7 @@ async fn a_crash_of_all_nodes_is_not_blamed_on_the_holder() {
     assert!(shown.contains("may have been down") && shown.contains("only estimates"), "{shown}");
 }
 
-/// The crash moves the leases before it to later times.
+/// After a crash, the times of earlier leases are estimates, and can be too late.
 #[tokio::test]
 async fn the_history_marks_estimated_times_and_truncated_results() {
     let mut cluster = Cluster::start(1).await;
@@ -212,7 +212,7 @@ async fn the_history_of_a_new_cluster_has_no_gap() {
 #[tokio::test]
 async fn each_expiry_forced_release_and_late_write_is_in_the_logs() {
     let cluster = Cluster::start(3).await;
-    // Of ordinary lines, the log keeps five.
+    // Eight resources, because the log's rate limit passes only five similar lines.
     let names = Vec::from_iter((0..8).map(|number| format!("r{number}")));
     for name in &names {
         let token = run_ok(&cluster, &format!("acquire {name} --ttl 1h")).await;

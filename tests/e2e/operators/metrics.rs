@@ -17,7 +17,7 @@ use crate::security::SecurityFiles;
 const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
 const HTTP: &str = "[http]\nlisten = '127.0.0.1:0'\n";
 
-/// The status and the body of the answer. `None` if the port is closed.
+/// The status and the body of the response. `None` if the port is closed.
 fn get(address: &str, path: &str) -> Option<(u16, String)> {
     let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
@@ -49,7 +49,7 @@ fn scrape_daemons<'a>(daemons: impl Iterator<Item = &'a Daemon>) -> BTreeMap<Str
     sums
 }
 
-/// Compares scrapes with the one before, and remembers which metrics have moved.
+/// Compares each scrape with the previous one, and records which metrics have changed.
 struct MetricTracker {
     last: BTreeMap<String, f64>,
     changed: BTreeSet<String>,
@@ -91,7 +91,7 @@ fn family(series: &str) -> &str {
     series.split('{').next().unwrap()
 }
 
-/// Renews a lease with less than a third of its ttl left. Tries again if it comes too late.
+/// Renews a lease with less than a third of its ttl left. Retries if the lease expires first.
 async fn renew_late(cluster: &Cluster) {
     let (ttl, mut client) = (Duration::from_secs(9), cluster.lease_client(0));
     let attempt = async || {
@@ -142,7 +142,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let changes =
         ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
     tracker.wait_for(&cluster, &changes).await;
-    // Only an increase is certain for a command, because it repeats a request that is slow.
+    // Only an increase is certain for the CLI, because it retries slow requests.
     assert_eq!(run(&cluster, "--timeout=1m acquire jobs/nightly/a").await.0, 75);
     tracker.wait_for(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
     run_ok(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
@@ -218,7 +218,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let last = eventually("only the store to be ready", poll).await;
     assert!(last["requests_total{method=Acquire,outcome=fault}"] > 0.0);
 
-    // The other tests move the first five, and the rest are no events.
+    // The first five metrics have their own assertions. The rest do not depend on events.
     let others = "is_leader ready store_writable store_unbound log_lines_lost_total \
         disk_free_bytes build_info election_min_seconds";
     let names = first.keys().map(|it| family(it)).filter(|name| !name.starts_with("process_"));

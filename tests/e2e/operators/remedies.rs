@@ -1,4 +1,4 @@
-//! Stages incidents, runs the commands of each remedy as they are printed, and sees the finding go.
+//! Causes incidents, runs each remedy as it is printed, and checks that the finding disappears.
 
 use serde_json::Value;
 
@@ -27,7 +27,7 @@ async fn remedy(cluster: &Cluster, code: i32, reason: &str) -> Vec<String> {
     quoted.filter(|it| it.starts_with("leasehold ")).map(str::to_owned).collect()
 }
 
-/// Fills in the values that only an operator knows.
+/// Runs the command of a remedy, with its placeholders filled in.
 async fn shell(cluster: &Cluster, line: &str) {
     let newest = cluster.address(cluster.nodes.len() - 1);
     let line = line.replace("DURATION", "0s").replace("RESOURCE", "r").replace("HOST:PORT", newest);

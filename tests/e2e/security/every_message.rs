@@ -1,4 +1,4 @@
-//! A table of all messages that a client can send, and the rights that they need. It follows
+//! A table of all messages that a client can send, and the permissions that they need. It follows
 //! `docs/security.md`, and not the table that the servers use.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,19 +33,19 @@ const SESSION: &str = "leasehold.lease.v1.LeaseService/Session";
 const WATCH: &str = "leasehold.lease.v1.LeaseService/Watch";
 const STORE: &str = "leasehold.store.v1.StoreService";
 const STREAMS: [&str; 2] = [SESSION, "leasehold.store.v1.StoreService/WriteStream"];
-/// The number of every request on a stream. It can be the same, because only one request is under
-/// way at a time.
+/// The number of every request on a stream. It can be the same, because only one request is in
+/// flight at a time.
 const ATTEMPT: u64 = 1;
-/// A note that only clients with the right `inspect` under the new rules may see.
+/// A note that only clients with the permission `inspect` under the new rules may see.
 const LATE_NOTE: &str = "written after the change of the rules";
 
 #[derive(Clone, Copy, Debug)]
 enum Requirement {
-    /// All these rights for this resource.
+    /// All these permissions for this resource.
     Permissions(&'static [&'static str], &'static str),
-    /// The right `inspect` for all names with this prefix.
+    /// The permission `inspect` for all names with this prefix.
     InspectPrefix(&'static str),
-    /// The right `hold` for at least one resource.
+    /// The permission `hold` for at least one resource.
     HoldAny,
     Nothing,
     Admin,
@@ -211,7 +211,8 @@ struct TestClient {
     received: Vec<u8>,
 }
 
-/// Each right alone, everything but each right, and all rights for a prefix or for one name.
+/// Each permission alone, everything but each permission, and all permissions for a prefix or for
+/// one name.
 fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
     let others =
         |permission| PERMISSIONS.into_iter().filter(|other| *other != permission).collect();
@@ -259,7 +260,7 @@ impl TestClient {
         let is_stream = STREAMS.contains(&method);
         let (requests, mut answers) = match self.streams.remove(method) {
             Some((requests, answers)) => {
-                // Fails if the stream has ended with the last right. Its status says so.
+                // Fails if the server closed the stream when the client lost its last permission.
                 let _ = requests.send(message);
                 (Some(requests), answers)
             }
@@ -350,8 +351,8 @@ async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future).await.expect(what)
 }
 
-/// Each client sends each message. Then the clients exchange their rights, and go on with the same
-/// streams.
+/// Each client sends each message. Then the clients swap their permissions, and continue with the
+/// same streams.
 #[tokio::test]
 async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
     let files = SecurityFiles::new();
@@ -407,7 +408,7 @@ async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
                 assert_eq!(is_open, client.is_allowed(needs), "a watch needs {needs:?}, {who}");
                 watches_ended += usize::from(!is_open);
             }
-            // Only streams can remember old rights.
+            // Only open streams could cache revoked permissions.
             let rows = table.iter().filter(|row| round == 0 || STREAMS.contains(&&*row.method));
             for row @ Case { method, needs, .. } in rows {
                 let is_denied = with_timeout(method, client.is_denied(row)).await;
@@ -467,7 +468,7 @@ fn assert_has_every_message(table: &[Case]) {
     assert_eq!(sent, commands.map(|field| field.number()).collect());
 }
 
-/// A codec that passes the bytes of messages on, so that the test sees all fields.
+/// A pass-through codec, so that the test sees all fields.
 struct RawCodec;
 
 impl Codec for RawCodec {

@@ -33,7 +33,7 @@ impl ClusterService for EchoPrincipal {
     }
 }
 
-/// Writes a key, and a certificate with those of its issuers. The certificate can also sign, if its
+/// Writes a key, and a certificate chain. The certificate is a CA if its
 /// name ends with `ca`.
 fn write_certificate(files: &SecurityFiles, name: &str, hosts: &[&str], issuer: Option<&str>) {
     let params = |name: &str, hosts: Vec<String>| {

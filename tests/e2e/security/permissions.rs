@@ -1,4 +1,4 @@
-//! Who a client is, what it may do, and which limits count for it.
+//! Tests of authentication, authorization and per-client limits.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
     while ann.get("jobs/held").await.unwrap().queue_length < 2 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // New rules take the right away. The lease stays, also beyond its ttl. What waits ends.
+    // New rules revoke the permission. The lease is still renewed, but waiting claims end.
     let rules = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &rules);
     while bob.acquire("jobs/b").ttl(TTL).await.is_ok() {
@@ -75,7 +75,7 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
     held.check().unwrap();
     // A bad file changes nothing.
     files.write("access.toml", "[[rule]]\nprincipals = 1");
-    wait_for("the complaint about the file", || {
+    wait_for("the warning about the file", || {
         cluster.log(0).contains("changed files are not valid").then_some(())
     });
     assert!(bob.acquire("jobs/b").ttl(TTL).await.is_err());
@@ -117,8 +117,8 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         panic!("{renewed:?}")
     };
     assert_eq!(no.reason, "NOT_OWNER");
-    // The owner can. It gets the id and the proof only where it has presented the id, in a call and
-    // on a session.
+    // The owner can renew. It gets the id and the proof only where it has presented the id, in a
+    // call and on a session.
     let both = pb::RenewRequest { request_ids: vec![request.request_id.clone()], ..by_token };
     let command = Some(pb::session_request::Command::Renew(both.clone()));
     let requests = futures_util::stream::iter([pb::SessionRequest { attempt: 1, command }]);
@@ -152,7 +152,7 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
 #[tokio::test]
 async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_locked() {
     let files = SecurityFiles::new();
-    // Without keys for proofs, a store must believe every token.
+    // Without keys for proofs, a store must trust every token.
     let mut options = files.options();
     let without = |text: &str| {
         let kept = text.lines().filter(|line| !line.starts_with("grant_keys"));
@@ -170,8 +170,8 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     };
     let arguments = with(force("he is gone"));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    assert_eq!(run("bob", &arguments).await.status.code(), Some(77), "bob has no right to it");
-    // Refused requests are counted after a few lines. They do not hide what an operator does.
+    assert_eq!(run("bob", &arguments).await.status.code(), Some(77), "bob lacks the permission");
+    // Audit lines for refusals are rate-limited. That limit must not drop an operator's actions.
     for node in 0..3 {
         let channel = channel(&files.connector("bob"), cluster.address(node));
         for _ in 0..12 {
@@ -343,7 +343,7 @@ async fn access_check_names_the_matching_rule() {
     }
 }
 
-/// Each limit stops one client, and the next one goes on.
+/// A client that reaches a limit does not affect other clients.
 #[tokio::test]
 async fn each_client_has_limits_of_its_own() {
     let files = SecurityFiles::new();

@@ -95,7 +95,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
     let plain = store(lease.cluster_id());
     let fenced = plain.fenced(&lease);
     fenced.put("k", "by the holder").await.unwrap();
-    // Interleaving 13: a read with the largest token would lock every holder out.
+    // Without proofs, a read with the largest token would lock every holder out.
     let largest = FencingToken::new(u64::MAX);
     let proof = lease.proof();
     assert!(proof.is_some());
@@ -110,7 +110,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
         assert!(refused.contains("without a valid proof"), "{resource} {token:?}: {refused}");
     }
     fenced.put("k", "still the holder").await.unwrap();
-    // The keys are exchanged: the new one comes second, then first, then alone.
+    // Key rotation: the new key comes second, then first, then alone.
     let (old, new) = ("a1".repeat(32), "b2".repeat(32));
     let id_of = |proof: String| proof[..8].to_owned();
     let first = id_of(proof.unwrap().to_string());
@@ -138,7 +138,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
     logs(3);
     fenced.put("k", "with the new key").await.unwrap();
     assert!(plain.with_proof(proof).get("data/a", "k", Some(lease.token())).await.is_err());
-    // The command under `lock` has all it needs.
+    // `lock` passes the proof to its command.
     let put = ["lock", "data/c", "--", "leasehold", "data", "put", "data/c", "k", "v"];
     let output = files.cli(&cluster, "ann", &put).await;
     assert!(output.status.success(), "{output:?}");

@@ -1,4 +1,4 @@
-//! What a client learns about the leases of others, and what an operator does about a thief.
+//! Tests of the isolation between tenants, and of the response to stolen credentials.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn set_permissions_of_bob(files: &SecurityFiles, resources: &str, may: &[&str]) 
     files.write("access.toml", &format!("{others}[[rule]]\n{bob}"));
 }
 
-/// The answer to a command on a new session, and the open session.
+/// The response to a command on a new session, and the open session.
 async fn on_session(
     client: &mut LeaseServiceClient<Channel>,
     command: Command,

@@ -1,4 +1,5 @@
-//! TLS between real processes: switching it on, exchanging certificates, and refusing strangers.
+//! TLS between real processes: enabling it, rotating certificates, and refusing unauthenticated
+//! clients.
 
 use std::path::Path;
 use std::process::Command;
@@ -40,7 +41,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
             assert_held(&client, &leases).await;
         }
     }
-    // Clients that prove a name now can end their older leases.
+    // An authenticated client can release a lease that was acquired anonymously.
     let ann = files.client(&cluster, "ann");
     let token = leases[0].token();
     assert!(ann.release("kept/0", token).await.unwrap().was_held);
@@ -138,7 +139,7 @@ async fn unauthenticated_clients_are_refused_in_the_handshake() {
     }
     let nobody = TlsFiles { ca: Some(certs.join("ca.pem")), ..TlsFiles::default() };
     assert!(ask(TlsConnector::load(&nobody, None).unwrap()).await.is_err());
-    // The port for members has a CA of its own.
+    // The peer port has its own CA.
     let log = cluster.log(0);
     let (_, peer) = log.split_once("peer=").unwrap();
     let files = TlsFiles {
@@ -157,7 +158,7 @@ async fn unauthenticated_clients_are_refused_in_the_handshake() {
     status(&cluster, 0).await;
 }
 
-/// Connections that begin a handshake and do not finish it: silent, half, too long, and no
+/// Connections that begin a handshake and do not finish it: silent, truncated, oversized, and no
 /// handshake at all.
 #[tokio::test]
 async fn unfinished_handshakes_time_out_and_block_no_other_client() {

@@ -1,4 +1,4 @@
-//! Command lines. Each one is understood, or answered with a text and the right exit code. A flag
+//! Command lines. Each one is parsed, or rejected with a message and the right exit code. A flag
 //! and its value mean the same as one word and as two words. Durations and tokens follow their
 //! rules.
 

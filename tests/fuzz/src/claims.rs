@@ -1,9 +1,9 @@
-//! A client's claims, with any answers from a node: correct ones, late ones, nonsense, and answers
-//! to other requests or about other claims.
+//! A client's claims, with any responses from a node: correct ones, late ones, nonsense, and
+//! answers to other requests or about other claims.
 //!
-//! A lease must be held only with a token from an answer, and only for as long as an answer to the
-//! claim's own request has proved. A lost lease stays lost. Each claim is either granted or fails,
-//! and it ends once. A lease is released only after its loss was reported.
+//! A lease must be held only with a token from a response, and only for as long as a response to
+//! the claim's own request has proved. A lost lease stays lost. Each claim is either granted or
+//! fails, and it ends once. A lease is released only after its loss was reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,13 +39,13 @@ enum Step {
     Send {
         room: u8,
     },
-    /// An answer to a request that was sent, counted from the latest one.
+    /// A response to a request that was sent, counted from the latest one.
     Reply {
         which: u8,
         answer: NodeMessage,
         retry_after: Option<Duration>,
     },
-    /// An answer to a request that was never sent.
+    /// A response to a request that was never sent.
     UnsolicitedReply {
         number: u64,
     },
@@ -237,7 +237,7 @@ impl Harness {
                 }
                 Command::Release { resource, token, .. } => {
                     let reported = &self.reported[&key_of(resource)];
-                    assert_eq!(reported.granted, Some(*token), "another's lease");
+                    assert_eq!(reported.granted, Some(*token), "released another claim's lease");
                     assert!(reported.lost, "released while it is said to be held");
                 }
                 Command::Renew(_) | Command::Cancel { .. } => {}
@@ -272,7 +272,7 @@ impl Harness {
         self.claims.answered(number, answer, self.now);
     }
 
-    /// Records what an answer proves. Its request was sent at `sent`.
+    /// Records what a response proves. Its request was sent at `sent`.
     fn prove(
         &mut self,
         item: &Item,
@@ -327,7 +327,10 @@ impl Harness {
             assert!(!reported.over, "nothing comes after the end: {change:?}");
             match change {
                 ClaimEvent::Granted { token, validity, .. } => {
-                    assert!(reported.granted.is_none() && !reported.failed, "one fate");
+                    assert!(
+                        reported.granted.is_none() && !reported.failed,
+                        "a claim is granted or fails, once"
+                    );
                     let named = self.tokens.contains(&(name(key.0), token));
                     assert!(named, "no answer named token {token}");
                     assert!(validity.bound().remaining(&self.now) <= best, "longer than proven");
@@ -335,11 +338,17 @@ impl Harness {
                     reported.granted = Some(token);
                 }
                 ClaimEvent::Proven(validity) => {
-                    assert!(reported.granted.is_some() && !reported.lost, "lost is lost");
+                    assert!(
+                        reported.granted.is_some() && !reported.lost,
+                        "a lost lease stays lost"
+                    );
                     assert!(validity.bound().remaining(&self.now) <= best, "longer than proven");
                 }
                 ClaimEvent::Failed(_) => {
-                    assert!(reported.granted.is_none() && !reported.failed, "one fate");
+                    assert!(
+                        reported.granted.is_none() && !reported.failed,
+                        "a claim is granted or fails, once"
+                    );
                     reported.failed = true;
                 }
                 ClaimEvent::Lost(_) => {
@@ -351,7 +360,7 @@ impl Harness {
         }
     }
 
-    /// The longest time for which any answer still proves this claim.
+    /// The longest time for which any response still proves this claim.
     fn longest_proof(&self, key: ClaimKey) -> Duration {
         let left = |(sent, valid_for): &(Reading, Duration)| {
             valid_for.saturating_sub(self.now.holder_elapsed_since(sent))

@@ -1,5 +1,5 @@
-//! Log entries, commands on their way to the leader, and outcomes on their way back. Writing must
-//! give exactly the bytes that were read.
+//! Log entries, commands on their way to the leader, and outcomes on their way back. Encoding a
+//! decoded value must reproduce the input exactly.
 
 use leasehold_core::{
     Batch, DataVersion, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
@@ -24,5 +24,5 @@ pub fn check(bytes: &[u8]) {
         assert_eq!(encode_outcomes(version, &outcomes), bytes);
         read += 1;
     }
-    assert!(read <= 1, "no bytes are two documents");
+    assert!(read <= 1, "the input decodes as two kinds");
 }

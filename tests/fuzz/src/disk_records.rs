@@ -1,5 +1,5 @@
 //! Segments from an independent writer, which follows the format in the documentation of the disk
-//! crate. Any field of a header can be wrong although its checksum is right, or the other way
+//! crate. Any field of a header can be wrong although its checksum is valid, or the other way
 //! round. Reading must give all groups before the first wrong one, or report damage if something
 //! proves that more was durable.
 
@@ -88,9 +88,9 @@ struct Header {
     synced: u64,
     life: u64,
     remaining: u32,
-    /// Whether the magic number and the checksum are right.
+    /// Whether the magic number and the checksum are valid.
     intact: bool,
-    /// The payload, if its checksum is right.
+    /// The payload, if its checksum is valid.
     payload: Option<Vec<u8>>,
     len: usize,
 }

@@ -1,4 +1,4 @@
-//! Time and tokens: durations in messages, ttl and wait, clocks, and what an answer proves. The
+//! Time and tokens: durations in messages, ttl and wait, clocks, and what a response proves. The
 //! time for which a client relies on its lease is compared with exact arithmetic.
 
 use std::time::Duration;
@@ -29,8 +29,8 @@ struct Numbers {
     fence: Vec<(u64, u64)>,
 }
 
-/// An answer that arrived some time after its request was sent. The machine can have been suspended
-/// in between.
+/// A response that arrived some time after its request was sent. The machine can have been
+/// suspended in between.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 struct Proof {
     valid_for_ms: u64,
@@ -40,7 +40,7 @@ struct Proof {
     slept_ms: u16,
 }
 
-/// Checks any numbers.
+/// Generates the numbers from the input.
 pub fn check(bytes: &[u8]) {
     let Some(numbers) = value::<Numbers>(bytes) else { return };
     wire(numbers.seconds, numbers.nanos);
@@ -132,7 +132,10 @@ fn bound(sent: Reading, now: Reading, valid_for: Duration) {
     let exact = (valid_for.as_nanos() * 999 / 1001).min(u64::MAX.into());
     assert_eq!(trusted, exact.saturating_sub(GRANULARITY_NS));
     let elapsed = now.holder_elapsed_since(&sent);
-    assert!(bound.remaining(&now) <= valid_for.saturating_sub(elapsed), "never longer than told");
+    assert!(
+        bound.remaining(&now) <= valid_for.saturating_sub(elapsed),
+        "the bound exceeds valid_for"
+    );
     assert_eq!(bound.has_come(&now), bound.remaining(&now).is_zero());
 }
 

@@ -1,4 +1,4 @@
-//! Recorded histories. A line is the same after writing and reading. No history stops the checker.
+//! Recorded histories. A line survives an encoding round trip. No history crashes the checker.
 //! The order of the lines has no meaning.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Splits the input of the targets, and makes values from it.
+//! Splits the input of the targets, and generates values from it.
 
 use std::iter;
 use std::sync::LazyLock;
@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use arbitrary::{Arbitrary, Unstructured};
 use regex::Regex;
 
-/// Makes a value from bytes. Returns `None` if there are too few.
+/// Generates a value from bytes. Returns `None` if there are too few.
 pub(crate) fn value<'a, T: Arbitrary<'a>>(bytes: &'a [u8]) -> Option<T> {
     T::arbitrary_take_rest(Unstructured::new(bytes)).ok()
 }

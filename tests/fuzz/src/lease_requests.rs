@@ -1,6 +1,6 @@
-//! All requests to the lease server. A request is accepted exactly if a naive reading of the rules
-//! accepts it. A refusal names a wrong field. An accepted request is the same after it was checked,
-//! sent and read again.
+//! All requests to the lease server. A request is accepted exactly if a naive reference validator
+//! accepts it. A refusal names a wrong field. An accepted request survives validation and an
+//! encoding round trip.
 
 use std::fmt::Debug;
 
@@ -34,7 +34,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// Reads a message, and checks that it is the same after writing and reading.
+/// Reads a message, and checks that it survives an encoding round trip.
 pub(crate) fn read<M: Message + Default + PartialEq + Debug>(body: &[u8], then: impl FnOnce(M)) {
     let Ok(message) = M::decode(body) else { return };
     let again = M::decode(&message.encode_to_vec()[..]).expect("what was written can be read");

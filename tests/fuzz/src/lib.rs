@@ -1,15 +1,16 @@
-//! Fuzz targets: what must be true of any bytes that a client, a node, a disk or a user could send.
+//! Fuzz targets: properties that must hold for any bytes that a client, a node, a disk or a user
+//! could send.
 //!
 //! Each module is one target. Its function `check` takes any bytes, and panics if something is
 //! wrong. The fuzzer calls it with new inputs, and a test with all stored inputs. A target checks
-//! more than the absence of panics: it compares the result with a naive model, writes back what it
-//! has read, or reads twice.
+//! more than the absence of panics: it compares the result with a naive model, or checks a round
+//! trip.
 //!
 //! Most targets take two kinds of input, and the first byte selects the kind. Bytes that were
-//! recorded in a real run let the fuzzer start from realistic input. Values that `arbitrary` makes
-//! get past checksums and lengths.
+//! recorded in a real run let the fuzzer start from realistic input. Values that `arbitrary`
+//! generates get past checksums and lengths.
 //!
-//! Deliberately absent: sockets, threads, clocks, and the machine's disk.
+//! Targets use no sockets, threads, real clocks or real disks, so each failure is reproducible.
 
 mod input;
 

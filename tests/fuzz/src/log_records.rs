@@ -32,7 +32,7 @@ fn single_record(body: &[u8]) {
     let Ok(read) = fuzz::log_record(*kind, payload.to_vec().into()) else { return };
     assert_eq!(read.kind, *kind);
     let again = fuzz::log_record(read.kind, read.payload.clone());
-    assert_eq!(again.as_ref(), Ok(&read), "one spelling");
+    assert_eq!(again.as_ref(), Ok(&read), "the encoding is canonical");
 }
 
 fn whole_log(body: &[u8]) {
@@ -46,7 +46,7 @@ fn whole_log(body: &[u8]) {
     for group in records.chunks(4) {
         let group: Vec<RecordRef<'_>> =
             group.iter().map(|(kind, payload)| RecordRef { kind: *kind, payload }).collect();
-        stream.append_group(&group, Vec::new, false).expect("the disk is well");
+        stream.append_group(&group, Vec::new, false).expect("no fault is injected");
     }
     drop(stream);
     let read: Option<Vec<ParsedRecord>> =

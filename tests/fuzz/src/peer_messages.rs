@@ -76,7 +76,7 @@ fn append(raw: pb::AppendRequest) {
         return assert!(!good, "refused without a reason: {raw:?}");
     };
     assert!(whole && raw.entries.iter().all(can_be_applied));
-    assert_eq!(fuzz::append_request(once.clone()).as_ref(), Ok(&once), "one spelling");
+    assert_eq!(fuzz::append_request(once.clone()).as_ref(), Ok(&once), "the encoding is canonical");
     once.entries.iter().filter_map(membership).for_each(every_voter_is_a_member);
     assert_eq!(normalize(once), normalize(raw));
 }
@@ -142,8 +142,8 @@ fn normalize(mut request: pb::AppendRequest) -> pb::AppendRequest {
     request
 }
 
-/// Checks how a node reads a fault from the leader. The facts stay the same, and an unknown reason
-/// means an unknown outcome.
+/// Checks how a node reads a fault from the leader. The metadata stays the same, and an unknown
+/// reason means an unknown outcome.
 fn fault(raw: pb::ForwardFault) {
     let (fault, again) = fuzz::forward_fault(raw.clone());
     let fact = |name: &str| raw.facts.get(name).cloned();

@@ -1,6 +1,6 @@
 //! Both directions of the Session stream. A node reads a command like the same unary call. What a
-//! client has read is the same after writing and reading. A problem is the same in a stream and in
-//! a gRPC status. An answer keeps the number of its request.
+//! client has read survives an encoding round trip. A problem is the same in a stream and in
+//! a gRPC status. A response keeps the number of its request.
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
@@ -14,7 +14,7 @@ use leasehold_types::{Caller, ClaimAnswer, Standing};
 
 use crate::lease_requests::read;
 
-/// The first byte selects the kind of message: a request, an answer, or a failure.
+/// The first byte selects the kind of message: a request, a response, or a failure.
 pub fn check(bytes: &[u8]) {
     let Some((who, body)) = bytes.split_first() else { return };
     match who % 3 {
@@ -77,7 +77,7 @@ fn check_response(raw: pb::SessionResponse) {
     }
 }
 
-/// Removes the pause before a retry, because the problem determines it.
+/// Removes the retry delay, because the problem determines it.
 fn without_retry_delay(answer: Reply) -> Reply {
     match answer {
         Reply::Failed { problem, .. } => Reply::Failed { problem, retry_after: None },
@@ -85,7 +85,7 @@ fn without_retry_delay(answer: Reply) -> Reply {
     }
 }
 
-/// The message with which a node sends this answer.
+/// The message with which a node sends this response.
 pub(crate) fn to_wire(answer: &Reply) -> Message {
     let standing = |claim: &ClaimAnswer| Some(claim_from_answer(claim));
     match answer {
@@ -112,7 +112,7 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
     }
 }
 
-/// Checks that the problem has the facts of the failure, and no others. `applied` is left out,
+/// Checks that the problem has exactly the metadata of the failure. `applied` is left out,
 /// because it follows from the reason.
 fn check_failure(raw: &Failure) {
     let problem = raw.problem();
@@ -138,7 +138,7 @@ fn same_problem(problem: &Problem) {
     assert_eq!(Problem::from(&status), *problem);
 }
 
-/// Whether the answer says that the claim is held.
+/// Whether the response says that the claim is held.
 pub(crate) fn is_held(claim: &ClaimAnswer) -> bool {
     matches!(claim.standing, Standing::Held { .. })
 }

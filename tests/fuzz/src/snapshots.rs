@@ -1,6 +1,6 @@
 //! Snapshots. A restored state breaks no invariant, gives exactly the bytes that were read, and
-//! continues to work. The document around the state, which goes to disks and peers, is the same
-//! after writing and reading.
+//! continues to work. The document around the state, which goes to disks and peers, survives an
+//! encoding round trip.
 
 use bytes::Bytes;
 use leasehold_core::{Command, LeaseState};

@@ -1,6 +1,6 @@
-//! Compares the store's rules and tables, on a backend in memory, with a naive model. Every answer
-//! is the same, and so are the contents after every group. No invariant is broken. The steps
-//! include restarts and new floors.
+//! Compares the store's rules and tables, on a backend in memory, with a naive model. Every
+//! response is the same, and so are the contents after every group. No invariant is broken. The
+//! steps include restarts and new floors.
 
 mod backend;
 mod model;
@@ -58,7 +58,7 @@ fn run(steps: impl Iterator<Item = Step>) {
         match step {
             Step::Group(asks) => {
                 let expected: Vec<_> = asks.iter().map(|ask| model.apply(ask)).collect();
-                assert_eq!(store.apply(&asks).expect("the memory is well"), expected);
+                assert_eq!(store.apply(&asks).expect("the backend is in memory"), expected);
             }
             Step::Restart { floor } => {
                 store.close().expect("closes");
@@ -75,7 +75,7 @@ fn open(memory: &Memory, floor: u64) -> Store {
 }
 
 fn compare(store: &Store, model: &Model) {
-    let fault = "the memory is well";
+    let fault = "the backend is in memory";
     assert_eq!(store.broken_invariants().expect(fault), Vec::<String>::new());
     let counters = store.counters().expect(fault);
     assert_eq!(counters.revision, model.revision);
@@ -105,7 +105,7 @@ fn check_pages(store: &Store, name: &str, known: &model::ResourceModel) {
             token: None,
             cluster_id: None,
         };
-        let page = store.list(&ask).expect("the memory is well");
+        let page = store.list(&ask).expect("the backend is in memory");
         after = page.entries.last().map(|entry| entry.key.clone());
         found.extend(page.entries.into_iter().map(|entry| entry.key));
         if !page.more {

@@ -1,4 +1,4 @@
-//! All requests to the store. A request is accepted exactly if a naive reading of the rules accepts
+//! All requests to the store. A request is accepted exactly if a naive reference validator accepts
 //! it. A refusal names a wrong field. An accepted request keeps all its values.
 
 use crate::input::is_text;
@@ -59,7 +59,7 @@ fn write(raw: pb::WriteRequest) {
     ]);
     bad.extend(invalid_mutation_fields(&raw.mutations));
     let Some(checked) = check_validation(CheckedWrite::try_from(raw.clone()), &bad) else { return };
-    // The service checks the proof and the id of the database, so they are no part of the checked
+    // The service checks the proof and the id of the database, so they are not part of the checked
     // request.
     assert_eq!(
         to_wire(checked),

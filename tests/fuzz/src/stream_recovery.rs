@@ -1,6 +1,7 @@
-//! A record stream with appends, crashes and restarts, and then one damage to its files at rest.
-//! All acknowledged data is there, or the stream is refused and its files are unchanged. This must
-//! hold because the last process was only killed, so the markers of its last group are on the disk.
+//! A record stream with appends, crashes and restarts, and then one corruption of its files at
+//! rest. All acknowledged data is there, or the stream is refused and its files are unchanged. This
+//! must hold because the last process was only killed, so the markers of its last group are on the
+//! disk.
 //!
 //! Also segment files with any bytes: opening them twice gives the same result.
 
@@ -37,7 +38,7 @@ enum Step {
     Extend,
 }
 
-/// One damage to the files at rest.
+/// One corruption of the files at rest.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 enum Corruption {
     Flip { file: u8, bit: u32 },
@@ -115,9 +116,12 @@ impl Harness {
         for step in plan.steps.iter().take(STEPS_MAX) {
             match *step {
                 Step::Append { records, len, seal } => {
-                    assert!(self.append(&mut stream, records, len, seal).is_none(), "it is well");
+                    assert!(
+                        self.append(&mut stream, records, len, seal).is_none(),
+                        "no fault is injected"
+                    );
                 }
-                Step::Extend => stream.extend_ahead().expect("the disk is well"),
+                Step::Extend => stream.extend_ahead().expect("no fault is injected"),
                 Step::Remove => self.remove(&mut stream),
                 Step::Reopen => stream = self.reopen(None),
                 Step::Crash { operations } => {
@@ -172,7 +176,7 @@ impl Harness {
         let segment = *segment;
         stream
             .remove_segments_before(GroupPosition { segment, offset: 0 })
-            .expect("the disk is well");
+            .expect("no fault is injected");
         self.acknowledged.retain(|group| group.segment >= segment);
     }
 

@@ -1,5 +1,5 @@
 //! Files that are replaced as a whole: the frame with the checksum, and in it the identity, the
-//! peers or the manifest. Wrong content with a right checksum must not give a wrong answer. A
+//! peers or the manifest. Wrong content with a valid checksum must not give a wrong answer. A
 //! refused file stays unchanged.
 
 use std::collections::BTreeMap;
@@ -121,7 +121,7 @@ fn peers(payload: &[u8]) {
     };
     let expected = expected.expect("read by the program");
     assert_eq!(all(&memory), expected);
-    // The memory refuses an older start, a second start with the same number, a start that
+    // The peer table refuses an older start, a second start with the same number, a start that
     // recovered less than was reached, and a start with another history. It accepts the correct
     // next start.
     for (id, (seen, reached)) in &expected {
@@ -160,7 +160,7 @@ fn manifest(payload: &[u8]) {
     let (mut stream, _, _) = RecordStream::open(disk.mount(), OPTIONS).expect("an empty disk");
     for payload in [&b"one"[..], b"two", b"three"] {
         let group = [RecordRef { kind: 7, payload }];
-        stream.append_group(&group, Vec::new, true).expect("the disk is well");
+        stream.append_group(&group, Vec::new, true).expect("no fault is injected");
     }
     drop(stream);
     replace_atomically(&*disk.mount(), "stream-manifest", payload).expect("room");

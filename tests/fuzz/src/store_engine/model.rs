@@ -17,7 +17,7 @@ type Value = (u64, u64, Vec<u8>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ResourceModel {
     pub(crate) mark: (u64, u64),
-    /// The write that set the mark and its answer, if this write had a sequence.
+    /// The write that set the mark and its response, if this write had a sequence.
     answer: Option<(Vec<CheckedMutation>, Outcome)>,
     revision: u64,
     pub(crate) values: BTreeMap<String, Value>,
