@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::timing::status;
+use crate::harness::timing::{stable_cluster_with, status};
 use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text};
 use crate::operators::metrics::scrape;
 
@@ -23,9 +23,10 @@ fn sh(cluster: &Cluster, code: i32, script: &str) -> String {
 async fn start() -> Cluster {
     let http = || "[http]\nlisten = '127.0.0.1:0'\n".to_owned();
     let options = Options { node_config: http(), store_config: http(), ..Options::default() };
-    let cluster = Cluster::start_with(1, options).await;
+    let cluster = stable_cluster_with(1, options).await;
     fs::write(cluster.directory().join("value"), vec![b'v'; 1 << 20]).unwrap();
-    sh(&cluster, 0, "leasehold data put r k - --token $(leasehold acquire r --ttl 1h) < value");
+    let token = sh(&cluster, 0, "leasehold acquire r --ttl 1h --timeout 1m");
+    sh(&cluster, 0, &format!("leasehold data put r k - --token {token} --timeout 1m < value"));
     cluster
 }
 

@@ -18,7 +18,8 @@ fn json(output: &Output) -> serde_json::Value {
 #[tokio::test]
 async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
     let cluster = stable_cluster(3).await;
-    let run = async |arguments: &[&str]| cluster.cli(arguments).await;
+    let run =
+        async |arguments: &[&str]| cluster.cli(&[&["--timeout=1m"], arguments].concat()).await;
 
     let acquired = run(&["acquire", "jobs/nightly", "--ttl", "1h"]).await;
     assert_eq!(code(&acquired), 0, "{acquired:?}");
@@ -60,15 +61,11 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
 #[tokio::test]
 async fn a_lease_from_the_queue_has_its_whole_ttl_when_acquire_ends() {
     let cluster = stable_cluster(1).await;
-    // A stall of the CLI also shortens the validity that it prints, so one good attempt is enough.
-    for resource in ["a", "b", "c", "d", "e"] {
-        assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "3s"]).await), 0);
-        let waiting = ["--output=json", "acquire", resource, "--ttl", "30s", "--wait", "5m"];
-        if json(&cluster.cli(&waiting).await)["valid_for_ms"].as_u64().unwrap() > 29_000 {
-            return;
-        }
-    }
-    panic!("the time in the queue was taken from the ttl");
+    // The claim waits for about 9 s. The margin of 5 s is for a stall of the CLI.
+    assert_eq!(code(&cluster.cli(&["--timeout=1m", "acquire", "r", "--ttl", "9s"]).await), 0);
+    let waiting = ["--timeout=1m", "--output=json", "acquire", "r", "--ttl=30s", "--wait=5m"];
+    let lease = json(&cluster.cli(&waiting).await);
+    assert!(lease["valid_for_ms"].as_u64().unwrap() > 25_000, "{lease}");
 }
 
 #[tokio::test]
@@ -129,7 +126,7 @@ async fn watch_prints_events_as_they_come() {
 
 #[tokio::test]
 async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
-    let mut cluster = stable_cluster(3).await;
+    let mut cluster = Cluster::start(3).await;
     let table = text(&wait_for_exit_code(&cluster, &["status"], 0).await);
     assert!(table.contains("leader"), "{table}");
 
@@ -217,7 +214,7 @@ async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
 #[tokio::test]
 async fn the_wait_for_a_first_leader_ends_with_the_timeout() {
     let cluster = Cluster::start(1).await;
-    let output = cluster.cli(&["observe", "r", "--first", "--timeout", "1s"]).await;
+    let output = cluster.cli(&["observe", "r", "--first", "--timeout", "8s"]).await;
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(code(&output) == 69 && stderr.contains("no leader of r"), "{output:?}");
 }

@@ -291,7 +291,8 @@ async fn a_script_renews_sets_the_note_of_and_releases_a_shared_lease_by_its_req
     let cluster = Cluster::start(1).await;
     let script = r#"
         token=$(leasehold acquire file --shared --ttl 1h)
-        id=$(leasehold --output json acquire file --shared --ttl 1h | sed 's/.*"request_id":"//; s/".*//')
+        id=$(leasehold --output json acquire file --shared --ttl 1h |
+            sed 's/.*"request_id":"//; s/".*//')
         leasehold release file --token $token || echo $?
         leasehold release other --request-id $id || echo $?
         leasehold renew file --request-id $id

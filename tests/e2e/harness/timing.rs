@@ -25,7 +25,7 @@ pub async fn stable_cluster(nodes: usize) -> Cluster {
 }
 
 /// As [`stable_cluster`]. The election timeouts also determine a node's request deadlines, so they
-/// matter for a single node too.
+/// matter for a single node too. Such a cluster takes about 24 s to notice a lost quorum.
 pub async fn stable_cluster_with(nodes: usize, mut options: Options) -> Cluster {
     options.node_config += "\n[timing]\nelection_min = '5s'\nelection_max = '6s'\n";
     Cluster::start_with(nodes, options).await

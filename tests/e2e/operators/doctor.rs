@@ -62,12 +62,12 @@ pub(super) fn sign(files: &SecurityFiles, name: &str, host: &str, until: i32) {
 }
 
 #[tokio::test]
-async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure() {
+async fn a_healthy_cluster_gets_no_warning() {
     let files = SecurityFiles::new();
     let mut options = files.options();
     // The limits of the checks follow from these values, and this machine can be busy.
     options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '15s'\nelection_max = '16s'";
-    let mut cluster = Cluster::start_with(3, options).await;
+    let cluster = Cluster::start_with(3, options).await;
     let is_ready = async || {
         let mut ready = true;
         for node in &cluster.nodes {
@@ -82,6 +82,12 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
     for server in json(&text(&output))["servers"].as_array().unwrap() {
         assert!(server["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0), "{server}");
     }
+}
+
+#[tokio::test]
+async fn doctor_reports_a_lost_quorum() {
+    let mut cluster = Cluster::start(3).await;
+    wait_for_rejoin(&cluster, 2).await;
     cluster.kill(0);
     cluster.kill(1);
     wait_for_status(&cluster, 2, |status| {

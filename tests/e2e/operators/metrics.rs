@@ -113,8 +113,8 @@ async fn renew_late(cluster: &Cluster) {
 async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let files = SecurityFiles::new();
     let Options { node_keys, node_config, store_config, .. } = files.options();
-    let settings =
-        "[timing]\nelection_min = '8s'\nelection_max = '9s'\n[cluster]\nclaims_max = 6\n";
+    let settings = "[timing]\nheartbeat = '500ms'\nelection_min = '4s'\nelection_max = '5s'\n\
+                    [cluster]\nclaims_max = 6\n";
     let options = Options {
         node_keys: format!("{PREFIXES}{node_keys}"),
         node_config: format!("{node_config}{settings}{HTTP}"),
