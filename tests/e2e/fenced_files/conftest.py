@@ -14,11 +14,12 @@ def cluster(module_directory):
 
 
 @pytest.fixture(scope="module")
-def hosts(module_directory):
+def hosts(module_directory, recipe):
+    """They start after `recipe`, because they inherit the environment variables for its storage."""
     return [Host(module_directory, minutes) for minutes in (-4, 4, 0, -2, 2)]
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def new_schedule(hosts, recipe):
     yield functools.partial(Schedule, hosts, recipe)
     # A violation can leave calls paused, and the next test needs their hosts.

@@ -18,7 +18,7 @@ from schedules import EARLY, NEXT, interleaved, overtaken, require, shuffled
 from testkit import ROOT, Process, block, free_port, wait_for
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def s3(module_directory):
     """Starts SeaweedFS with one bucket, and configures boto3 through the environment."""
     directory, parts = module_directory, ["master", "volume", "filer", "s3"]
@@ -48,7 +48,7 @@ def s3(module_directory):
 
 
 @pytest.fixture(scope="module")
-def recipe(module_directory):
+def recipe(module_directory, s3):
     return save(module_directory / "fenced_object.py", block("files.md", "# fenced_object.py:"))
 
 
