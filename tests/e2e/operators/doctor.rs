@@ -66,7 +66,7 @@ async fn a_healthy_cluster_gets_no_warning() {
     let files = SecurityFiles::new();
     let mut options = files.options();
     // The limits of the checks follow from these values, and this machine can be busy.
-    options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '15s'\nelection_max = '16s'";
+    options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '8s'\nelection_max = '9s'";
     let cluster = Cluster::start_with(3, options).await;
     let is_ready = async || {
         let mut ready = true;
