@@ -150,7 +150,7 @@ fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to() {
     let cluster = Cluster::start(1).await;
     let backup = cluster.directory().join("backup").display().to_string();

@@ -166,7 +166,7 @@ async fn a_child_inherited_through_exec_is_not_killed_with_the_command() {
 }
 
 #[tokio::test]
-#[ignore = "needs ptrace: tests/run privileged"]
+#[ignore = "needs ptrace: tests/run.py privileged"]
 async fn the_lease_is_renewed_until_a_process_that_cannot_be_stopped_has_ended() {
     use nix::sys::ptrace;
     let cluster = Cluster::start(1).await;

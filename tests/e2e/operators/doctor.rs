@@ -160,7 +160,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 async fn doctor_finds_a_disk_with_little_space() {
     let mut cluster = Cluster::start(1).await;
     let _disk = move_store_to_small_disk(&mut cluster).await;

@@ -275,7 +275,7 @@ async fn a_node_without_a_cluster_or_a_majority_is_live_but_not_ready() {
 }
 
 #[tokio::test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 async fn a_store_with_a_full_disk_and_a_full_log_is_ready_and_reports_both() {
     let address = free_address().to_string();
     let options = Options {
