@@ -29,7 +29,7 @@ def find(who, pattern):
         event = events.pop(0)
         found = re.search(pattern, event["what"])
         if event["who"] == who and found:
-            quoted.append(f'{who}: {event["what"]}')
+            quoted.append(f"{who}: {event['what']}")
             return event["elapsed_ms"], found.groups()
     sys.exit(f"the demo did not say {pattern!r} of {who}")
 
@@ -47,22 +47,21 @@ shapes = []
 
 
 def text(x, y, words, colour=INK, anchor="middle", weight=400, size=14):
-    shapes.append(f'<text x="{x}" y="{y}" fill="{colour}" text-anchor="{anchor}" font-weight="{weight}" '
-                  f'font-size="{size}">{escape(words)}</text>')
+    shapes.append(f'<text x="{x}" y="{y}" fill="{colour}" text-anchor="{anchor}" font-weight="{weight}" font-size="{size}">{escape(words)}</text>')
 
 
 def box(x, top, bottom, colour, dashed=False):
     dashes = ' stroke-dasharray="5 4"' if dashed else ""
-    shapes.append(f'<rect x="{x - 7}" y="{top}" width="14" height="{bottom - top}" rx="3" stroke="{colour}" '
-                  f'fill="{"#ffffff" if dashed else colour}"{dashes}/>')
+    shapes.append(
+        f'<rect x="{x - 7}" y="{top}" width="14" height="{bottom - top}" rx="3" stroke="{colour}" fill="{"#ffffff" if dashed else colour}"{dashes}/>'
+    )
 
 
 def arrow(x, y, words, colour):
     tip = STORE - 12 if x < STORE else STORE + 12
     back = tip - 9 if x < STORE else tip + 9
     begin = x + 10 if x < STORE else x - 10
-    shapes.append(f'<path d="M{begin} {y}H{tip}M{back} {y - 5}L{tip} {y}L{back} {y + 5}" stroke="{colour}" '
-                  f'stroke-width="2" fill="none"/>')
+    shapes.append(f'<path d="M{begin} {y}H{tip}M{back} {y - 5}L{tip} {y}L{back} {y + 5}" stroke="{colour}" stroke-width="2" fill="none"/>')
     text((begin + tip) / 2, y - 9, words, colour)
 
 
@@ -95,8 +94,10 @@ arrow(A, 350, f'write "{lost}", token {old}', RED)
 text(STORE + 16, 346, "refused:", RED, "start", 600)
 text(STORE + 16, 364, f"{old} is smaller than {new}", RED, "start")
 
-print(f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img" '
-      'font-family="system-ui, -apple-system, Segoe UI, Helvetica, Arial, sans-serif">')
+print(
+    f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img" '
+    'font-family="system-ui, -apple-system, Segoe UI, Helvetica, Arial, sans-serif">'
+)
 print("<desc>", *map(escape, quoted), "</desc>", sep="\n")
 print(f'<rect width="{WIDTH}" height="{HEIGHT}" rx="8" fill="#ffffff" stroke="#d1d9e0"/>')
 print(*shapes, "</svg>", sep="\n")

@@ -31,8 +31,10 @@ RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
 GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
 WHEEL = "clients/python/test build"
 # It shares the libraries of the quick tests, and leaves their binary as it is.
-PORTABLE = ("cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
-            """--config 'build.build-dir="target"' --target-dir target/portable""")
+PORTABLE = (
+    "cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
+    """--config 'build.build-dir="target"' --target-dir target/portable"""
+)
 # They are built before the first suite, because a build at idle priority would keep cargo's lock from other suites for minutes.
 UNITS = "cargo test --locked --workspace --lib --bins --no-run"
 TURMOIL = "cargo test --locked --workspace --test turmoil"
@@ -61,38 +63,65 @@ def cpu_bound_suites(seed):
         return f"--seeds {seed}..{seed + count}"
 
     return [
-        Suite("simulation", f"{sim} sweep --seeds 0..120", f"{sim} sweep {seeds(2_000)}",
-              {"seeds": 120, "simulated_hours": 2, "grants": 5_000, "expiries": 500, "stale_refused": 50, "marks_pruned": 500,
-               "duplicates_answered": 50, "leader_changes": 500, "snapshots_installed": 50, "torn_tails_cut": 5,
-               "denials_on_open_streams": 1_000, "bad_proofs_refused": 1_000}),
+        Suite(
+            "simulation",
+            f"{sim} sweep --seeds 0..120",
+            f"{sim} sweep {seeds(2_000)}",
+            {
+                "seeds": 120,
+                "simulated_hours": 2,
+                "grants": 5_000,
+                "expiries": 500,
+                "stale_refused": 50,
+                "marks_pruned": 500,
+                "duplicates_answered": 50,
+                "leader_changes": 500,
+                "snapshots_installed": 50,
+                "torn_tails_cut": 5,
+                "denials_on_open_streams": 1_000,
+                "bad_proofs_refused": 1_000,
+            },
+        ),
         # The features are those of the build, so that no library is built again.
         Suite("tools", f"cargo test --locked --release {TOOLS} --features=leasehold-store/postgres --test '*'", None),
         # Without optimisation, because each of these programs would take minutes to link.
-        Suite("tool-units", None, f"{UNITS} 2>&1 | tee -a /dev/stderr "
-              "| grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env", needs=UNITS),
+        Suite(
+            "tool-units",
+            None,
+            f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
+            needs=UNITS,
+        ),
         # It needs the test clock of tokio, which the debug build has and the release build must not have.
         Suite("turmoil", TURMOIL, None, needs=f"{TURMOIL} --no-run"),
         Suite("platforms", "tests/platforms", "tests/platforms --long"),
-        Suite("damage", f"{sim} damage --depth sample", f"{sim} damage --seed {seed}",
-              {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7}),
+        Suite(
+            "damage",
+            f"{sim} damage --depth sample",
+            f"{sim} damage --seed {seed}",
+            {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7},
+        ),
         Suite("crowds", None, f"{sim} crowd", {"crowds": 7}),
         Suite("slow-worlds", f"{sim} sweep --slow --seeds 0..50", f"{sim} sweep --slow {seeds(500)}", {"seeds": 50}),
         Suite("replay", f"{sim} meta --seeds 0..10", f"{sim} meta {seeds(50)}", {"replayed_seeds": 10}),
-        Suite("model", f"{model} check try members-shrink members-copies", f"{model} check",
-              {"model_states": 750_000}),
+        Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}),
         Suite("sim-mutations", None, f"{sim} mutations --seeds 0..300", {"planted_bugs_noticed": 30}),
         Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}),
         Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all"),
         Suite("publish", None, "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/lints"),
         # libFuzzer writes new inputs to its first directory, so the tracked corpus stays unchanged.
-        Suite("fuzz", None, """set -e; PATH=$PWD/target/tools/bin:$PATH
+        Suite(
+            "fuzz",
+            None,
+            """set -e; PATH=$PWD/target/tools/bin:$PATH
               targets=$(cargo fuzz list --fuzz-dir tests/fuzz); test -n "$targets"
               for name in $targets; do
                 mkdir -p target/fuzz/$name
                 CARGO_PROFILE_RELEASE_LTO=off cargo fuzz run --fuzz-dir tests/fuzz --features fuzzer --sanitizer none \
                   $name target/fuzz/$name tests/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
                   $(find tests/fuzz/dictionaries -name $name.dict -printf -dict=%p)
-              done""", needs="cargo install --locked --debug --root target/tools cargo-fuzz --version 0.13.2"),
+              done""",
+            needs="cargo install --locked --debug --root target/tools cargo-fuzz --version 0.13.2",
+        ),
     ]
 
 
@@ -100,8 +129,7 @@ def measuring_suites():
     """The suites that check latencies and wake-ups. No other suite with real processes runs beside them."""
     attack = "target/release/leasehold-attack"
     return [
-        Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long",
-              {"attacks": 17, "honest_grants": 20_000}),
+        Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long", {"attacks": 17, "honest_grants": 20_000}),
         # At idle priority, its node could miss the timeout for its start.
         Suite("cost", "target/release/leasehold-cost check", None),
         Suite("memory", "pytest tests/e2e/test_memory.py", None),
@@ -115,33 +143,49 @@ def timed_suites(seed):
     chaos = "target/release/leasehold-chaos"
 
     def conformance(name, driver, needs):
-        return Suite(f"conformance-{name}", f"tests/conformance/run.py JSON -- {driver}", None,
-                     {"scenarios": 46, "leases": 11_000, "rival_attempts": 200}, needs)
+        return Suite(
+            f"conformance-{name}",
+            f"tests/conformance/run.py JSON -- {driver}",
+            None,
+            {"scenarios": 46, "leases": 11_000, "rival_attempts": 200},
+            needs,
+        )
 
     drivers = "target/python-client/bin/python clients/python/tests/drivers"
-    shards = ("tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver "
-              f"'{drivers}/blocking.py' '{drivers}/asynchronous.py'")
+    shards = (
+        f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
+    )
     return [
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
         conformance("go", "target/go-driver", GO_DRIVER),
         conformance("python", f"{drivers}/blocking.py", WHEEL),
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
-        Suite("shards", f"TMPDIR=/dev/shm {shards} --work count", f"{shards} --shards 1024 --workers 20 --ttl 10000", {"moves": 50},
-              (RUST_DRIVER, GO_DRIVER, WHEEL)),
+        Suite(
+            "shards",
+            f"TMPDIR=/dev/shm {shards} --work count",
+            f"{shards} --shards 1024 --workers 20 --ttl 10000",
+            {"moves": 50},
+            (RUST_DRIVER, GO_DRIVER, WHEEL),
+        ),
         Suite("conformance-mutations", None, "tests/conformance/mutations.py", {"planted_bugs_noticed": 43}, GO_DRIVER),
         # As on a Mac, `sh` is bash. `grep` fails if the filters have lost their tests.
-        Suite("portable", f'PATH="$PWD/target/portable:$PATH" {PORTABLE} -- lock:: watchdog:: signals:: jobs:: kinds:: recipes:: '
-              "daemons:: demo:: command::dev | tee -a /dev/stderr | grep -E 'ok. [1-9][0-9]+ passed'", None,
-              needs=f"{PORTABLE} --no-run && ln -sf /bin/bash target/portable/sh"),
-        Suite("chaos", f"{chaos} run --profile ci", f"{chaos} run --profile long --seed {seed}",
-              {"sigkills": 100, "pauses": 30, "partitions": 20, "acknowledged_increments": 500,
-               "shared_leases": 30, "slots": 30, "lock_delays": 10}),
+        Suite(
+            "portable",
+            f'PATH="$PWD/target/portable:$PATH" {PORTABLE} -- lock:: watchdog:: signals:: jobs:: kinds:: recipes:: '
+            "daemons:: demo:: command::dev | tee -a /dev/stderr | grep -E 'ok. [1-9][0-9]+ passed'",
+            None,
+            needs=f"{PORTABLE} --no-run && ln -sf /bin/bash target/portable/sh",
+        ),
+        Suite(
+            "chaos",
+            f"{chaos} run --profile ci",
+            f"{chaos} run --profile long --seed {seed}",
+            {"sigkills": 100, "pauses": 30, "partitions": 20, "acknowledged_increments": 500, "shared_leases": 30, "slots": 30, "lock_delays": 10},
+        ),
         Suite("failed-syncs", f"{chaos} eio", None, {"failed_syncs": 10}),
         Suite("kubernetes", "tests/e2e/kubernetes/run.py", "tests/e2e/kubernetes/run.py --long", needs="deploy/build-image.sh"),
-        Suite("increments", None, f"{chaos} run --profile increments --minutes 10",
-              {"acknowledged_increments": 200_000, "sigkills": 80}),
-        Suite("mutations", None, "cargo run --locked --package=leasehold-mutations -- run --all",
-              {"planted_bugs_noticed": 150}),
+        Suite("increments", None, f"{chaos} run --profile increments --minutes 10", {"acknowledged_increments": 200_000, "sigkills": 80}),
+        Suite("mutations", None, "cargo run --locked --package=leasehold-mutations -- run --all", {"planted_bugs_noticed": 150}),
     ]
 
 
@@ -154,8 +198,7 @@ def waiting_suites(seed):
         Suite("python", "clients/python/test target/release/leasehold", None, needs=WHEEL),
         Suite("go", "clients/go/test target/release/leasehold", None, needs=GO_DRIVER),
         Suite("monitoring", "pytest tests/e2e/monitoring", None),
-        Suite("power-cuts", f"{chaos} power", f"{chaos} power --seed {seed}",
-              {"power_cuts": 100, "controls_that_lost_something": 2}),
+        Suite("power-cuts", f"{chaos} power", f"{chaos} power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
         Suite("compose", "pytest tests/e2e/test_compose.py", None, needs="deploy/build-image.sh"),
         Suite("packages", "pytest tests/e2e/packages", None, needs="deploy/release"),
         Suite("web-ui", "pytest tests/e2e/web_ui", None),
@@ -189,19 +232,24 @@ def run(suite, command, prefix):
         command = command.replace(" JSON", option) if " JSON" in command else command + option
     started = time.monotonic()
     with log.open("wb") as output:
-        child = subprocess.Popen([*prefix, "bash", "-o", "pipefail", "-c", command], cwd=ROOT, stdin=subprocess.DEVNULL,
-                                 stdout=output, stderr=output)
+        child = subprocess.Popen([*prefix, "bash", "-o", "pipefail", "-c", command], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
         _, status, usage = os.wait4(child.pid, 0)
         child.returncode = os.waitstatus_to_exitcode(status)
     found = json.loads(counters.read_text()) if counters.exists() else {}
-    failures = [f"{suite.name}: {what} is {found.get(what, 0)}, but must be at least {least}"
-             for what, least in suite.minimums.items() if found.get(what, 0) < least]
+    failures = [
+        f"{suite.name}: {what} is {found.get(what, 0)}, but must be at least {least}"
+        for what, least in suite.minimums.items()
+        if found.get(what, 0) < least
+    ]
     if child.returncode != 0:
         tail = log.read_text(errors="replace").splitlines()[-LINES_AFTER_FAILURE:]
         failures = ["\n    ".join([f"{suite.name} has failed with status {child.returncode}; {log} ends with:", *tail])]
     summary = "".join(f", {what} {found.get(what, 0):,}" for what in suite.minimums)
-    print(f"{suite.name}: {'FAILED' if failures else 'passed'} in {time.monotonic() - started:.0f} s, "
-          f"{usage.ru_utime + usage.ru_stime:.0f} CPU-s{summary}", flush=True)
+    print(
+        f"{suite.name}: {'FAILED' if failures else 'passed'} in {time.monotonic() - started:.0f} s, "
+        f"{usage.ru_utime + usage.ru_stime:.0f} CPU-s{summary}",
+        flush=True,
+    )
     # Print failures immediately, because a time limit can end the run before its summary.
     for text in failures:
         print(text, flush=True)
@@ -213,8 +261,9 @@ def main():
     parser.add_argument("suites", nargs="*", metavar="SUITE", help="by default all suites of the profile")
     parser.add_argument("--build", action="store_true", help="make the release build, and run no suite")
     parser.add_argument("--long", action="store_true", help="run the long profile")
-    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6, 10**9),
-                        help="the first seed of the long profile; by default a random one")
+    parser.add_argument(
+        "--seed", type=int, default=random.SystemRandom().randrange(10**6, 10**9), help="the first seed of the long profile; by default a random one"
+    )
     options = parser.parse_args()
     cpu_bound, measuring = cpu_bound_suites(options.seed), measuring_suites()
     timed, waiting = timed_suites(options.seed), waiting_suites(options.seed)

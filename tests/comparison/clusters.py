@@ -143,9 +143,11 @@ class System:
 
     def wait_for(self, condition, description):
         """Polls, and ignores the missing or truncated responses of a starting node."""
+
         def answer():
             with suppress(OSError, ValueError, KeyError, AttributeError):
                 return condition()
+
         return wait_for(answer, f"{description} of {self.name}", *self.processes)
 
 
@@ -188,8 +190,9 @@ class Leasehold(testkit.Cluster):
 
     def hold(self, leases, clients, connections=8, ttl="30s"):
         """Starts a load that renews this many leases until it is stopped. Returns its process when it has them."""
-        load = self.spawn("hold", "bench", "hold", "--resources", leases, "--clients", clients, "--connections", connections,
-                          "--ttl", ttl, "--duration", "1h")
+        load = self.spawn(
+            "hold", "bench", "hold", "--resources", leases, "--clients", clients, "--connections", connections, "--ttl", ttl, "--duration", "1h"
+        )
         wait_for_locks(self, leases, load)
         return load
 
@@ -219,14 +222,36 @@ class Etcd(System):
         members = ",".join(f"n{at}=http://127.0.0.1:{peer}" for at, peer in enumerate(peers))
         for at in range(NODES):
             client, peer = (f"http://127.0.0.1:{port}" for port in (clients[at], peers[at]))
-            self.processes.append(Process(self.directory, f"etcd-{at}", [
-                self.binary, "--name", f"n{at}", "--data-dir", self.directory / f"n{at}", "--log-level", "error",
-                "--listen-client-urls", client, "--advertise-client-urls", client,
-                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                "--initial-cluster", members, "--initial-cluster-state", "new",
-                # The largest quota that etcd recommends, because the benchmark never compacts.
-                "--quota-backend-bytes", "8589934592",
-            ]))
+            self.processes.append(
+                Process(
+                    self.directory,
+                    f"etcd-{at}",
+                    [
+                        self.binary,
+                        "--name",
+                        f"n{at}",
+                        "--data-dir",
+                        self.directory / f"n{at}",
+                        "--log-level",
+                        "error",
+                        "--listen-client-urls",
+                        client,
+                        "--advertise-client-urls",
+                        client,
+                        "--listen-peer-urls",
+                        peer,
+                        "--initial-advertise-peer-urls",
+                        peer,
+                        "--initial-cluster",
+                        members,
+                        "--initial-cluster-state",
+                        "new",
+                        # The largest quota that etcd recommends, because the benchmark never compacts.
+                        "--quota-backend-bytes",
+                        "8589934592",
+                    ],
+                )
+            )
         self.addresses = [f"127.0.0.1:{port}" for port in clients]
         self.find_leader()
         self.lease = self.wait_for(lambda: post(self.endpoints[0], "/v3/lease/grant", {"TTL": 3600})["ID"], "a lease")
@@ -235,6 +260,7 @@ class Etcd(System):
         def leads(address):
             status = post(address, "/v3/maintenance/status", {})
             return status["leader"] == status["header"]["member_id"]
+
         # The load goes to the leader, as with Leasehold, because a follower would only forward it.
         self.endpoints = self.wait_for(lambda: list(filter(leads, self.addresses))[:1], "the leader")
         return self.addresses.index(self.endpoints[0])
@@ -257,7 +283,7 @@ class ZooKeeper(System):
 
     def start(self):
         ports = free_ports(3 * NODES)
-        clients, peers, elections = ports[:NODES], ports[NODES:2 * NODES], ports[2 * NODES:]
+        clients, peers, elections = ports[:NODES], ports[NODES : 2 * NODES], ports[2 * NODES :]
         members = "".join(f"server.{at}=127.0.0.1:{peers[at]}:{elections[at]}\n" for at in range(NODES))
         for at in range(NODES):
             data, log = self.directory / f"data-{at}", self.directory / f"log-{at}"
@@ -268,22 +294,33 @@ class ZooKeeper(System):
             config.write_text(
                 f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\ndataLogDir={log}\n"
                 f"clientPort={clients[at]}\nclientPortAddress=127.0.0.1\nmaxClientCnxns=0\n"
-                f"forceSync=yes\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\n{members}")
+                f"forceSync=yes\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\n{members}"
+            )
             # The heap size of ZooKeeper's own start script.
-            self.processes.append(Process(self.directory, f"zookeeper-{at}", [
-                "java", "-Xmx1000m", "-Djava.net.preferIPv4Stack=true",
-                "-cp", "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar",
-                "-Dzookeeper.root.logger=WARN,CONSOLE",
-                "org.apache.zookeeper.server.quorum.QuorumPeerMain", config,
-            ]))
+            self.processes.append(
+                Process(
+                    self.directory,
+                    f"zookeeper-{at}",
+                    [
+                        "java",
+                        "-Xmx1000m",
+                        "-Djava.net.preferIPv4Stack=true",
+                        "-cp",
+                        "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar",
+                        "-Dzookeeper.root.logger=WARN,CONSOLE",
+                        "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+                        config,
+                    ],
+                )
+            )
         self.clients = clients
         self.find_leader()
 
     def find_leader(self):
         def leader():
-            modes = {re.search(r"^Mode: (\w+)", exchange_bytes(port, b"srvr"), re.MULTILINE).group(1): port
-                     for port in self.clients}
+            modes = {re.search(r"^Mode: (\w+)", exchange_bytes(port, b"srvr"), re.MULTILINE).group(1): port for port in self.clients}
             return modes.get("leader") if "follower" in modes else None
+
         port = self.wait_for(leader, "the leader")
         self.endpoints = [f"127.0.0.1:{port}"]
         return self.clients.index(port)
@@ -319,10 +356,29 @@ class Redis(System):
             data = self.directory / f"data-{at}"
             data.mkdir()
             # RDB snapshots are off, because the append-only file already provides durability.
-            self.processes.append(Process(self.directory, f"redis-{at}", [
-                "redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", data, "--daemonize", "no",
-                "--appendonly", "yes", "--appendfsync", "always", "--save", "",
-            ]))
+            self.processes.append(
+                Process(
+                    self.directory,
+                    f"redis-{at}",
+                    [
+                        "redis-server",
+                        "--port",
+                        port,
+                        "--bind",
+                        "127.0.0.1",
+                        "--dir",
+                        data,
+                        "--daemonize",
+                        "no",
+                        "--appendonly",
+                        "yes",
+                        "--appendfsync",
+                        "always",
+                        "--save",
+                        "",
+                    ],
+                )
+            )
         self.endpoints = [f"127.0.0.1:{port}" for port in ports]
         self.wait_for(lambda: all("PONG" in exchange_bytes(port, b"PING\r\n") for port in ports), "all nodes")
 
@@ -346,11 +402,31 @@ class Postgres(System):
             shutil.chown(self.directory, "postgres", "postgres")
         data, port = self.directory / "data", free_port()
         testkit.run(self.programs / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", user="postgres")
-        self.processes.append(Process(self.directory, "postgres", [
-            self.programs / "postgres", "-D", data, "-p", port, "-c", "listen_addresses=127.0.0.1",
-            "-c", "unix_socket_directories=", "-c", "fsync=on", "-c", "synchronous_commit=on",
-            "-c", "max_connections=300",
-        ], user="postgres", stop_signal=signal.SIGQUIT))
+        self.processes.append(
+            Process(
+                self.directory,
+                "postgres",
+                [
+                    self.programs / "postgres",
+                    "-D",
+                    data,
+                    "-p",
+                    port,
+                    "-c",
+                    "listen_addresses=127.0.0.1",
+                    "-c",
+                    "unix_socket_directories=",
+                    "-c",
+                    "fsync=on",
+                    "-c",
+                    "synchronous_commit=on",
+                    "-c",
+                    "max_connections=300",
+                ],
+                user="postgres",
+                stop_signal=signal.SIGQUIT,
+            )
+        )
         self.endpoints = [f"127.0.0.1:{port}"]
         self.wait_for(lambda: attempt(self.programs / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
 

@@ -34,6 +34,7 @@ def failover_ms(cluster, fault):
     followers, attempts = itertools.cycle(node for node in nodes if node != leader), []
     # Attempts overlap, because a follower may forward a request to the old leader and never answer it.
     with ThreadPoolExecutor(1000) as pool:
+
         def grants():
             attempts[:] = [it for it in attempts if not it.done() or it.result()]
             attempts.append(pool.submit(grant_time, cluster, next(followers)))

@@ -58,21 +58,31 @@ def create_network():
         for device in ("all", "slow"):
             with open(f"/proc/sys/net/ipv4/conf/{device}/{setting}", "w") as file:
                 file.write(str(value))
-    run("ip", "-batch", "-", input="""link set lo up
+    run(
+        "ip",
+        "-batch",
+        "-",
+        input="""link set lo up
         link set slow mtu 65535 txqueuelen 10000 up
         route add default dev slow src 127.0.0.1 table 7
         rule add pref 1 iif lo ipproto tcp lookup 7
         rule add pref 2 lookup local
         rule del pref 0
-        """.replace("  ", ""))
+        """.replace("  ", ""),
+    )
     return tunnel
 
 
 def intercept_fsyncs():
     """Installs the filter. Returns its listener: an fsync begins only when it is read from there and answered."""
     seccomp, fsync, fdatasync = CALLS[platform.machine()]
-    program = [(LOAD_WORD, 0, 0, 0), (JUMP_IF_EQUAL, 2, 0, fsync), (JUMP_IF_EQUAL, 1, 0, fdatasync),
-               (RETURN, 0, 0, RET_ALLOW), (RETURN, 0, 0, RET_USER_NOTIF)]
+    program = [
+        (LOAD_WORD, 0, 0, 0),
+        (JUMP_IF_EQUAL, 2, 0, fsync),
+        (JUMP_IF_EQUAL, 1, 0, fdatasync),
+        (RETURN, 0, 0, RET_ALLOW),
+        (RETURN, 0, 0, RET_USER_NOTIF),
+    ]
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in program))
     header = struct.pack("HP", len(program), ctypes.addressof(code))
     return checked(libc.syscall(seccomp, SET_MODE_FILTER, NEW_LISTENER | WAIT_KILLABLE_RECV, header), "install a seccomp filter")

@@ -76,8 +76,13 @@ def pairs(cluster, duration, *load, warmup=0):
     rows = cluster.rows("bench", "pair", *load, "--duration", f"{seconds(duration)}s", "--warmup", f"{warmup}s")
     row, outcomes = row_of(rows, "pair"), {row["outcome"] for row in rows}
     expect(row and "TOO_MANY_CLAIMS" not in outcomes, f"the pairs have ended with {', '.join(outcomes)}; check the limits of the cluster")
-    return {"per_second": round(row["per_second"]), "p50_ms": ms(row, "p50"), "p99_ms": ms(row, "p99"), "max_ms": ms(row, "max"),
-            **counts(rows, "pair")}
+    return {
+        "per_second": round(row["per_second"]),
+        "p50_ms": ms(row, "p50"),
+        "p99_ms": ms(row, "p99"),
+        "max_ms": ms(row, "max"),
+        **counts(rows, "pair"),
+    }
 
 
 def peak_of(*nodes):
@@ -88,8 +93,13 @@ def start_and_catch_up(cluster, node):
     """Starts a stopped node. Returns the seconds until it has applied all entries from before its start."""
     index, began = cluster.highest("applied_index"), time.monotonic()
     node.start(cluster.binary)
-    wait_for(lambda: cluster.status().get(node.name, {}).get("applied_index", 0) >= index, f"{node.name} to catch up", *cluster.processes,
-             timeout=LONG, pause=0.1)
+    wait_for(
+        lambda: cluster.status().get(node.name, {}).get("applied_index", 0) >= index,
+        f"{node.name} to catch up",
+        *cluster.processes,
+        timeout=LONG,
+        pause=0.1,
+    )
     return round(time.monotonic() - began, 1)
 
 
@@ -123,8 +133,9 @@ def overload(cluster):
     borne = row_of(cluster.rows(*renew, "--clients", clients, "--duration", f"{seconds(5)}s"), "renew")["per_second"]
     messages = 3 * borne / (leases / clients)
     # Enough clients that the offered load does not drop when responses slow down.
-    rows = cluster.rows(*renew, "--clients", 4 * clients, "--rate", round(messages * 4), "--duration", f"{seconds(30)}s",
-                        "--warmup", "0s", "--timeout", "10s")
+    rows = cluster.rows(
+        *renew, "--clients", 4 * clients, "--rate", round(messages * 4), "--duration", f"{seconds(30)}s", "--warmup", "0s", "--timeout", "10s"
+    )
     return {"borne a second": round(borne), "offered a second": round(3 * borne), **counts(rows, "renew")}
 
 
@@ -134,8 +145,12 @@ def beside(cluster):
     time.sleep(seconds(5))
     seen = {"MiB idle": memory_of(cluster.processes), "pairs alone": steady_pairs()}
     hold = cluster.hold(size(500_000), size(1000), ttl="10s" if options.brief else "30s")
-    seen |= {"pairs beside": steady_pairs(), "leases": cluster.locks(), "MiB with them": memory_of(cluster.processes),
-             "changes of term": cluster.highest("term") - term}
+    seen |= {
+        "pairs beside": steady_pairs(),
+        "leases": cluster.locks(),
+        "MiB with them": memory_of(cluster.processes),
+        "changes of term": cluster.highest("term") - term,
+    }
     log_progress(f"{seen}\nwaiting for the leases to expire")
     hold.stop(signal.SIGKILL)
     wait_for(lambda: cluster.locks() == 0, "the end of all leases", *cluster.processes, pause=1)
@@ -164,8 +179,12 @@ def restart(cluster):
     wait_for(lambda: write_entries() and cluster.highest("applied_index") > behind + 3000, "3,000 entries", timeout=LONG)
     earlier = snapshot_time(leader)
     wait_for(lambda: write_entries() and snapshot_time(leader) != earlier, "a snapshot of the leader", timeout=LONG)
-    seen["catch-up"] = {"leader's peak MiB before": peak_of(leader), "s": start_and_catch_up(cluster, follower),
-                        "peak MiB": peak_of(follower), "leader's peak MiB after": peak_of(leader)}
+    seen["catch-up"] = {
+        "leader's peak MiB before": peak_of(leader),
+        "s": start_and_catch_up(cluster, follower),
+        "peak MiB": peak_of(follower),
+        "leader's peak MiB after": peak_of(leader),
+    }
     return seen | {"changes of term": cluster.highest("term") - term}
 
 
@@ -187,18 +206,31 @@ def million(cluster):
 def expire(cluster):
     rows = cluster.rows("bench", "expire", "--clients", size(1000), "--resources", size(100_000), "--ttl", "10s")
     late, before, meanwhile = (row_of(rows, name) for name in ("late", "acquire_before", "acquire_meanwhile"))
-    return {"late": {"count": late["count"], "p50_ms": ms(late, "p50"), "max_ms": ms(late, "max")},
-            "acquire before": {"p50_ms": ms(before, "p50"), "p99_ms": ms(before, "p99")},
-            "acquire meanwhile": {**counts(rows, "acquire_meanwhile"), "p50_ms": ms(meanwhile, "p50"),
-                                  "p99_ms": ms(meanwhile, "p99"), "max_ms": ms(meanwhile, "max")}}
+    return {
+        "late": {"count": late["count"], "p50_ms": ms(late, "p50"), "max_ms": ms(late, "max")},
+        "acquire before": {"p50_ms": ms(before, "p50"), "p99_ms": ms(before, "p99")},
+        "acquire meanwhile": {
+            **counts(rows, "acquire_meanwhile"),
+            "p50_ms": ms(meanwhile, "p50"),
+            "p99_ms": ms(meanwhile, "p99"),
+            "max_ms": ms(meanwhile, "max"),
+        },
+    }
 
 
 def failover():
-    rows = json_rows(testkit.run(options.leasehold, "--output", "json", "bench", "failover", "--kills", size(options.kills),
-                                 "--data-dir", options.data_dir))
+    rows = json_rows(
+        testkit.run(options.leasehold, "--output", "json", "bench", "failover", "--kills", size(options.kills), "--data-dir", options.data_dir)
+    )
     grant = row_of(rows, "grant")
-    return {"kills": counts(rows, "grant"), "p50_ms": ms(grant, "p50"), "p90_ms": ms(grant, "p90"),
-            "p99_ms": ms(grant, "p99"), "max_ms": ms(grant, "max"), "leases": counts(rows, "lease")}
+    return {
+        "kills": counts(rows, "grant"),
+        "p50_ms": ms(grant, "p50"),
+        "p90_ms": ms(grant, "p90"),
+        "p99_ms": ms(grant, "p99"),
+        "max_ms": ms(grant, "max"),
+        "leases": counts(rows, "lease"),
+    }
 
 
 def usage(cluster, duration):
@@ -233,13 +265,21 @@ def measure_size(cluster, leases, clients, ttl):
     hold.check()
     burst.check()
     expect(left >= 0.9 * leases, f"only {left:,} of {leases:,} leases are left, so the peak would be too low")
-    return {"Leases": f"{leases:,}", "Clients": f"{clients:,}", "ttl": f"{ttl} s",
-            "Renewals only: memory": f"{memory:,} MiB", "Renewals only: CPU": f"{cores:.2f} cores",
-            "Renewals only: log entries": f"{entries:,.0f}/s", "Renewals only: disk writes": f"{written:.1f} MiB/s",
-            "Burst: pairs": f"{report.digits(rate, 2)}/s", "Burst: CPU": f"{burst_cores:.2f} cores",
-            "Burst: disk writes": f"{burst_written:.1f} MiB/s", "Burst: disk space": f"{space:,} MiB",
-            "Burst and rolling restart: peak memory": f"{peak:,} MiB",
-            "**Memory limit of the container**": f"**{math.ceil(HEADROOM * peak / 128) * 128:,} MiB**"}
+    return {
+        "Leases": f"{leases:,}",
+        "Clients": f"{clients:,}",
+        "ttl": f"{ttl} s",
+        "Renewals only: memory": f"{memory:,} MiB",
+        "Renewals only: CPU": f"{cores:.2f} cores",
+        "Renewals only: log entries": f"{entries:,.0f}/s",
+        "Renewals only: disk writes": f"{written:.1f} MiB/s",
+        "Burst: pairs": f"{report.digits(rate, 2)}/s",
+        "Burst: CPU": f"{burst_cores:.2f} cores",
+        "Burst: disk writes": f"{burst_written:.1f} MiB/s",
+        "Burst: disk space": f"{space:,} MiB",
+        "Burst and rolling restart: peak memory": f"{peak:,} MiB",
+        "**Memory limit of the container**": f"**{math.ceil(HEADROOM * peak / 128) * 128:,} MiB**",
+    }
 
 
 def sizing():
@@ -265,8 +305,9 @@ def arguments():
     parser.add_argument("--only", default=",".join(PARTS), help="which parts (all)")
     parser.add_argument("--minutes", type=int, default=10, help="of saturation (10)")
     parser.add_argument("--kills", type=int, default=100, help="of failover (100)")
-    parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()),
-                        help="on which disk: a directory, in which one is made and deleted again")
+    parser.add_argument(
+        "--data-dir", type=Path, default=Path(tempfile.gettempdir()), help="on which disk: a directory, in which one is made and deleted again"
+    )
     parser.add_argument("--leasehold", type=Path, help="this command instead of one that is built")
     parser.add_argument("--brief", action="store_true", help="only check that the parts work, with short runs; write no file")
     return parser.parse_args()

@@ -40,7 +40,10 @@ def rates(rows, environment, workload, clients, system, way=None):
     """The rate of each round. Without `way`, that of the system's fastest locking method."""
     found = {}
     for row in rows:
-        if (row["world"], row["workload"], int(row["clients"]), row["system"]) == (environment, workload, clients, system) and way in (None, row["way"]):
+        if (row["world"], row["workload"], int(row["clients"]), row["system"]) == (environment, workload, clients, system) and way in (
+            None,
+            row["way"],
+        ):
             found[row["round"]] = max(found.get(row["round"], 0), float(row["per_second"]))
     return found
 
@@ -64,9 +67,13 @@ def markdown(header, rows):
 
 
 def table(rows, environment):
-    return markdown(["", "per second", *OTHERS],
-                    [[name, digits(rate, 3), *[digits(statistics.median(ratios[it]), 2) if it in ratios else "" for it in OTHERS]]
-                     for name, rate, ratios in lines(rows, environment)])
+    return markdown(
+        ["", "per second", *OTHERS],
+        [
+            [name, digits(rate, 3), *[digits(statistics.median(ratios[it]), 2) if it in ratios else "" for it in OTHERS]]
+            for name, rate, ratios in lines(rows, environment)
+        ],
+    )
 
 
 def plot(rows):
@@ -86,16 +93,22 @@ def plot(rows):
         y += 1.5 * step
         parts.append(label(16, y, TITLES[environment], 'font-weight="bold"'))
         for tick in (0.25, 0.5, 1, 2, 4, 8, 16):
-            parts += [label(x(tick), y, f"{tick:g}x", 'text-anchor="middle"'),
-                      f'<path d="M{x(tick)} {y + 6}v{step * len(measured)}" stroke="{"#333" if tick == 1 else "#ddd"}"/>']
+            parts += [
+                label(x(tick), y, f"{tick:g}x", 'text-anchor="middle"'),
+                f'<path d="M{x(tick)} {y + 6}v{step * len(measured)}" stroke="{"#333" if tick == 1 else "#ddd"}"/>',
+            ]
         for name, _, ratios in measured:
             y += step
             parts.append(label(16, y - 2, name))
             for system, its in ratios.items():
-                parts += [f'<path d="M{x(min(its))} {y - 6}H{x(max(its))}" stroke="{OTHERS[system]}" stroke-width="3" opacity=".4"/>',
-                          dot(system, x(statistics.median(its)), y - 6)]
-    return (f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {y + step}" font-family="sans-serif" font-size="12">\n'
-            f'<rect width="100%" height="100%" fill="#fff"/>\n' + "\n".join(parts) + "\n</svg>\n")
+                parts += [
+                    f'<path d="M{x(min(its))} {y - 6}H{x(max(its))}" stroke="{OTHERS[system]}" stroke-width="3" opacity=".4"/>',
+                    dot(system, x(statistics.median(its)), y - 6),
+                ]
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {y + step}" font-family="sans-serif" font-size="12">\n'
+        f'<rect width="100%" height="100%" fill="#fff"/>\n' + "\n".join(parts) + "\n</svg>\n"
+    )
 
 
 def with_section(page, name, figures):

@@ -67,11 +67,12 @@ MEASURES = {"pair": "pair", "handover": "handover", "renew": "renew", "store": "
 
 NEEDED = {
     # The build always needs protoc, for etcd's client.
-    "drivers": [("protobuf-compiler", lambda: shutil.which("protoc")),
-                ("libprotobuf-dev", lambda: Path("/usr/include/google/protobuf/descriptor.proto").exists())],
+    "drivers": [
+        ("protobuf-compiler", lambda: shutil.which("protoc")),
+        ("libprotobuf-dev", lambda: Path("/usr/include/google/protobuf/descriptor.proto").exists()),
+    ],
     "slow": [("iproute2", lambda: shutil.which("ip"))],
-    "zookeeper": [("zookeeper", lambda: Path("/usr/share/java/zookeeper.jar").exists()),
-                  ("default-jre-headless", lambda: shutil.which("java"))],
+    "zookeeper": [("zookeeper", lambda: Path("/usr/share/java/zookeeper.jar").exists()), ("default-jre-headless", lambda: shutil.which("java"))],
     "redis": [("redis-server", lambda: shutil.which("redis-server"))],
     "postgres": [("postgresql", postgres_programs)],
 }
@@ -117,8 +118,13 @@ def unpack_etcd(target):
     with temporary_directory() as directory:
         (directory / "lists").mkdir()
         (directory / "sources.list").write_text(f"deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] {mirrors[0]} trixie main\n")
-        apt = ["apt-get", f"-oDir::Etc::SourceList={directory}/sources.list", "-oDir::Etc::SourceParts=-",
-               f"-oDir::State::Lists={directory}/lists", f"-oDir::Cache={directory}"]
+        apt = [
+            "apt-get",
+            f"-oDir::Etc::SourceList={directory}/sources.list",
+            "-oDir::Etc::SourceParts=-",
+            f"-oDir::State::Lists={directory}/lists",
+            f"-oDir::Cache={directory}",
+        ]
         testkit.run(*apt, "update")
         testkit.run(*apt, "download", "etcd-server/trixie", cwd=directory)
         target.mkdir(parents=True, exist_ok=True)
@@ -181,12 +187,43 @@ class Bench:
 
     def command(self, cluster, way, workload, clients, seconds, warmup):
         if cluster.name == "leasehold":
-            return [self.binary, "--endpoints", ",".join(cluster.endpoints), "--store", cluster.store,
-                    "--output", "json", "bench", workload, "--over", way, "--clients", clients,
-                    "--connections", CONNECTIONS[way], "--duration", f"{seconds}s", "--warmup", f"{warmup}s"]
-        return [PEERS, "load", way, workload, "--endpoints", ",".join(cluster.endpoints),
-                "--connections", CONNECTIONS[way], "--clients", clients,
-                "--seconds", seconds, "--warmup", warmup]
+            return [
+                self.binary,
+                "--endpoints",
+                ",".join(cluster.endpoints),
+                "--store",
+                cluster.store,
+                "--output",
+                "json",
+                "bench",
+                workload,
+                "--over",
+                way,
+                "--clients",
+                clients,
+                "--connections",
+                CONNECTIONS[way],
+                "--duration",
+                f"{seconds}s",
+                "--warmup",
+                f"{warmup}s",
+            ]
+        return [
+            PEERS,
+            "load",
+            way,
+            workload,
+            "--endpoints",
+            ",".join(cluster.endpoints),
+            "--connections",
+            CONNECTIONS[way],
+            "--clients",
+            clients,
+            "--seconds",
+            seconds,
+            "--warmup",
+            warmup,
+        ]
 
     def load(self, step, seconds):
         """Runs one step of the plan. Returns its row."""
@@ -204,10 +241,19 @@ class Bench:
         good = next((row for row in rows if (row["measure"], row["outcome"]) == (MEASURES[workload], "ok")), None)
         if not good:
             raise Failure(f"{way}: no {workload} of {clients} clients succeeded")
-        return {"system": system, "way": way, "workload": workload, "clients": clients, "per_second": round(good["per_second"], 1),
-                "p50_us": round(good["latency_us"]["p50"]), "p99_us": round(good["latency_us"]["p99"]),
-                "failed": sum(row["count"] for row in rows if row["outcome"] != "ok"), "servers_cores": round(servers / wall, 2),
-                "load_cores": round(load / wall, 2), "elsewhere_cores": round(max(0.0, machine - servers - load) / wall, 2)}
+        return {
+            "system": system,
+            "way": way,
+            "workload": workload,
+            "clients": clients,
+            "per_second": round(good["per_second"], 1),
+            "p50_us": round(good["latency_us"]["p50"]),
+            "p99_us": round(good["latency_us"]["p99"]),
+            "failed": sum(row["count"] for row in rows if row["outcome"] != "ok"),
+            "servers_cores": round(servers / wall, 2),
+            "load_cores": round(load / wall, 2),
+            "elsewhere_cores": round(max(0.0, machine - servers - load) / wall, 2),
+        }
 
     def prepare(self, plan):
         """Verifies that each system really performs the counted operations, and warms it up."""
@@ -260,15 +306,20 @@ def measure_rates(options, environment, plan, directory):
         for step in plan:
             rows.append(row := {"world": environment, "round": number, **bench.load(step, options.seconds)})
             left = (time.monotonic() - started) / len(rows) * (total - len(rows)) / 60
-            log_progress("{world} {round}  {workload:<8} x{clients:<4} {way:<10} {per_second:>9,.0f}/s  p50 {p50_us:>6} µs  p99 {p99_us:>6} µs  "
-                "{servers_cores:.2f}+{load_cores:.2f} cores  {failed} failed".format(**row) + f"  {left:.0f} min left")
+            log_progress(
+                "{world} {round}  {workload:<8} x{clients:<4} {way:<10} {per_second:>9,.0f}/s  p50 {p50_us:>6} µs  p99 {p99_us:>6} µs  "
+                "{servers_cores:.2f}+{load_cores:.2f} cores  {failed} failed".format(**row)
+                + f"  {left:.0f} min left"
+            )
     if (busy := statistics.median(row["elsewhere_cores"] for row in rows)) > 0.5:
         log_progress(f"other processes used {busy:.2f} cores meanwhile, so these figures say little")
     sync, round_trip = (statistics.median(floor[name] for floor in floors) / 1e3 for name in ("fdatasync", "round_trip"))
     failed = sum(row["failed"] for row in rows)
-    return rows, (f"{report.table(rows, environment)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
-                  f"Medians of {options.rounds} rounds of {options.seconds:g} s. A sync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
-                  f"{f'{failed:,} operations' if failed else 'No operation'} failed.")
+    return rows, (
+        f"{report.table(rows, environment)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
+        f"Medians of {options.rounds} rounds of {options.seconds:g} s. A sync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
+        f"{f'{failed:,} operations' if failed else 'No operation'} failed."
+    )
 
 
 def save_rows(results, environment, rows):
@@ -288,6 +339,7 @@ def positive(kind):
         if value <= 0:
             raise ValueError
         return value
+
     parse.__name__ = f"positive {kind.__name__}"
     return parse
 
@@ -297,6 +349,7 @@ def names(allowed):
         if not set(text.split(",")) <= set(allowed):
             raise argparse.ArgumentTypeError(f"{text} is not allowed; there are {', '.join(allowed)}")
         return [name for name in allowed if name in text.split(",")]
+
     return parse
 
 
@@ -305,14 +358,16 @@ def arguments():
     parser.add_argument("--rounds", type=positive(int), default=5)
     parser.add_argument("--seconds", type=positive(float), default=3, help="that count, for each cell (3)")
     parser.add_argument("--warmup", type=positive(float), default=1, help="seconds before them (1)")
-    parser.add_argument("--settle", type=positive(float), default=20,
-                        help="seconds of load on ZooKeeper before the first round (20): Java compiles meanwhile")
+    parser.add_argument(
+        "--settle", type=positive(float), default=20, help="seconds of load on ZooKeeper before the first round (20): Java compiles meanwhile"
+    )
     parser.add_argument("--faults", type=positive(int), default=5, help="faults of each kind in the part failover (5)")
     parser.add_argument("--parts", type=names(PARTS), default=PARTS, help=f"some of {', '.join(PARTS)}")
     parser.add_argument("--only", type=names(KINDS), default=list(KINDS), help=f"systems: some of {', '.join(KINDS)}")
     parser.add_argument("--cells", help="workloads and clients, such as pair:1,store:64 (those of the report)")
-    parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()),
-                        help="on which disk: a directory, in which one is made and deleted again")
+    parser.add_argument(
+        "--data-dir", type=Path, default=Path(tempfile.gettempdir()), help="on which disk: a directory, in which one is made and deleted again"
+    )
     parser.add_argument("--leasehold", type=Path, help="this command instead of one that is built")
     parser.add_argument("--etcd", metavar="PATH", help="etcd 3.5 or later (the one in the PATH, or else that of Debian 13)")
     parser.add_argument("--no-install", action="store_true", help="install nothing")

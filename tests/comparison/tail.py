@@ -39,8 +39,10 @@ def describe(pauses, cores, seconds):
         return "no pause"
     phases = collections.Counter(round(end) % PERIOD_MS for end, _ in pauses)
     together = max(sum(phases[(at + more) % PERIOD_MS] for more in range(3)) for at in range(PERIOD_MS))
-    return (f"{len(pauses) / cores / seconds:.1f} pauses a second of {statistics.median(length for _, length in pauses):.0f} ms; "
-            f"{together / len(pauses):.0%} of them end at the same point of a period of {PERIOD_MS} ms")
+    return (
+        f"{len(pauses) / cores / seconds:.1f} pauses a second of {statistics.median(length for _, length in pauses):.0f} ms; "
+        f"{together / len(pauses):.0%} of them end at the same point of a period of {PERIOD_MS} ms"
+    )
 
 
 def main():

@@ -74,15 +74,23 @@ class Cluster:
         self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
-        return (f'access = "{directory}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
-                f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n')
+        return (
+            f'access = "{directory}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
+            f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n'
+        )
 
     def _start_node(self, stack, directory, name, settings):
         relay = stack.enter_context(closing(Relay()))
         with _ports:
-            node = testkit.Daemon(directory, name, "server", (
-                f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
-                f'client_address = "{relay.address}"\n{settings}'))
+            node = testkit.Daemon(
+                directory,
+                name,
+                "server",
+                (
+                    f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
+                    f'client_address = "{relay.address}"\n{settings}'
+                ),
+            )
         relay.target = node.address
         stack.callback(node.start(self.binary).process.kill)
         return node, relay
@@ -107,6 +115,7 @@ class Cluster:
 
     def call(self, method, refusals=(), **request):
         """Calls LeaseService bypassing the relays, until a node gives a definite response. Only `refusals` may refuse it."""
+
         def attempt():
             for address in self.addresses:
                 answer = self._post(address, f"LeaseService/{method}", request)
@@ -133,8 +142,7 @@ class Cluster:
     def acquire(self, resource, wait=0, refusals=(), ttl=3600, **fields):
         """Claims the resource, with durations in seconds. Returns the lease, or None after one of the `refusals`."""
         request_id = base64.b64encode(os.urandom(16)).decode()
-        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl=f"{ttl}s",
-                           wait=f"{wait}s", holder="the-rival", **fields)
+        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl=f"{ttl}s", wait=f"{wait}s", holder="the-rival", **fields)
         return answer.get("lease")
 
     def release(self, lease):

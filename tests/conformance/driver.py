@@ -68,8 +68,7 @@ class Request:
     def fails(self, error=None, naming=""):
         """Expects a failure. Without `error`, any error passes, even a timeout. `naming` is part of the message."""
         answer = self.wait(WAIT_TIMEOUT + REQUEST_TIMEOUT)
-        expect("error" in answer and error in (None, answer["error"]),
-               f"{self.fields} must fail with {error or 'an error'}, but got {answer}")
+        expect("error" in answer and error in (None, answer["error"]), f"{self.fields} must fail with {error or 'an error'}, but got {answer}")
         expect(naming in answer.get("message", ""), f"the message must contain {naming!r}, but got {answer}")
 
     def lease(self):
@@ -134,8 +133,7 @@ class Driver:
 
     def __init__(self, stack, directory, name, command, variables, leases):
         environment = os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}
-        self.process = testkit.Process(directory, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                       env=environment)
+        self.process = testkit.Process(directory, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         stack.callback(self.signal, signal.SIGKILL)
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
         self.lost_at, self.notices, self.leaders, self.outages, self.bad_lines = {}, {}, [], set(), []
@@ -183,6 +181,7 @@ class Driver:
 
     def pause(self):
         """Sends SIGSTOP and waits until all threads have stopped, because they can run on for a while."""
+
         def states(process):
             with suppress(OSError):
                 if os.getpgid(int(process.name)) == self.process.pid:
@@ -207,7 +206,7 @@ class Driver:
     def send_many(self, send, items):
         """Calls `send` with each item, and yields the requests, with a limited number in flight."""
         for first in range(0, len(items), OPEN_REQUESTS_MAX):
-            yield from [send(item) for item in items[first:first + OPEN_REQUESTS_MAX]]
+            yield from [send(item) for item in items[first : first + OPEN_REQUESTS_MAX]]
 
     def start_acquire(self, resource, ttl=TTL, wait=0, **options):
         """Starts an acquire."""

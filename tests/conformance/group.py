@@ -54,6 +54,7 @@ class Group:
 
     def wait_for_shares(self, shares, timeout=WAIT_TIMEOUT):
         """Waits until each of these workers runs its number of shards, and no two of them run the same shard."""
+
         def is_reached():
             for worker in shares:
                 expect(not worker.request.is_over.is_set(), f"{worker.name} has ended with {worker.request.answer}")
@@ -74,6 +75,5 @@ class Group:
         latest = {}
         for work in self.work():
             for value in work.values:
-                expect(value > latest.get(work.shard, 0),
-                       f"COUNTED TWICE: shard {work.shard} got {value} after {latest.get(work.shard)}")
+                expect(value > latest.get(work.shard, 0), f"COUNTED TWICE: shard {work.shard} got {value} after {latest.get(work.shard)}")
                 latest[work.shard] = value

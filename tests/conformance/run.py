@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Tests a client library against real clusters with real faults. README.md says how to write its driver.
 
-    tests/conformance/run.py -- target/debug/examples/conformance-driver
-    tests/conformance/run.py --only 3,7 -- python3 my_driver.py
+tests/conformance/run.py -- target/debug/examples/conformance-driver
+tests/conformance/run.py --only 3,7 -- python3 my_driver.py
 """
 
 import argparse
@@ -77,8 +77,7 @@ def parse_options():
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("driver", nargs="+", metavar="DRIVER", help="the driver's command, after --")
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY",
-                        help="the server; by default target/release/leasehold")
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="the server; by default target/release/leasehold")
     parser.add_argument("--only", type=chosen, default=SCENARIOS, metavar="N,...", help="run only these scenarios")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()

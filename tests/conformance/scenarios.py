@@ -61,6 +61,7 @@ def wait_behind_rival(testbed, driver, resource, ttl=TTL, wait=FOREVER):
 
 def silence_next_node(testbed):
     """The node that gets the next request becomes silent, but still answers pings. Returns its relay."""
+
     def silence(connection):
         connection.relay.hold(REQUESTS, RESPONSES)
         return connection.relay

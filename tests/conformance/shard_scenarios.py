@@ -64,8 +64,7 @@ def a_worker_with_another_count_fails_and_takes_and_moves_nothing(testbed):
         for words in "13", "17", other:
             worker.request.fails("BAD_FIELD", naming=words)
 
-    for resource, fields in [("orders", {"kind": "LEASE_KIND_SLOT", "slots": 17}),
-                             ("orders/workers/the-rival", {"note": "shards=17 unknown-word"})]:
+    for resource, fields in [("orders", {"kind": "LEASE_KIND_SLOT", "slots": 17}), ("orders/workers/the-rival", {"note": "shards=17 unknown-word"})]:
         other, token = cluster.acquire(resource, **fields), cluster.call("List")["nextToken"]
         expect_refusal(group.start(driver, "a"), "the-rival")
         expect(cluster.call("List")["nextToken"] == token, "a worker with another count has joined")

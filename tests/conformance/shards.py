@@ -121,10 +121,17 @@ class ShardBenchmark:
         self.moves += len(idle)
         times = [statistics.median(idle), max(idle)] if idle else []
         shares = [len(worker.running()) for worker in self.workers]
-        print(ROW.format(event, len(idle), f"{min(shares)}-{max(shares)}",
-                         " / ".join(f"{it * 1000:.1f}" for it in times),
-                         "" if is_fault else " / ".join(f"{it / self.commit:.1f}" for it in times),
-                         f"{max(idle) * 1000 - self.options.ttl:+.0f}" if is_fault else "").rstrip(), flush=True)
+        print(
+            ROW.format(
+                event,
+                len(idle),
+                f"{min(shares)}-{max(shares)}",
+                " / ".join(f"{it * 1000:.1f}" for it in times),
+                "" if is_fault else " / ".join(f"{it / self.commit:.1f}" for it in times),
+                f"{max(idle) * 1000 - self.options.ttl:+.0f}" if is_fault else "",
+            ).rstrip(),
+            flush=True,
+        )
 
 
 def leave_and_exit(worker):
@@ -177,10 +184,10 @@ def main():
     parser.add_argument("--shards", type=int, default=14, help="by default %(default)s")
     parser.add_argument("--workers", type=int, default=4, help="by default %(default)s")
     parser.add_argument("--ttl", type=int, default=TTL, help="in milliseconds; by default %(default)s")
-    parser.add_argument("--work", choices=["hold", "count"], default="hold",
-                        help="with `count`, each shard increments a fenced counter twice a second")
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY",
-                        help="the server; by default target/release/leasehold")
+    parser.add_argument(
+        "--work", choices=["hold", "count"], default="hold", help="with `count`, each shard increments a fenced counter twice a second"
+    )
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="the server; by default target/release/leasehold")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     if not 2 <= options.workers < options.shards:
@@ -192,8 +199,7 @@ def main():
         has_store = options.work == "count"
         testbed = Testbed(stack, directory / "shards", options.leasehold, options.drivers[0], size=3, has_store=has_store)
         benchmark = ShardBenchmark(testbed, options)
-        print(f"{options.shards} shards, {options.workers} workers, ttl {options.ttl} ms, "
-              f"commit {benchmark.commit * 1000:.2f} ms")
+        print(f"{options.shards} shards, {options.workers} workers, ttl {options.ttl} ms, commit {benchmark.commit * 1000:.2f} ms")
         print(ROW.format("event", "moves", "shares", "idle p50 / max, ms", "in commits", "max - ttl, ms"), flush=True)
         run_events(benchmark, options)
         testbed.end_drivers()

@@ -24,9 +24,19 @@ from grpc_tools import protoc
 PROTO = pathlib.Path(__file__).resolve().parents[2] / "proto"
 generated = tempfile.TemporaryDirectory()
 files = sorted(str(path) for kind in ("lease", "store") for path in PROTO.glob(f"leasehold/{kind}/v1/*.proto"))
-assert protoc.main(
-    ["protoc", f"-I{PROTO}", f"-I{pathlib.Path(protoc.__file__).parent / '_proto'}",
-     f"--python_out={generated.name}", f"--grpc_python_out={generated.name}", *files]) == 0
+assert (
+    protoc.main(
+        [
+            "protoc",
+            f"-I{PROTO}",
+            f"-I{pathlib.Path(protoc.__file__).parent / '_proto'}",
+            f"--python_out={generated.name}",
+            f"--grpc_python_out={generated.name}",
+            *files,
+        ]
+    )
+    == 0
+)
 sys.path.insert(0, generated.name)
 lease_pb = importlib.import_module("leasehold.lease.v1.lease_pb2")
 lease_rpc = importlib.import_module("leasehold.lease.v1.lease_pb2_grpc")
@@ -68,8 +78,7 @@ def main():
     store = store_rpc.StoreServiceStub(channel(os.environ["LEASEHOLD_STORE"]))
 
     def acquire(node, resource, holder, ttl, wait=0):
-        request = lease_pb.AcquireRequest(
-            resource=resource, holder=holder, request_id=os.urandom(16), ttl=seconds(ttl), wait=seconds(wait))
+        request = lease_pb.AcquireRequest(resource=resource, holder=holder, request_id=os.urandom(16), ttl=seconds(ttl), wait=seconds(wait))
         return node.Acquire(request, timeout=TIMEOUT).lease
 
     seen = queue.Queue()
@@ -97,8 +106,7 @@ def main():
     print("refused while held, by", info.metadata["holder"])
 
     granted = queue.Queue()
-    threading.Thread(
-        target=lambda: granted.put(acquire(nodes[2], "python/job", "bob", 10, wait=50)), daemon=True).start()
+    threading.Thread(target=lambda: granted.put(acquire(nodes[2], "python/job", "bob", 10, wait=50)), daemon=True).start()
     while nodes[0].Get(lease_pb.GetRequest(resource="python/job"), timeout=TIMEOUT).state.queue_length == 0:
         pass
     renewed = nodes[0].Renew(lease_pb.RenewRequest(tokens=[ann.token]), timeout=TIMEOUT)
@@ -113,9 +121,9 @@ def main():
 
     def write(token, sequence, value):
         put = store_pb.Put(key="owner", value=value)
-        return store.Write(store_pb.WriteRequest(
-            resource="python/job", token=token, sequence=sequence, mutations=[store_pb.Mutation(put=put)]),
-            timeout=TIMEOUT)
+        return store.Write(
+            store_pb.WriteRequest(resource="python/job", token=token, sequence=sequence, mutations=[store_pb.Mutation(put=put)]), timeout=TIMEOUT
+        )
 
     assert write(bob.token, 1, b"bob").mark.token == bob.token
     code, info = refused(lambda: write(ann.token, 1, b"ann, late"))
@@ -128,13 +136,11 @@ def main():
     assert (code, info.metadata["field"]) == (grpc.StatusCode.INVALID_ARGUMENT, "resource"), (code, info)
 
     kinds = [seen.get(timeout=TIMEOUT).kind for _ in range(4)]
-    assert kinds == [lease_pb.EVENT_KIND_GRANTED, lease_pb.EVENT_KIND_QUEUED,
-                     lease_pb.EVENT_KIND_RELEASED, lease_pb.EVENT_KIND_GRANTED], kinds
+    assert kinds == [lease_pb.EVENT_KIND_GRANTED, lease_pb.EVENT_KIND_QUEUED, lease_pb.EVENT_KIND_RELEASED, lease_pb.EVENT_KIND_GRANTED], kinds
     watch.cancel()
     print("watched: granted, queued, released, granted")
 
-    for address, service in ((addresses[0], "leasehold.lease.v1.LeaseService"),
-                             (os.environ["LEASEHOLD_STORE"], "leasehold.store.v1.StoreService")):
+    for address, service in ((addresses[0], "leasehold.lease.v1.LeaseService"), (os.environ["LEASEHOLD_STORE"], "leasehold.store.v1.StoreService")):
         services = ProtoReflectionDescriptorDatabase(channel(address)).get_services()
         assert service in services, services
     print("reflection lists both services")

@@ -70,9 +70,11 @@ class Rival:
         for resource, token, granted_at in self.grants:
             for lease in self.leases:
                 overlap = min(lease.promised, lease.ended_at) - granted_at
-                expect(lease.resource != resource or token < lease.token or overlap <= 0,
-                       f"TWO HOLDERS of {resource!r}: the rival got token {token}, and the library relied on token "
-                       f"{lease.token} for another {overlap:.3f} s")
+                expect(
+                    lease.resource != resource or token < lease.token or overlap <= 0,
+                    f"TWO HOLDERS of {resource!r}: the rival got token {token}, and the library relied on token "
+                    f"{lease.token} for another {overlap:.3f} s",
+                )
 
 
 class Testbed:

@@ -34,8 +34,21 @@ def measure(leases, time_scale, directory):
     # One client address may have half of all claims.
     cluster = Cluster(directory, settings="[cluster]\nclaims_max = 10000000\nclaim_bytes_max = 640000000\n")
     pairs = lambda seconds: cluster.spawn("pairs", "bench", "pair", "--rate", 2000, "--clients", 256, "--duration", f"{seconds * time_scale:g}s")
-    holding = cluster.spawn("holding", "bench", "hold", "--resources", leases, "--clients", 1000, "--ttl", "10m", "--warmup", "0s",
-                            "--duration", f"{(SECONDS_MAX + 60) * time_scale:g}s")
+    holding = cluster.spawn(
+        "holding",
+        "bench",
+        "hold",
+        "--resources",
+        leases,
+        "--clients",
+        1000,
+        "--ttl",
+        "10m",
+        "--warmup",
+        "0s",
+        "--duration",
+        f"{(SECONDS_MAX + 60) * time_scale:g}s",
+    )
     claims = [0]
 
     def holds_all():

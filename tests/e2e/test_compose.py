@@ -178,7 +178,11 @@ class TestWithoutTls:
         compose("up", "--wait")
         for refused in put(late), client.attempt("status"):
             assert refused.returncode == 69 and "unbound" in refused.stderr, refused
-        wait_for(lambda: "unbound" in http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-Page": "1"}), "the web UI to report the store", pause=0.5)
+        wait_for(
+            lambda: "unbound" in http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-Page": "1"}),
+            "the web UI to report the store",
+            pause=0.5,
+        )
         client.run("data", "adopt", re.search(r"^cluster +(\S+)", client.attempt("status").stdout, re.M)[1])
         assert put(late).returncode == 73
         client.run("lock", "compose/next", "--", client.binary, "data", "put", "compose/next", "owner", "me")
@@ -219,7 +223,9 @@ class TestWithTls:
 
     def test_tls_admits_only_clients_with_a_certificate(self, client):
         assert "without TLS" not in compose("exec", "-T", "lease-1", "leasehold", "status")
-        assert attempt(client.binary, "--timeout", "2s", "acquire", "compose/tls", env={"LEASEHOLD_ENDPOINTS": ",".join(client.endpoints)}).returncode, "acquired without a certificate"
+        assert attempt(
+            client.binary, "--timeout", "2s", "acquire", "compose/tls", env={"LEASEHOLD_ENDPOINTS": ",".join(client.endpoints)}
+        ).returncode, "acquired without a certificate"
         client.run("data", "put", "compose/tls", "owner", "me", "--token", int(client.run("acquire", "compose/tls")))
 
     def test_backups_restore_the_cluster_and_the_store(self, client):

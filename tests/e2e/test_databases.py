@@ -37,8 +37,11 @@ class Database:
             source = source.replace(old, new)
         exec(source, module)
         connection = module["connect"](**self.options)
-        return types.SimpleNamespace(connection=connection, read=lambda *values: module["stamp_and_read"](connection, *values),
-                                     write=lambda *values: module["write"](connection, *values))
+        return types.SimpleNamespace(
+            connection=connection,
+            read=lambda *values: module["stamp_and_read"](connection, *values),
+            write=lambda *values: module["write"](connection, *values),
+        )
 
     def before_each_statement(self, connection, hook):
         send = getattr(connection, self.sending_method)
@@ -60,8 +63,12 @@ def sql(fence, statement):
 
 
 def sql_without_stamp(token):
-    return [(f"fence < {token}", "false"), ("fence == token", "True"),
-            (f"and fence = {token}", f"and fence <= {token}"), ("set balance", f"set fence = {token}, balance")]
+    return [
+        (f"fence < {token}", "false"),
+        ("fence == token", "True"),
+        (f"and fence = {token}", f"and fence <= {token}"),
+        ("set balance", f"set fence = {token}, balance"),
+    ]
 
 
 class SQLite(Database):
@@ -84,9 +91,19 @@ class MySQL(Database):
         self.options = {"unix_socket": str(socket), "user": "root", "database": "bank", "ssl_disabled": True}
         setup.write_text(f"create database bank;\nuse bank;\n{TABLE}")
         # The options after the first line only save time.
-        command = [SERVERS / "mysqld", "--no-defaults", "--user=root", f"--datadir={directory / 'mysql'}",
-                   "--skip-log-bin", "--performance-schema=off", "--innodb-flush-method=nosync", "--innodb-doublewrite=off",
-                   "--innodb-flush-log-at-trx-commit=0", "--auto-generate-certs=off", "--tls-version="]
+        command = [
+            SERVERS / "mysqld",
+            "--no-defaults",
+            "--user=root",
+            f"--datadir={directory / 'mysql'}",
+            "--skip-log-bin",
+            "--performance-schema=off",
+            "--innodb-flush-method=nosync",
+            "--innodb-doublewrite=off",
+            "--innodb-flush-log-at-trx-commit=0",
+            "--auto-generate-certs=off",
+            "--tls-version=",
+        ]
         run(*command, "--initialize-insecure", f"--init-file={setup}", timeout=TIMEOUT)
         server = Process(directory, "mysql", [*command, "--skip-networking", "--mysqlx=off", f"--socket={socket}"])
         wait_for(lambda: "ready for connections" in server.output(), "MySQL", server)
@@ -94,8 +111,11 @@ class MySQL(Database):
 
 class Redis(Database):
     statements, sending_method = 2, "execute_command"
-    without_stamp = [("redis.call('HSET', KEYS[1], 'fence', token)", ""), ("ARGV[2]", "ARGV[2], 'fence', ARGV[1]"),
-                     ("redis.call('HGET', KEYS[1], 'fence') ~=", "(redis.call('HGET', KEYS[1], 'fence') or '0') >")]
+    without_stamp = [
+        ("redis.call('HSET', KEYS[1], 'fence', token)", ""),
+        ("ARGV[2]", "ARGV[2], 'fence', ARGV[1]"),
+        ("redis.call('HGET', KEYS[1], 'fence') ~=", "(redis.call('HGET', KEYS[1], 'fence') or '0') >"),
+    ]
 
     def __init__(self, directory):
         socket = directory / "redis.socket"

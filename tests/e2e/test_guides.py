@@ -30,8 +30,7 @@ def test_curl_takes_renews_and_releases_a_lease_and_writes(cluster):
 
 def test_curl_works_over_tls_with_each_version_of_http_and_plain_http_gets_a_hint():
     command = block("clients.md", "--cacert").rstrip()
-    variants = [f"{command} --http1.1 -w %{{http_version}}.", f"{command} -w %{{http_version}}.",
-                command.replace("https:", "http:")]
+    variants = [f"{command} --http1.1 -w %{{http_version}}.", f"{command} -w %{{http_version}}.", command.replace("https:", "http:")]
     output = run(LEASEHOLD, "dev", "--tls", "--", "bash", "-ec", "\n".join(variants))
     assert re.search(r'"clusterId".*\n1\.1\..*"clusterId".*\n2\..*use https://', output), output
 
@@ -83,6 +82,7 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
     outcome = in_first_step("lost", force_release)
     assert outcome == (76, ["1"]), f"after a loss: {outcome}"
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
+
         def interrupt(job):
             os.killpg(job.pid, number)
             rival = cluster.attempt("lock", "jobs/report", "--wait", "1s", "--", "true")

@@ -48,8 +48,16 @@ def build_next_version(module_directory):
         (module_directory / name).write_text(text.replace(old, new))
     with open(module_directory / "crates" / "cli" / "Cargo.toml", "a") as manifest:
         manifest.write(f'[[bin]]\nname = "{NEW.name}"\npath = "src/main.rs"\n')
-    run("cargo", "build", "--quiet", "--features=test-build", f"--bin={NEW.name}", f"--target-dir={ROOT / 'target'}",
-        "--config=profile.dev.package.leasehold-core.opt-level=0", cwd=module_directory)
+    run(
+        "cargo",
+        "build",
+        "--quiet",
+        "--features=test-build",
+        f"--bin={NEW.name}",
+        f"--target-dir={ROOT / 'target'}",
+        "--config=profile.dev.package.leasehold-core.opt-level=0",
+        cwd=module_directory,
+    )
 
 
 @pytest.fixture
@@ -59,6 +67,7 @@ def cluster(directory):
 
 def diverging_revisions(cluster):
     """Waits until all nodes have applied the same entries. Returns their revisions if these differ."""
+
     def settled():
         nodes = cluster.status()
         return len(nodes) == 3 and len({node["applied_index"] for node in nodes.values()}) == 1 and nodes

@@ -119,13 +119,15 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, directory, 
     )
     copy_recipe(directory, "payments.py")
     (directory / "bank").mkdir()
-    (directory / "bank/models.py").write_text(textwrap.dedent("""
+    (directory / "bank/models.py").write_text(
+        textwrap.dedent("""
         from django.db import models
         class Account(models.Model):
             balance = models.IntegerField()
             class Meta:
                 db_table = "accounts"
-    """))
+    """)
+    )
     source = f"""
         import django
         from django.conf import settings
@@ -136,7 +138,9 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, directory, 
         django.setup()
         from payments import Account, pay
     """
-    late = start(source + """
+    late = start(
+        source
+        + """
         def pause(execute, sql, *rest):
             if "leasehold.fence" in sql:
                 connection.connection.execute("insert into visits values (1)")
@@ -145,14 +149,19 @@ def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, directory, 
             return execute(sql, *rest)
         with connection.execute_wrapper(pause):
             assert raises(DatabaseError, lambda: pay(7, 1000)).__cause__.sqlstate == "LH001"
-    """, "late")
+    """,
+        "late",
+    )
     late.expect("paused")
     cluster.run("force-release", "account/7", "--token", client.get("account/7")[0].token, "--reason", "test")
-    start(source + """
+    start(
+        source
+        + """
         pay(7, 1)
         raises(RuntimeError, transaction.atomic(lambda: pay(7, 10)))
         raises(DatabaseError, lambda: Account.objects.update(balance=100))
-    """).finish()
+    """
+    ).finish()
     late.resume()
     late.finish()
     assert database.sql("select balance, (select count(*) from visits) from accounts") == [(1, 0)]

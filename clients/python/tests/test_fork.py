@@ -156,7 +156,8 @@ def test_a_child_does_not_keep_the_lease_of_its_dead_parent(client, resource, st
 
 
 def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, directory, start):
-    (directory / "slow.c").write_text(textwrap.dedent("""
+    (directory / "slow.c").write_text(
+        textwrap.dedent("""
         #include <dlfcn.h>
         #include <unistd.h>
         static int has_begun;
@@ -165,7 +166,8 @@ def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, d
             return ((int (*)(void *, void *, void *, void *))dlsym(RTLD_NEXT, "getaddrinfo"))
                 (name, service, hints, found);
         }
-    """))
+    """)
+    )
     run("cc", "-D_GNU_SOURCE", "-shared", "-fPIC", "-o", "slow.so", "slow.c", "-ldl", cwd=directory)
     source = """
         client = Client(os.environ["LEASEHOLD_ENDPOINTS"].replace("127.0.0.1", "localhost"))
@@ -183,7 +185,8 @@ def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, d
 
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
 def test_the_workers_of_gunicorn_share_a_preloaded_client(directory, resource, kind):
-    (directory / "counter.py").write_text(textwrap.dedent(f"""
+    (directory / "counter.py").write_text(
+        textwrap.dedent(f"""
         import os
         from leasehold_client import Client, Store
         client, store = Client(), Store()
@@ -199,7 +202,8 @@ def test_the_workers_of_gunicorn_share_a_preloaded_client(directory, resource, k
             return [f"{{increment()}} {{os.getpid()}}".encode()]
 
         increment()
-    """))
+    """)
+    )
     address = f"127.0.0.1:{free_port()}"
     command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "-k", kind, "--bind", address]
     command += ["--no-control-socket", "counter"]

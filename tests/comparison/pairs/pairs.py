@@ -30,18 +30,22 @@ async def time_async_pairs(lock):
 match sys.argv[1:]:
     case ["blocking"]:
         from leasehold_client import Client
+
         client = Client()
         time_pairs(lambda: client.acquire("pairs/blocking"))
     case ["asyncio"]:
         from leasehold_client import AsyncClient
+
         client = AsyncClient()
         asyncio.run(time_async_pairs(lambda: client.acquire("pairs/asyncio")))
     case ["redis", address]:
         from redis import Redis
+
         client = Redis.from_url(f"redis://{address}")
         time_pairs(lambda: client.lock("pairs", timeout=30))
     case ["kazoo", address]:
         from kazoo.client import KazooClient
+
         client = KazooClient(address)
         client.start(timeout=60)
         # One object for all pairs, because a new one first checks that its path exists.

@@ -21,8 +21,9 @@ APPEND = 'cat; printf "%s " "$LEASEHOLD_TOKEN"; [ -z "$2" ] || { echo "step chan
 def call_file(recipe, location, token, name, paused):
     action = ["update", "sh", "-c", APPEND, "sh", name, "paused" if paused else ""] if token else ["read"]
     variables = {"LEASEHOLD_TOKEN": str(token)} | ({"BASH_ENV": str(STEPS)} if paused else {})
-    done = subprocess.run([recipe, location, *action], env=os.environ | variables, pass_fds=(8, 9), stdin=subprocess.DEVNULL,
-                          capture_output=True, text=True)
+    done = subprocess.run(
+        [recipe, location, *action], env=os.environ | variables, pass_fds=(8, 9), stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
     outcome = {0: "done", 73: "refused", 69: "unknown"}.get(done.returncode, f"status {done.returncode}: {done.stderr}")
     return {"outcome": outcome, "content": done.stdout}
 

@@ -31,8 +31,15 @@ class Host(Process):
     """Runs host.py, with a clock that is wrong by some minutes."""
 
     def __init__(self, directory, minutes, prefix=(), env=os.environ):
-        super().__init__(directory, f"host{minutes:+}", [*prefix, sys.executable, Path(__file__).with_name("host.py")], bufsize=0,
-                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env | {"CLOCK_MINUTES": str(minutes)})
+        super().__init__(
+            directory,
+            f"host{minutes:+}",
+            [*prefix, sys.executable, Path(__file__).with_name("host.py")],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=env | {"CLOCK_MINUTES": str(minutes)},
+        )
         _, self.program, self.token = self.receive().split()
         self.call = None
 
@@ -125,8 +132,13 @@ class Schedule:
                 require(update.outcome != "refused" or update.line not in lines, f"a refused write is visible: {self.calls}")
                 require(update.outcome != "done" or update.end > read.start or update.line in lines, f"a write is lost: {self.calls}")
         for update in updates:
-            rivals = [other for other in updates if other is not update and other.start < update.end
-                      and (other.token > update.token or other.token == update.token and other.end > update.start)]
+            rivals = [
+                other
+                for other in updates
+                if other is not update
+                and other.start < update.end
+                and (other.token > update.token or other.token == update.token and other.end > update.start)
+            ]
             require(rivals or update.outcome == "done", f"the holder could not write: {self.calls}")
             require(self.is_file or update.outcome != "unknown" or len(rivals) >= 20, f"an outcome is unknown: {self.calls}")
             require(self.is_file or rivals or update.steps.count("change") <= 1, f"an earlier holder disturbed a change: {self.calls}")
@@ -136,8 +148,13 @@ class Schedule:
 
 def overtaken(new_schedule, only=""):
     """Pauses a call before each of its steps in turn, while two whole updates run. `only` selects steps by their beginning."""
-    for token, later, earlier in [(EARLY, (NEXT, LAST), [FIRST]), (EARLY, (NEXT, LAST), []), (EARLY, (EARLY, EARLY), [FIRST]),
-                                  (NEXT, (EARLY, EARLY), [FIRST]), (READER, (NEXT, LAST), [FIRST])]:
+    for token, later, earlier in [
+        (EARLY, (NEXT, LAST), [FIRST]),
+        (EARLY, (NEXT, LAST), []),
+        (EARLY, (EARLY, EARLY), [FIRST]),
+        (NEXT, (EARLY, EARLY), [FIRST]),
+        (READER, (NEXT, LAST), [FIRST]),
+    ]:
         for index in indexes(new_schedule, token, earlier, only):
             with new_schedule() as schedule:
                 for other in earlier:
@@ -157,7 +174,7 @@ def interleaved(new_schedule, only="", stride=1):
     second_indexes = indexes(new_schedule, NEXT, [FIRST])
     for token in NEXT, EARLY:
         for index in indexes(new_schedule, EARLY, [FIRST], only):
-            for second_index in second_indexes[index % stride::stride]:
+            for second_index in second_indexes[index % stride :: stride]:
                 with new_schedule() as schedule:
                     schedule.run(FIRST)
                     call = schedule.start_paused(EARLY).resume(index)

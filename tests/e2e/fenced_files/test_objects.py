@@ -25,13 +25,34 @@ def s3(module_directory):
     ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ["", ".grpc"]}
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
-    os.environ.update(AWS_ENDPOINT_URL=f"http://127.0.0.1:{ports['s3.port']}", AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test",
-                      AWS_DEFAULT_REGION="us-east-1", AWS_RETRY_MODE="standard", BUCKET="test", no_proxy="127.0.0.1")
-    server = Process(directory, "seaweedfs", [
-        ROOT / "target/seaweedfs/bin/weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={directory}", "-master.telemetry=false",
-        "-s3.port.iceberg=0", "-volume.minFreeSpace=0",
-        f"-filer.localSocket={directory}/filer", f"-s3.localSocket={directory}/s3", *(f"-{name}={port}" for name, port in ports.items()),
-    ], cwd=directory, env=os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"})
+    os.environ.update(
+        AWS_ENDPOINT_URL=f"http://127.0.0.1:{ports['s3.port']}",
+        AWS_ACCESS_KEY_ID="test",
+        AWS_SECRET_ACCESS_KEY="test",
+        AWS_DEFAULT_REGION="us-east-1",
+        AWS_RETRY_MODE="standard",
+        BUCKET="test",
+        no_proxy="127.0.0.1",
+    )
+    server = Process(
+        directory,
+        "seaweedfs",
+        [
+            ROOT / "target/seaweedfs/bin/weed",
+            "server",
+            "-s3",
+            "-ip=127.0.0.1",
+            f"-dir={directory}",
+            "-master.telemetry=false",
+            "-s3.port.iceberg=0",
+            "-volume.minFreeSpace=0",
+            f"-filer.localSocket={directory}/filer",
+            f"-s3.localSocket={directory}/s3",
+            *(f"-{name}={port}" for name, port in ports.items()),
+        ],
+        cwd=directory,
+        env=os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"},
+    )
     for part in parts:
         atexit.register(Path(f"/tmp/seaweedfs-{part}-grpc-{ports[part + '.port.grpc']}.sock").unlink, missing_ok=True)
     s3 = boto3.client("s3")
@@ -135,9 +156,10 @@ def test_two_writers_can_pause_at_any_pair_of_steps(new_schedule):
 @pytest.mark.parametrize(("fault", "hidden"), [("503", 200), ("timeout", 200), ("409", None)])
 def test_a_fault_in_each_put_loses_no_write(new_schedule, long, fault, hidden):
     faulty = functools.partial(new_schedule, fault=fault)
-    schedules = run_all([
-        *overtaken(faulty, only="" if long else fault), *interleaved(faulty, stride=1 if long else 11),
-        *shuffled(faulty, range(30 if long else 4))], "refused")
+    schedules = run_all(
+        [*overtaken(faulty, only="" if long else fault), *interleaved(faulty, stride=1 if long else 11), *shuffled(faulty, range(30 if long else 4))],
+        "refused",
+    )
     assert any(f"{fault} hides {hidden}" in call.steps for schedule in schedules for call in schedule.calls), f"no {fault} was injected"
 
 
@@ -152,16 +174,25 @@ BUGS = [
     ("a check and then a plain PUT", "json.dumps(new), **condition", "json.dumps(new)", overtaken, "a write is lost"),
     ("a plain PUT for the first write", 'None}, {"IfNoneMatch": "*"}', "None}, {}", overtaken, "a write is lost"),
     ("no check of the token", 'if old["token"] > token:', "if False:", overtaken, "a late write won"),
-    ("no fence before the read", 'if old["token"] < token:', "if False:", one_pause(NEXT, "change", EARLY),
-     "an earlier holder disturbed"),
+    ("no fence before the read", 'if old["token"] < token:', "if False:", one_pause(NEXT, "change", EARLY), "an earlier holder disturbed"),
     ("no revision and no nonce", "json.dumps(new)", 'json.dumps(new | {"revision": 0, "nonces": []})', old_writes, "a late copy"),
-    ("deleting the object", "                return value\n", "                if value is None:\n"
-     "                    self.s3.delete_object(Bucket=self.bucket, Key=self.key)\n                return value\n",
-     old_writes, "a late write won"),
+    (
+        "deleting the object",
+        "                return value\n",
+        "                if value is None:\n"
+        "                    self.s3.delete_object(Bucket=self.bucket, Key=self.key)\n                return value\n",
+        old_writes,
+        "a late write won",
+    ),
     ("a 412 as a lost race", 'now["nonces"][age] == nonce', "False", with_lost_responses, "a change took effect twice"),
     ("only the last nonce", '*old["nonces"][:19]', "", with_lost_responses, "an outcome is unknown"),
-    ("a forgotten write as a lost race", "        raise OutcomeUnknown", "        return False\n        raise OutcomeUnknown",
-     forgotten, "a refused write is visible"),
+    (
+        "a forgotten write as a lost race",
+        "        raise OutcomeUnknown",
+        "        return False\n        raise OutcomeUnknown",
+        forgotten,
+        "a refused write is visible",
+    ),
     ("a check of If-Match alone", 'in {"IfNoneMatch": "*"},', 'in {"IfMatch": "other"},', check, "the check accepts"),
 ]
 

@@ -23,10 +23,25 @@ IMAGE = "leasehold:local"
 TOOLS = ROOT / "target" / "kubernetes" / "bin"
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
 # The kubelet would change these for the whole machine.
-SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys",
-           "kernel/keys/root_maxbytes"]
-CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "cronjob", "endpoint", "endpointslice", "serviceaccount", "garbagecollector",
-               "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle", "root-ca-cert-publisher"]
+SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"]
+CONTROLLERS = [
+    "statefulset",
+    "deployment",
+    "replicaset",
+    "job",
+    "cronjob",
+    "endpoint",
+    "endpointslice",
+    "serviceaccount",
+    "garbagecollector",
+    "disruption",
+    "persistentvolume-binder",
+    "pvc-protection",
+    "pv-protection",
+    "namespace",
+    "nodelifecycle",
+    "root-ca-cert-publisher",
+]
 
 
 def enter_namespaces():
@@ -116,25 +131,41 @@ class Kubernetes:
         self.processes = []
         self.start("etcd")
         self.start("containerd", "--config=containerd.toml")
-        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=certs", f"--advertise-address={IP}",
-                   "--token-auth-file=tokens", "--service-account-key-file=sa.key", "--service-account-signing-key-file=sa.key",
-                   "--service-account-issuer=test", "--service-cluster-ip-range=10.98.0.0/16", "--kubelet-preferred-address-types=InternalIP")
+        self.start(
+            "kube-apiserver",
+            "--etcd-servers=http://127.0.0.1:2379",
+            "--cert-dir=certs",
+            f"--advertise-address={IP}",
+            "--token-auth-file=tokens",
+            "--service-account-key-file=sa.key",
+            "--service-account-signing-key-file=sa.key",
+            "--service-account-issuer=test",
+            "--service-cluster-ip-range=10.98.0.0/16",
+            "--kubelet-preferred-address-types=InternalIP",
+        )
         self.wait_for("ctr", "version")
         run("ctr", "--namespace=k8s.io", "images", "import", outside / "leasehold.tar")
         run("ctr", "--namespace=k8s.io", "images", "tag", f"docker.io/library/{IMAGE}", "docker.io/library/leasehold:next")
         self.add_image("pause:1", {}, "busybox", "sleep", "infinity")
         self.wait_for("kubectl", "get", "--raw=/readyz")
         config = f"--kubeconfig={os.environ['KUBECONFIG']}"
-        self.start("kube-controller-manager", config, "--leader-elect=false", "--root-ca-file=certs/apiserver.crt",
-                   f"--controllers={','.join(CONTROLLERS)}")
+        self.start(
+            "kube-controller-manager", config, "--leader-elect=false", "--root-ca-file=certs/apiserver.crt", f"--controllers={','.join(CONTROLLERS)}"
+        )
         self.start("kube-scheduler", config, "--leader-elect=false")
         self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
         self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
         self.start("coredns")
         # As in most clouds, a claim is bound only when a pod uses it.
-        create({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "kubernetes.io/no-provisioner",
+        create(
+            {
+                "apiVersion": "storage.k8s.io/v1",
+                "kind": "StorageClass",
+                "provisioner": "kubernetes.io/no-provisioner",
                 "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
-                "volumeBindingMode": "WaitForFirstConsumer"})
+                "volumeBindingMode": "WaitForFirstConsumer",
+            }
+        )
         self.wait_for("kubectl", "wait", "--for=condition=Ready", "node/node")
         self.wait_for("getent", "hosts", "kubernetes.default.svc")
 
@@ -166,35 +197,72 @@ class Kubernetes:
             if name.lower().endswith("_proxy") or name.startswith(("LEASEHOLD_", "HELM_", "KUBERNETES_SERVICE")):
                 del os.environ[name]
         os.environ["HOME"] = str(self.directory)
-        os.environ["KUBECONFIG"] = str(self.write("config", {
-            "kind": "Config", "apiVersion": "v1", "current-context": "test", "users": [{"name": "test", "user": {"token": "secret"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "clusters": [{"name": "test", "cluster": {"server": f"https://{IP}:6443", "insecure-skip-tls-verify": True}}]}))
+        os.environ["KUBECONFIG"] = str(
+            self.write(
+                "config",
+                {
+                    "kind": "Config",
+                    "apiVersion": "v1",
+                    "current-context": "test",
+                    "users": [{"name": "test", "user": {"token": "secret"}}],
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                    "clusters": [{"name": "test", "cluster": {"server": f"https://{IP}:6443", "insecure-skip-tls-verify": True}}],
+                },
+            )
+        )
         os.chmod(os.environ["KUBECONFIG"], 0o600)
         self.write("tokens", "secret,admin,1,system:masters\n")
         self.write("sa.key", run("openssl", "genrsa"))
-        self.write("cni/pods.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [
-            {"type": "bridge", "isDefaultGateway": True, "hairpinMode": True, "ipam": {"type": "host-local", "subnet": f"{IP[:-1]}0/24"}}]})
-        self.write("containerd.toml", f"""version = 2
+        self.write(
+            "cni/pods.conflist",
+            {
+                "cniVersion": "1.0.0",
+                "name": "pods",
+                "plugins": [
+                    {"type": "bridge", "isDefaultGateway": True, "hairpinMode": True, "ipam": {"type": "host-local", "subnet": f"{IP[:-1]}0/24"}}
+                ],
+            },
+        )
+        self.write(
+            "containerd.toml",
+            f"""version = 2
             disabled_plugins = ['io.containerd.internal.v1.opt']
             [plugins.'io.containerd.grpc.v1.cri']
             sandbox_image = 'pause:1'
             restrict_oom_score_adj = true
-            cni = {{bin_dir = '/usr/lib/cni', conf_dir = '{self.directory}/cni'}}""")
-        self.write("kubelet.json", {
-            "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1", "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
-            "oomScoreAdj": 0, "failSwapOn": False, "evictionHard": {"nodefs.available": "1%"}, "imageGCHighThresholdPercent": 100,
-            "volumePluginDir": "/var/lib/kubelet/volume-plugins", "clusterDNS": [IP], "clusterDomain": "cluster.local", "resolvConf": "",
-            "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}}, "authorization": {"mode": "AlwaysAllow"}})
+            cni = {{bin_dir = '/usr/lib/cni', conf_dir = '{self.directory}/cni'}}""",
+        )
+        self.write(
+            "kubelet.json",
+            {
+                "kind": "KubeletConfiguration",
+                "apiVersion": "kubelet.config.k8s.io/v1beta1",
+                "cgroupsPerQOS": False,
+                "enforceNodeAllocatable": [],
+                "oomScoreAdj": 0,
+                "failSwapOn": False,
+                "evictionHard": {"nodefs.available": "1%"},
+                "imageGCHighThresholdPercent": 100,
+                "volumePluginDir": "/var/lib/kubelet/volume-plugins",
+                "clusterDNS": [IP],
+                "clusterDomain": "cluster.local",
+                "resolvConf": "",
+                "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+                "authorization": {"mode": "AlwaysAllow"},
+            },
+        )
         # Most clusters cache names for 30 s.
         self.write("Corefile", ". {\nkubernetes cluster.local {\nkubeconfig config test\nttl 30\n}\ncache 30\n}")
 
     def add_image(self, name, files, *entrypoint):
         """Builds an image of busybox and these files."""
         layer = archive({"bin/busybox": Path(shutil.which("busybox")).read_bytes()} | files)
-        config = {"architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
-                  "config": {"Entrypoint": entrypoint, "Env": ["PATH=/bin:/usr/bin"], "User": "65532"},
-                  "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}}
+        config = {
+            "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
+            "os": "linux",
+            "config": {"Entrypoint": entrypoint, "Env": ["PATH=/bin:/usr/bin"], "User": "65532"},
+            "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
+        }
         manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
         image = archive({"layer.tar": layer, "config.json": json.dumps(config).encode(), "manifest.json": json.dumps(manifest).encode()})
         run("ctr", "--namespace=k8s.io", "images", "import", self.write("image.tar", image))
@@ -206,6 +274,20 @@ class Kubernetes:
         for name in names:
             (self.directory / name / "lost+found").mkdir(parents=True, mode=0o700)
         here = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
-        create(*({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
-            "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(self.directory / name)},
-            "storageClassName": "local", "nodeAffinity": {"required": here}}} for name in names))
+        create(
+            *(
+                {
+                    "apiVersion": "v1",
+                    "kind": "PersistentVolume",
+                    "metadata": {"name": name},
+                    "spec": {
+                        "capacity": {"storage": "100Gi"},
+                        "accessModes": ["ReadWriteOnce"],
+                        "local": {"path": str(self.directory / name)},
+                        "storageClassName": "local",
+                        "nodeAffinity": {"required": here},
+                    },
+                }
+                for name in names
+            )
+        )

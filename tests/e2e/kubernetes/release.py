@@ -99,8 +99,11 @@ class Release:
         claims = [f"data-{pod}" for pod in pods]
         volumes = lambda: set(kubectl("get", "pvc", *claims, "--ignore-not-found", "--output=jsonpath={..volumeName}").split())
         old = volumes()
-        self.shell(self.block("delete pvc data-leasehold-1").replace("pvc data-leasehold-1", f"pvc {' '.join(claims)}")
-                   .replace("pod leasehold-1", f"pod {' '.join(pods)}"))
+        self.shell(
+            self.block("delete pvc data-leasehold-1")
+            .replace("pvc data-leasehold-1", f"pvc {' '.join(claims)}")
+            .replace("pod leasehold-1", f"pod {' '.join(pods)}")
+        )
         self.wait(lambda: len(volumes() - old) == len(pods), "new volumes")
         for pod in pods:
             self.wait(lambda: attempt("kubectl", "exec", pod, "--", "leasehold", "--version").returncode == 0, f"the start of {pod}")

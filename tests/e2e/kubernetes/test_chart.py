@@ -134,6 +134,7 @@ def test_a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
 
 def check_disruption_budget(release):
     """A finalizer keeps the first evicted pod from being replaced, so it uses up the budget."""
+
     def evict(pod):
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
         return attempt("kubectl", "create", f"--raw=/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction", "--filename=-", input=eviction)
@@ -224,8 +225,14 @@ def test_a_running_cluster_switches_on_tls_access_rules_and_proofs_and_keeps_its
     rules = '[[rule]]\nprincipals = ["cn:operator"]\nresources = [""]\nmay = ["admin", "inspect", "hold", "read", "write"]'
     kubectl("create", "secret", "generic", "access", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
     with ContendedLease(release, "10s", *tls_options(release)) as lease:
-        release.helm("upgrade", "--reuse-values", "--wait", *plain("false"), "--set=accessSecret=access,grantKeysSecret=access",
-                     "--set=nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false")
+        release.helm(
+            "upgrade",
+            "--reuse-values",
+            "--wait",
+            *plain("false"),
+            "--set=accessSecret=access,grantKeysSecret=access",
+            "--set=nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false",
+        )
         lease.wait_for_rival()
     release.wait_until_healthy()
     assert "without TLS" not in release.run("status"), "a port accepts plain text"
@@ -317,9 +324,22 @@ def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(relea
 def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     """The test turns the PodMonitor into targets itself, because it has no image of the operator."""
     group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    create(*({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"}, "spec": {
-        "group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}]}} for kind in ("PodMonitor", "PrometheusRule")))
+    create(
+        *(
+            {
+                "apiVersion": "apiextensions.k8s.io/v1",
+                "kind": "CustomResourceDefinition",
+                "metadata": {"name": f"{kind.lower()}s.{group}"},
+                "spec": {
+                    "group": group,
+                    "scope": "Namespaced",
+                    "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+                    "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+                },
+            }
+            for kind in ("PodMonitor", "PrometheusRule")
+        )
+    )
     release.install()
     release.run_block("monitoring.enabled")
     monitor, rules = (json.loads(kubectl("get", kind, "leasehold", "--output=jsonpath={.spec}")) for kind in ("podmonitor", "prometheusrule"))
@@ -329,8 +349,12 @@ def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     for pod in json.loads(kubectl("get", "pods", "--selector", selector, "--output=json"))["items"]:
         labels = {"label_" + re.sub(r"\W", "_", key): value for key, value in pod["metadata"]["labels"].items()} | {"name": pod["metadata"]["name"]}
         ports = [port["containerPort"] for port in pod["spec"]["containers"][0].get("ports", []) if port["name"] == endpoint["port"]]
-        targets.append({"targets": [f"{pod['status']['podIP']}:{port}" for port in ports],
-                        "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in labels.items()}})
+        targets.append(
+            {
+                "targets": [f"{pod['status']['podIP']}:{port}" for port in ports],
+                "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in labels.items()},
+            }
+        )
     job = {"job_name": "pods", "scrape_interval": "1s", "static_configs": targets, "relabel_configs": endpoint["relabelings"]}
     config = json.dumps({"rule_files": ["rules.json"], "scrape_configs": [job]}).replace("sourceL", "source_l").replace("targetL", "target_l")
     (release.directory / "rules.json").write_text(json.dumps(rules))

@@ -46,8 +46,10 @@ def test_a_second_install_upgrade_or_release_changes_no_lease(release):
         assert "initialises no cluster" in release.helm("upgrade", "--install", "--set=init=true", "--wait"), "the notes are silent"
         assert release.uids() == pods, "the nodes were restarted"
         other = Release(release.kubernetes, release.directory, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
-        other.install("--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
-                      "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null")
+        other.install(
+            "--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
+            "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null",
+        )
         other.run("acquire", "held")
         lease.wait_for_rival()
         run("helm", "uninstall", other.name)

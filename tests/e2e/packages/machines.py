@@ -26,10 +26,27 @@ class Machine:
         self.name, self.cgroup = name, network.cgroup / name
         self.cgroup.mkdir()
         (network.directory / name).mkdir(exist_ok=True)
-        self.process = Process(network.directory, name, [
-            "sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', self.cgroup,
-            "unshare", "--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup", "--kill-child",
-            Path(__file__).with_name("boot"), network.directory / name, name])
+        self.process = Process(
+            network.directory,
+            name,
+            [
+                "sh",
+                "-c",
+                'echo $$ > "$0/cgroup.procs" && exec "$@"',
+                self.cgroup,
+                "unshare",
+                "--mount",
+                "--pid",
+                "--net",
+                "--uts",
+                "--ipc",
+                "--cgroup",
+                "--kill-child",
+                Path(__file__).with_name("boot"),
+                network.directory / name,
+                name,
+            ],
+        )
 
     def wait_for_start(self):
         self.init = wait_for(lambda: first_child(self.process), f"the first process of {self.name}", self.process)
@@ -37,14 +54,26 @@ class Machine:
         self.home = self.root / "root"
         # Until systemd runs, a command would still see the host's file system.
         wait_for(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", f"systemd on {self.name}", self.process)
-        wait_for(lambda: self.attempt("systemctl is-active test.target systemd-journald").stdout == "active\nactive\n",
-                 f"the start of {self.name}", self.process)
+        wait_for(
+            lambda: self.attempt("systemctl is-active test.target systemd-journald").stdout == "active\nactive\n",
+            f"the start of {self.name}",
+            self.process,
+        )
 
     def attempt(self, commands):
         """Runs commands as root, until one fails. Exported variables persist between calls."""
         script = f"set -euo pipefail\ncd\n[ ! -f .variables ] || . .variables\n{commands}\nexport -p > ~/.variables"
-        return attempt("nsenter", f"--target={self.init}", "--all", "bash", "-c", script, stdin=subprocess.DEVNULL, timeout=300,
-                       env={"PATH": "/usr/sbin:/usr/bin", "HOME": f"/{self.home.relative_to(self.root)}"})
+        return attempt(
+            "nsenter",
+            f"--target={self.init}",
+            "--all",
+            "bash",
+            "-c",
+            script,
+            stdin=subprocess.DEVNULL,
+            timeout=300,
+            env={"PATH": "/usr/sbin:/usr/bin", "HOME": f"/{self.home.relative_to(self.root)}"},
+        )
 
     def run(self, commands):
         done = self.attempt(commands)
@@ -71,7 +100,9 @@ class Network:
     def __init__(self, directory):
         self.directory, self.machines, self.links = directory, {}, 0
         self.cgroup = Path(run("findmnt", "--noheadings", "--first-only", "--types=cgroup2", "--output=TARGET").strip()) / directory.name
-        self.bridge = Process(directory, "bridge", ["unshare", "--net", "sh", "-c", "ip link add bridge0 up type bridge && echo up && exec sleep inf"])
+        self.bridge = Process(
+            directory, "bridge", ["unshare", "--net", "sh", "-c", "ip link add bridge0 up type bridge && echo up && exec sleep inf"]
+        )
         wait_for(self.bridge.output, "the bridge", self.bridge)
 
     def connect(self, machine):

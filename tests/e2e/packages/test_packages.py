@@ -211,8 +211,10 @@ def check_the_backup_unit(machine):
 
     settings.write_text(f"{original}KEEP=1\n")
     # The old stamp tells the timer that it has missed a run.
-    machine.run("leasehold lock kept -- leasehold data put kept value timer; systemctl reset-failed; systemctl stop leasehold-backup.timer\n"
-                "touch --date='2 days ago' /var/lib/systemd/timers/stamp-leasehold-backup.timer")
+    machine.run(
+        "leasehold lock kept -- leasehold data put kept value timer; systemctl reset-failed; systemctl stop leasehold-backup.timer\n"
+        "touch --date='2 days ago' /var/lib/systemd/timers/stamp-leasehold-backup.timer"
+    )
     state = "systemctl show --value leasehold-backup --property"
     ended = machine.run(f"{state} InactiveEnterTimestampMonotonic")
     machine.run("systemctl start leasehold-backup.timer")
@@ -302,8 +304,10 @@ def test_a_restored_cluster_waits_for_leases_that_are_missing_from_the_backup(ma
 def install_keys(machine):
     """Creates the files that the packaged configs name, for a node, a store and an operator on one machine."""
     machine.run(block("operating.md", "leasehold certs certs --host").replace("--client", "--host named --client", 1))
-    machine.run("install -m 640 -g leasehold certs/* /etc/leasehold/\n"
-                "export LEASEHOLD_CA=certs/ca.pem LEASEHOLD_CERT=certs/operator.pem LEASEHOLD_KEY=certs/operator.key")
+    machine.run(
+        "install -m 640 -g leasehold certs/* /etc/leasehold/\n"
+        "export LEASEHOLD_CA=certs/ca.pem LEASEHOLD_CERT=certs/operator.pem LEASEHOLD_KEY=certs/operator.key"
+    )
 
 
 def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
@@ -313,8 +317,10 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
     assert machine.run("stat --format '%a %G' /etc/leasehold/store.toml") == "640 leasehold", "other users can read the store's password"
     machine.run("ls /usr/share/man/man1/leasehold.1.gz /usr/share/bash-completion/completions/leasehold /usr/share/doc/leasehold/NOTICES")
     install_keys(machine)
-    machine.run(f"systemctl enable --now {UNITS} {TIMER}\nexport LEASEHOLD_ENDPOINTS=127.0.0.1:7100 LEASEHOLD_STORE=127.0.0.1:7300\n"
-                "leasehold cluster init --single 127.0.0.1:7100")
+    machine.run(
+        f"systemctl enable --now {UNITS} {TIMER}\nexport LEASEHOLD_ENDPOINTS=127.0.0.1:7100 LEASEHOLD_STORE=127.0.0.1:7300\n"
+        "leasehold cluster init --single 127.0.0.1:7100"
+    )
     acquire_and_write(machine)
     machine.run("echo LEASEHOLD_ENDPOINTS=127.0.0.1:7100 >> /etc/leasehold/backup.env; systemctl start leasehold-backup")
     configs = ["/etc/leasehold/leasehold.toml", "/etc/leasehold/store.toml", "/etc/leasehold/backup.env"]
@@ -373,8 +379,15 @@ def test_the_archive_works_a_bad_config_fails_the_start_and_no_nss_module_is_loa
 
     machine.run("sed -i /colour/d /etc/leasehold/store.toml; systemctl start leasehold-store")
     # Real modules such as `myhostname` crash only static programs. This one crashes every program that loads it.
-    run("cc", "-shared", "-xc", "-", "-o", machine.root / "usr/lib/libnss_crash.so.2",
-        input="__attribute__((constructor)) void crash(void) { __builtin_trap(); }")
+    run(
+        "cc",
+        "-shared",
+        "-xc",
+        "-",
+        "-o",
+        machine.root / "usr/lib/libnss_crash.so.2",
+        input="__attribute__((constructor)) void crash(void) { __builtin_trap(); }",
+    )
     machine.run("echo 'hosts: crash files' > /etc/nsswitch.conf; echo '127.0.0.1 named' > /etc/hosts")
     assert machine.attempt("getent hosts named").returncode > 128, "the module does not crash"
     machine.run("leasehold health named:7300")

@@ -23,15 +23,40 @@ FENCE = "select leasehold.fence('account/' || :id, 1);\n"
 
 
 def through_a_store(address, clients):
-    rows = run(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{options.seconds}s",
-               "--warmup", f"{options.warmup}s")
+    rows = run(
+        LEASEHOLD,
+        "--store",
+        address,
+        "--output",
+        "json",
+        "bench",
+        "store",
+        "--clients",
+        str(clients),
+        "--duration",
+        f"{options.seconds}s",
+        "--warmup",
+        f"{options.warmup}s",
+    )
     return json.loads(rows.splitlines()[0])["per_second"]
 
 
 def plain(way, server, clients):
     """The better of one and two connections."""
-    load = [PEERS, "load", way, "store", "--endpoints", f"{server.directory}:{server.port}", "--clients", str(clients),
-            "--seconds", str(options.seconds), "--warmup", options.warmup]
+    load = [
+        PEERS,
+        "load",
+        way,
+        "store",
+        "--endpoints",
+        f"{server.directory}:{server.port}",
+        "--clients",
+        str(clients),
+        "--seconds",
+        str(options.seconds),
+        "--warmup",
+        options.warmup,
+    ]
     return max(json.loads(run(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
 
@@ -44,7 +69,23 @@ def busy_resource(*stores):
 def transactions(server, fence, clients):
     script = server.directory / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
-    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(options.seconds), "-h", server.directory, "-p", str(server.port), "-U", "postgres"]
+    load = [
+        "-n",
+        "-M",
+        "prepared",
+        "-f",
+        script,
+        "-c",
+        str(clients),
+        "-T",
+        str(options.seconds),
+        "-h",
+        server.directory,
+        "-p",
+        str(server.port),
+        "-U",
+        "postgres",
+    ]
     return float(run(bin_directory() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
 
 
@@ -63,16 +104,20 @@ def main():
         primary, _ = start_pair(directory, fsync=True)
         embedded = Daemon(directory, "embedded", "store", "").start(LEASEHOLD)
         bind(embedded.address)
-        primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
-                    "insert into accounts select g, 0 from generate_series(1, 1000) g")
+        primary.sql(
+            "create table accounts (id int primary key, balance int) with (fillfactor = 50)",
+            "insert into accounts select g, 0 from generate_series(1, 1000) g",
+        )
         with replicas(directory, primary.url(), primary.url()) as [store, second]:
             figures = {}
             for _ in range(options.rounds):
                 for clients in (1, 64, 512):
-                    for name, measured in [("embedded", through_a_store(embedded.address, clients)),
-                                           ("postgres", through_a_store(store.address(), clients)),
-                                           ("upserts", plain("postgres-upserts", primary, clients)),
-                                           ("at once", plain("postgres-at-once", primary, clients))]:
+                    for name, measured in [
+                        ("embedded", through_a_store(embedded.address, clients)),
+                        ("postgres", through_a_store(store.address(), clients)),
+                        ("upserts", plain("postgres-upserts", primary, clients)),
+                        ("at once", plain("postgres-at-once", primary, clients)),
+                    ]:
                         figures.setdefault((clients, name), []).append(measured)
                 for name, stores in [("embedded", [embedded.address]), ("one", [store.address()]), ("two", [store.address(), second.address()])]:
                     figures.setdefault(("busy", name), []).append(busy_resource(*stores))

@@ -46,22 +46,35 @@ class Node:
         self.name, self.directory, self.data = directory.name, directory, directory / "data"
         self.port, self.patroni_port = free_port(), free_port()
         # With `primary_start_timeout` 0, another node takes over after a crash of postgres. By default, postgres is restarted.
-        settings = {"ttl": 20, "loop_wait": 2, "retry_timeout": 5, "primary_start_timeout": 0,
-                    "synchronous_mode": "quorum", "synchronous_mode_strict": True}
+        settings = {
+            "ttl": 20,
+            "loop_wait": 2,
+            "retry_timeout": 5,
+            "primary_start_timeout": 0,
+            "synchronous_mode": "quorum",
+            "synchronous_mode_strict": True,
+        }
         directory.mkdir()
-        (directory / "patroni.json").write_text(json.dumps({
-            "scope": "leasehold",
-            "name": self.name,
-            "etcd3": {"host": f"127.0.0.1:{etcd_port}"},
-            "restapi": {"listen": f"127.0.0.1:{self.patroni_port}"},
-            "bootstrap": {"dcs": settings, "initdb": [{"auth": "trust"}, "data-checksums"]},
-            "postgresql": {
-                "listen": f"127.0.0.1:{self.port}", "data_dir": str(self.data), "bin_dir": str(bin_directory()), "use_pg_rewind": True,
-                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "postgres"}},
-                "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
-                "parameters": {"unix_socket_directories": "", "wal_sender_timeout": "5s"},
-            },
-        }))
+        (directory / "patroni.json").write_text(
+            json.dumps(
+                {
+                    "scope": "leasehold",
+                    "name": self.name,
+                    "etcd3": {"host": f"127.0.0.1:{etcd_port}"},
+                    "restapi": {"listen": f"127.0.0.1:{self.patroni_port}"},
+                    "bootstrap": {"dcs": settings, "initdb": [{"auth": "trust"}, "data-checksums"]},
+                    "postgresql": {
+                        "listen": f"127.0.0.1:{self.port}",
+                        "data_dir": str(self.data),
+                        "bin_dir": str(bin_directory()),
+                        "use_pg_rewind": True,
+                        "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "postgres"}},
+                        "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
+                        "parameters": {"unix_socket_directories": "", "wal_sender_timeout": "5s"},
+                    },
+                }
+            )
+        )
         self.start()
 
     def start(self):
@@ -144,14 +157,28 @@ class Cluster:
 @contextmanager
 def patroni_cluster(directory):
     """Three nodes and one etcd. In the end, all are killed."""
-    etcd = shutil.which("etcd") or sys.exit("etcd is not in the PATH. Install Debian's etcd-server, or run "
-                                            "`micromamba create -y -p DIR -c conda-forge etcd` and add DIR/bin to the PATH.")
+    etcd = shutil.which("etcd") or sys.exit(
+        "etcd is not in the PATH. Install Debian's etcd-server, or run `micromamba create -y -p DIR -c conda-forge etcd` and add DIR/bin to the PATH."
+    )
     if not list(importlib.metadata.distributions(name="patroni")):
         sys.exit(f"Patroni is not installed. Run `{sys.executable} -m pip install 'patroni[etcd3,psycopg3]==4.1.5'`.")
     port, peer_port = free_port(), free_port()
     url, peer_url, nodes = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{peer_port}", []
-    command = [etcd, "--data-dir", directory / "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
-               "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"default={peer_url}"]
+    command = [
+        etcd,
+        "--data-dir",
+        directory / "etcd",
+        "--listen-client-urls",
+        url,
+        "--advertise-client-urls",
+        url,
+        "--listen-peer-urls",
+        peer_url,
+        "--initial-advertise-peer-urls",
+        peer_url,
+        "--initial-cluster",
+        f"default={peer_url}",
+    ]
     Process(directory, "etcd", command)
     chown_to_postgres(directory)
     try:
@@ -258,8 +285,9 @@ def check(cluster, clients):
             else:
                 kept = [row[0] for row in admin.execute("select number from log where writer = %s order by id", (writer,))]
             # One more write may have been committed without an acknowledgement.
-            assert kept in [list(range(1, last + more)) for more in (1, 2)], \
+            assert kept in [list(range(1, last + more)) for more in (1, 2)], (
                 f"writer {writer}: expected the numbers 1 to {last}, got {len(kept)} numbers, {len(set(kept))} of them different"
+            )
         history = [row[0] for row in admin.execute("select token from history order by id")]
         assert history == sorted(set(history)), "an old token wrote after a newer one"
         assert set(clients.history) <= set(history), "an acknowledged write of the history was lost"
@@ -285,9 +313,11 @@ def main():
             admin.execute("create table history (id bigserial, token bigint)")
         stores = stack.enter_context(replicas(directory, cluster.url(), cluster.url()))
         clients = Clients(cluster, [store.stub() for store in stores])
-        faults = [("killed the leader's postgres", cluster.kill_postgres),
-                  ("killed the leader's node", cluster.kill_node),
-                  ("stopped both standbys", lambda: nothing_is_acknowledged_without_a_standby(cluster, clients))]
+        faults = [
+            ("killed the leader's postgres", cluster.kill_postgres),
+            ("killed the leader's node", cluster.kill_node),
+            ("stopped both standbys", lambda: nothing_is_acknowledged_without_a_standby(cluster, clients)),
+        ]
         end, count = time.monotonic() + 60 * minutes, 0
         while time.monotonic() < end or count < len(faults):
             name, fault = faults[count % len(faults)]
@@ -304,8 +334,10 @@ def main():
         clients.stopping = True
         [thread.join() for thread in clients.threads]
         check(cluster, clients)
-        print(f"ok   {count} faults, {len(clients.acknowledged)} writes acknowledged, {clients.repeated} of them when repeated; "
-              f"{len(clients.history)} writes under new tokens, {clients.stale} stale ones refused")
+        print(
+            f"ok   {count} faults, {len(clients.acknowledged)} writes acknowledged, {clients.repeated} of them when repeated; "
+            f"{len(clients.history)} writes under new tokens, {clients.stale} stale ones refused"
+        )
 
 
 if __name__ == "__main__":

@@ -78,7 +78,7 @@ class Server:
 
     def waiting_commits(self):
         """The server processes whose commit waits for a standby."""
-        return [pid for pid, in self.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")]
+        return [pid for (pid,) in self.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")]
 
     def sql(self, *statements):
         """Runs each statement on its own. Returns the rows of the last one."""
@@ -99,8 +99,23 @@ class Server:
 def add_standby(primary, name):
     """From now on, the commits of the primary wait for this standby."""
     standby = Server(primary.directory, name, primary.fsync)
-    primary.run("pg_basebackup", "-h", primary.directory, "-p", primary.port, "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
-                "-c", "fast", "--no-sync")
+    primary.run(
+        "pg_basebackup",
+        "-h",
+        primary.directory,
+        "-p",
+        primary.port,
+        "-U",
+        "postgres",
+        "-D",
+        standby.data,
+        "-R",
+        "-X",
+        "stream",
+        "-c",
+        "fast",
+        "--no-sync",
+    )
     standby.start()
     primary.set_standby_names("*")
     wait_for(lambda: primary.sql("select 1 from pg_stat_replication where sync_state = 'sync'"), "a synchronous standby")
@@ -111,8 +126,19 @@ def add_standby(primary, name):
 def pooler(server, *settings):
     """A PgBouncer in front of this server. Yields it as a server whose sessions belong to the user `store`."""
     pool, config = Server(server.directory, f"pool-{time.monotonic_ns()}"), server.directory / "pool.ini"
-    config.write_text("\n".join(["[databases]", f"postgres = host={server.directory} port={server.port} user=store", "[pgbouncer]",
-                                 f"unix_socket_dir = {server.directory}", f"listen_port = {pool.port}", "auth_type = any", *settings]))
+    config.write_text(
+        "\n".join(
+            [
+                "[databases]",
+                f"postgres = host={server.directory} port={server.port} user=store",
+                "[pgbouncer]",
+                f"unix_socket_dir = {server.directory}",
+                f"listen_port = {pool.port}",
+                "auth_type = any",
+                *settings,
+            ]
+        )
+    )
     process = Process(server.directory, "pooler", [PGBOUNCER, config], user="postgres")
     wait_for(lambda: "process up" in process.output(), "the pooler", process)
     yield pool

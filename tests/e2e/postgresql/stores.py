@@ -15,8 +15,9 @@ class Replica(Process):
 
     def __init__(self, directory, url, *settings):
         config = directory / f"replica-{next(self.numbers)}.toml"
-        config.write_text("\n".join(['engine = "postgres"', 'listen = "127.0.0.1:0"', f"postgres.url = {json.dumps(url)}", *settings,
-                                     "[log]", 'format = "json"']))
+        config.write_text(
+            "\n".join(['engine = "postgres"', 'listen = "127.0.0.1:0"', f"postgres.url = {json.dumps(url)}", *settings, "[log]", 'format = "json"'])
+        )
         super().__init__(directory, config.stem, [LEASEHOLD, "store", "--config", config])
 
     def address(self):
@@ -70,4 +71,5 @@ def reason(call):
 def reason_of(error):
     def call():
         raise error
+
     return reason(call)

@@ -46,15 +46,22 @@ def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_bu
             admin.execute("grant execute on function leasehold.fence to app")
             install(primary.url())
             assert fence(app, "r", 1)
-            for forbidden in ["select * from leasehold.mark", "delete from leasehold.mark", "select leasehold.raise_floor(9)",
-                              "select setval('leasehold.floor', 9)", "select leasehold.protect('accounts')"]:
+            for forbidden in [
+                "select * from leasehold.mark",
+                "delete from leasehold.mark",
+                "select leasehold.raise_floor(9)",
+                "select setval('leasehold.floor', 9)",
+                "select leasehold.protect('accounts')",
+            ]:
                 refused("42501", lambda: app.execute(forbidden))
 
 
 def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
     trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
-    trigger = [f"create function public.trap() returns trigger {trap}",
-               "create trigger trap before insert on leasehold.store execute function public.trap()"]
+    trigger = [
+        f"create function public.trap() returns trigger {trap}",
+        "create trigger trap before insert on leasehold.store execute function public.trap()",
+    ]
     prepared = ["create schema leasehold", "create table leasehold.store (id int)", *trigger]
     overload = f"create function leasehold.protect(text) returns text {trap}"
     url = lambda user: primary.url(user, database="owned")
@@ -85,8 +92,13 @@ def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primar
     reset()
     assert [install("owner").returncode for _ in range(2)] == [0, 0], "the owner can install it for itself"
     reset()
-    sql("owner", "alter database owned set search_path = public, pg_catalog", "create table t (id int)", "create table heir () inherits (t)",
-        *[f"create function public.{name} returns text {trap}" for name in ("quote_ident(name)", "md5(text)", "format(text, regclass)")])
+    sql(
+        "owner",
+        "alter database owned set search_path = public, pg_catalog",
+        "create table t (id int)",
+        "create table heir () inherits (t)",
+        *[f"create function public.{name} returns text {trap}" for name in ("quote_ident(name)", "md5(text)", "format(text, regclass)")],
+    )
     sql("postgres", "alter default privileges grant all on schemas to owner")
     assert install().returncode == 0
     sql("postgres", "grant all on all tables in schema leasehold to owner")
@@ -99,8 +111,13 @@ def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primar
 
 
 def test_an_installation_that_cannot_connect_does_not_show_the_password():
-    for url in ["postgresql://u:s3cret@[::1/d", "postgresql://u:s3cret%zz@localhost/d", "postgresql://u:s3cret/x@localhost/d",
-                'postgresql://u:a"s3cret@[::1/d', "host=localhost password=a s3cret"]:
+    for url in [
+        "postgresql://u:s3cret@[::1/d",
+        "postgresql://u:s3cret%zz@localhost/d",
+        "postgresql://u:s3cret/x@localhost/d",
+        'postgresql://u:a"s3cret@[::1/d',
+        "host=localhost password=a s3cret",
+    ]:
         done = attempt(LEASEHOLD, "data", "install-sql", url)
         assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
 
@@ -198,18 +215,25 @@ def test_a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(pri
     with primary.connect("app") as app:
         for steps in itertools.product([new, repeat, change, undone, released(repeat), released(change)], repeat=4):
             changes = [at for at, step in enumerate(steps) if change in step]
-            is_allowed = not changes or new in steps[:changes[0]] and not any(repeat in step for step in steps)
+            is_allowed = not changes or new in steps[: changes[0]] and not any(repeat in step for step in steps)
             execute = lambda: app.execute("; ".join(steps))
             execute() if is_allowed else refused("LH004", execute)
             app.rollback()
 
 
 def test_a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
-    primary.sql("create table whole (id int) partition by list (id)", "create table one partition of whole for values in (1)",
-                "create table base (id int)", "create table heir () inherits (base)", "select leasehold.protect('one')")
+    primary.sql(
+        "create table whole (id int) partition by list (id)",
+        "create table one partition of whole for values in (1)",
+        "create table base (id int)",
+        "create table heir () inherits (base)",
+        "select leasehold.protect('one')",
+    )
     refused("LH004", lambda: primary.sql("insert into whole values (1)"))
-    primary.sql(*[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
-                "create table later partition of whole for values in (2)")
+    primary.sql(
+        *[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
+        "create table later partition of whole for values in (2)",
+    )
     for table in ("later", "heir"):
         refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
         primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
@@ -224,6 +248,7 @@ def test_the_sql_file_is_installed_again_beside_an_open_transaction(primary):
 
 def test_a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
     """A naive protocol acknowledges a retried write from the visible mark, although no standby has that mark."""
+
     def cancelled_while_it_waits(statement):
         thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
         thread.start()
@@ -278,11 +303,13 @@ def rust_programs():
 def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
     recipe = block("recipes.md", "leasehold.fence", "rust")
-    assert recipe.split() == program[program.index("let lease"):program.index("Ok(())")].split(), "the document has another program"
+    assert recipe.split() == program[program.index("let lease") : program.index("Ok(())")].split(), "the document has another program"
     assert_pays(primary, cluster, rust_programs["pay"])
 
 
 def test_the_engine_agrees_with_the_model(primary, rust_programs):
     """The same suite as for the embedded engine, and the other unit tests that need the feature."""
-    results = run(rust_programs["leasehold_store"], "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store")
+    results = run(
+        rust_programs["leasehold_store"], "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store"
+    )
     assert "postgresql_answers_as_the_model_does ... ok" in results, results

@@ -18,8 +18,9 @@ def change(connection, token, value):
     if value is None:
         connection.execute("delete from tried.data")
     else:
-        connection.execute("insert into tried.data values (1, %s, %s) on conflict (id) do update set token = excluded.token, "
-                           "value = excluded.value", (token, value))
+        connection.execute(
+            "insert into tried.data values (1, %s, %s) on conflict (id) do update set token = excluded.token, value = excluded.value", (token, value)
+        )
 
 
 def the_mark_is_read_before_the_transaction(connection, token, value, pause):
@@ -34,8 +35,9 @@ def the_mark_is_read_before_the_transaction(connection, token, value, pause):
 def one_statement_reads_the_mark_and_changes_the_data(connection, token, value, pause):
     """When the statement has waited for the row, it looks at the mark as it was before."""
     with connection.transaction():
-        changed = connection.execute("update tried.data set token = %s, value = %s where exists (select 1 from tried.mark where token <= %s)",
-                                     (token, value or "", token)).rowcount
+        changed = connection.execute(
+            "update tried.data set token = %s, value = %s where exists (select 1 from tried.mark where token <= %s)", (token, value or "", token)
+        ).rowcount
         if changed:
             connection.execute("update tried.mark set token = greatest(token, %s)", (token,))
             if value is None:
@@ -49,8 +51,11 @@ def the_mark_is_kept_beside_the_data(connection, token, value, pause):
         if value is None:
             connection.execute("delete from tried.data where token <= %s", (token,))
         else:
-            connection.execute("insert into tried.data values (1, %s, %s) on conflict (id) do update set token = excluded.token, "
-                               "value = excluded.value where data.token <= excluded.token", (token, value))
+            connection.execute(
+                "insert into tried.data values (1, %s, %s) on conflict (id) do update set token = excluded.token, "
+                "value = excluded.value where data.token <= excluded.token",
+                (token, value),
+            )
         pause()
 
 
@@ -70,15 +75,21 @@ def the_fence_comes_first_in_the_transaction(connection, token, value, pause):
         pause()
 
 
-WRONG = [the_mark_is_read_before_the_transaction, one_statement_reads_the_mark_and_changes_the_data,
-         the_mark_is_kept_beside_the_data, the_fence_has_a_transaction_of_its_own]
+WRONG = [
+    the_mark_is_read_before_the_transaction,
+    one_statement_reads_the_mark_and_changes_the_data,
+    the_mark_is_kept_beside_the_data,
+    the_fence_has_a_transaction_of_its_own,
+]
 
 
 def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, value):
     """One holder stops at one of its pauses until the other one has finished, or waits for it."""
     with server.connect(autocommit=True) as admin, server.connect(autocommit=True) as first, server.connect(autocommit=True) as second:
-        admin.execute("truncate tried.data, tried.mark; insert into tried.data values (1, 32, 'before'); insert into tried.mark values (32);"
-                      "set leasehold.is_pruning = on; delete from leasehold.mark where resource = 'tried'")
+        admin.execute(
+            "truncate tried.data, tried.mark; insert into tried.data values (1, 32, 'before'); insert into tried.mark values (32);"
+            "set leasehold.is_pruning = on; delete from leasehold.mark where resource = 'tried'"
+        )
         holders = [(33, "late"), (34, value)] if old_comes_first else [(34, value), (33, "late")]
         errors, pauses = [], itertools.count()
 
@@ -110,7 +121,9 @@ def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, va
 
 @pytest.mark.parametrize("protocol", [*WRONG, the_fence_comes_first_in_the_transaction])
 def test_only_the_correct_protocol_survives_every_interleaving(primary, protocol):
-    primary.sql("create schema tried", "create table tried.mark (token bigint)", "create table tried.data (id int primary key, token bigint, value text)")
+    primary.sql(
+        "create schema tried", "create table tried.mark (token bigint)", "create table tried.data (id int primary key, token bigint, value text)"
+    )
     cases = itertools.product([True, False], [0, 1], ["new", None])
     broken = [case for case in cases if not keeps_the_data_of_the_successor(primary, protocol, *case)]
     assert bool(broken) == (protocol in WRONG), broken

@@ -62,6 +62,7 @@ def write_while_pending(calls, write):
 
 def wait_for_error(words, client, *arguments):
     """Retries a command that must fail until its error has these words, because a busy machine can miss the short timeout."""
+
     def has_words():
         done = client.attempt("--timeout=1s", *arguments)
         assert done.returncode, done
@@ -114,8 +115,10 @@ def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_i
                 with replicas(directory, pool.url()) as [store]:
                     exercise_all_paths(store, f"pooled/{time.monotonic_ns()}")
             # The pooler sets these two for each client.
-            left = ("select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
-                    "union select name from pg_prepared_statements where name ~ '^s'")
+            left = (
+                "select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
+                "union select name from pg_prepared_statements where name ~ '^s'"
+            )
             for _ in range(5):
                 assert (found := pool.sql(left)) == [], (settings, found)
 
@@ -129,8 +132,10 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
     openssl("req -x509 -key ca.key -subj /CN=localhost -out ca.crt")
     openssl("req -new -key server.key -subj /CN=localhost -out request")
     # Only `openssl ca` can choose both dates.
-    (server.data / "ca.cnf").write_text("[ca]\ndefault_ca=c\n[c]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\nunique_subject=no\n"
-                                        "default_md=sha256\npolicy=p\n[p]\ncommonName=supplied\n")
+    (server.data / "ca.cnf").write_text(
+        "[ca]\ndefault_ca=c\n[c]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\nunique_subject=no\n"
+        "default_md=sha256\npolicy=p\n[p]\ncommonName=supplied\n"
+    )
     (server.data / "index").touch()
     dated = "ca -batch -config ca.cnf -selfsign -keyfile server.key -in request -startdate {}0101000000Z -enddate {}0101000000Z".format
     own, name = "req -x509 -key server.key -subj", "-addext subjectAltName="
@@ -217,10 +222,15 @@ def test_a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_t
 def test_a_store_does_not_depend_on_the_defaults_of_its_sessions(directory, primary, standby):
     defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
-    primary.sql("create schema trap", "grant usage on schema trap to public", f"create function trap.current_setting(text) returns text {trap}",
-                f"create function trap.pg_backend_pid() returns int {trap}", f"create function trap.equal(text, text) returns boolean {trap}",
-                "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
-                *[f"alter role store set {default}" for default in defaults])
+    primary.sql(
+        "create schema trap",
+        "grant usage on schema trap to public",
+        f"create function trap.current_setting(text) returns text {trap}",
+        f"create function trap.pg_backend_pid() returns int {trap}",
+        f"create function trap.equal(text, text) returns boolean {trap}",
+        "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
+        *[f"alter role store set {default}" for default in defaults],
+    )
     with replicas(directory, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
         exercise_all_paths(store, "defaults")
         with standby.frozen():
@@ -247,11 +257,22 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(dire
         append(store, "frozen", 1, 0, "a")
         sessions = "from pg_stat_activity where usename = 'store'"
         for freeze, thaw in [
-            (["alter role store set default_transaction_read_only = on", f"select pg_terminate_backend(pid, 60000) {sessions}"], ["alter role store reset all"]),
-            (["alter system set default_transaction_read_only = on", "select pg_reload_conf()"], ["alter system reset default_transaction_read_only", "select pg_reload_conf()"]),
+            (
+                ["alter role store set default_transaction_read_only = on", f"select pg_terminate_backend(pid, 60000) {sessions}"],
+                ["alter role store reset all"],
+            ),
+            (
+                ["alter system set default_transaction_read_only = on", "select pg_reload_conf()"],
+                ["alter system reset default_transaction_read_only", "select pg_reload_conf()"],
+            ),
         ]:
             primary.sql(*freeze)
-            wait_for(lambda: "read-only" in attempt(LEASEHOLD, "--store", replica.address(), "--timeout=1s", "data", "fence", "frozen", "--token=1").stderr, "a refusal")
+            wait_for(
+                lambda: (
+                    "read-only" in attempt(LEASEHOLD, "--store", replica.address(), "--timeout=1s", "data", "fence", "frozen", "--token=1").stderr
+                ),
+                "a refusal",
+            )
             before = log_of(store, "frozen")
             assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == ["DATABASE", "DATABASE", before]
             primary.sql(*thaw)
@@ -298,11 +319,16 @@ def test_no_loss_of_marks_lets_an_old_token_in(primary, client, cluster_id):
         client.run("data", "prune", "other/")
         for table in "mark", "prefix_floor":
             assert "data prune" in refused("23001", lambda: app.execute(f"delete from leasehold.{table}"))
-        for number, (loss, is_pruned) in enumerate([
-            ("truncate leasehold.mark", False), ("truncate leasehold.value", False), ("truncate leasehold.prefix_floor", True),
-            ("set session_replication_role = replica; truncate leasehold.mark", False),
-            ("drop table leasehold.mark", False), ("drop table leasehold.prefix_floor", True),
-        ]):
+        for number, (loss, is_pruned) in enumerate(
+            [
+                ("truncate leasehold.mark", False),
+                ("truncate leasehold.value", False),
+                ("truncate leasehold.prefix_floor", True),
+                ("set session_replication_role = replica; truncate leasehold.mark", False),
+                ("drop table leasehold.mark", False),
+                ("drop table leasehold.prefix_floor", True),
+            ]
+        ):
             old, new = [int(client.run("acquire", f"{name}/{number}")) for name in ("old", "new")]
             assert fence(app, "lost", new)
             if is_pruned:
@@ -419,9 +445,11 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
     append(other, "frozen", 1, 1, "a")
     sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
     # The trigger holds the store in its transaction. Appends are written before the commit is sent.
-    primary.sql("create function slow() returns trigger language plpgsql as "
-                "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
-                "create trigger slow before insert on leasehold.value execute function slow()")
+    primary.sql(
+        "create function slow() returns trigger language plpgsql as "
+        "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
+        "create trigger slow before insert on leasehold.value execute function slow()",
+    )
     writing = threading.Thread(target=lambda: reason(lambda: append(frozen.stub(), "frozen", 1, 2, "late")))
     try:
         with primary.connect() as gate:
@@ -444,7 +472,20 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
 def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, stores):
     with primary.connect() as app:
         app.execute("select leasehold.fence('locked', 1)")
-        put = [LEASEHOLD, "--store", stores[0].address(), "--timeout", f"{TIMEOUT}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
+        put = [
+            LEASEHOLD,
+            "--store",
+            stores[0].address(),
+            "--timeout",
+            f"{TIMEOUT}s",
+            "--log",
+            "leasehold_client=debug",
+            "data",
+            "put",
+            "locked",
+            "k",
+            "v",
+        ]
         command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
         assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
     command.communicate()
@@ -532,7 +573,8 @@ def test_a_stream_of_appends_to_a_long_value_has_no_gap(store):
 def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(primary, stores):
     first, second = stores[0].stub(), stores[1].stub()
     adopt = lambda: store_rpc.StoreAdminServiceStub(channel(stores[0].address())).Adopt(
-        store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=TIMEOUT)
+        store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=TIMEOUT
+    )
     with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('adopted', 1)")
         adopting = [threads.submit(reason, adopt)]
@@ -554,6 +596,7 @@ def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
                 answers[name] = work()
             except grpc.RpcError as error:
                 answers[name] = error.details()
+
         thread = threading.Thread(target=record)
         thread.start()
         return thread
@@ -572,8 +615,10 @@ def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
         assert all("unknown" in answer for answer in answers.values()), answers
         answers.clear()
         assert [log_of(store, name) for name, store in stores.items()] == ["ab", "ab"], "visible to reads without a token, which go on"
-        again = [call("repeated", lambda: append(stores["repeated"], "repeated", 1, 2, "b")),
-                 call("read", lambda: log_of(stores["read"], "read", token=1))]
+        again = [
+            call("repeated", lambda: append(stores["repeated"], "repeated", 1, 2, "b")),
+            call("read", lambda: log_of(stores["read"], "read", token=1)),
+        ]
         wait_for(two_commits_wait, "answers that wait for the standby")
         assert not answers, answers
     [thread.join() for thread in again]
@@ -621,6 +666,7 @@ def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, st
                 with app.transaction():
                     if app.execute("select leasehold.fence(%s, %s, %s)", (f"sql/{writer}", token, number)).fetchone()[0]:
                         app.execute("insert into log (writer, number) values (%s, %s)", (writer, number))
+
             yield insert
 
     def keep_writing(writer):
@@ -659,7 +705,7 @@ def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, st
     assert not accepted, f"late writes were accepted: {accepted}"
     for writer, last in enumerate(written):
         rows = standby.sql(f"select number from log where writer = {writer} order by id")
-        kept = [number for number, in rows] if writer % 2 else [int(number) for number in log_of(stubs[0], f"log/{writer}").split()]
+        kept = [number for (number,) in rows] if writer % 2 else [int(number) for number in log_of(stubs[0], f"log/{writer}").split()]
         assert kept in [list(range(1, last + more)) for more in (1, 2)], (writer, last, kept)
 
 

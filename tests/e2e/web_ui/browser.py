@@ -25,9 +25,16 @@ class Browser:
         self.driver = Process(directory, "chromedriver", ["chromedriver", f"--port={self.port}"], env=environment)
         wait_for(self._listens, "chromedriver", self.driver)
         # With the pipe, Chromium exits when chromedriver is killed.
-        arguments = ["--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-dev-shm-usage",
-                     "--disable-lcd-text", "--no-sandbox", "--no-proxy-server",
-                     "--host-resolver-rules=MAP *.test 127.0.0.1"]
+        arguments = [
+            "--headless",
+            "--remote-debugging-pipe",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-lcd-text",
+            "--no-sandbox",
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP *.test 127.0.0.1",
+        ]
         options = {"goog:chromeOptions": {"args": arguments}, "goog:loggingPrefs": {"browser": "ALL"}}
         self.path = "/session/" + self.command("/session", capabilities={"alwaysMatch": options})["sessionId"]
         self.first_tab = self.command("/window", "GET")
@@ -77,8 +84,7 @@ class Browser:
         self.resize(1440, 900)
 
     def resize(self, width, height, scale=1):
-        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale,
-                      mobile=False)
+        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=scale, mobile=False)
 
     def run(self, script, *arguments):
         """Runs the body of a function in the page. Waits if it returns a promise."""
@@ -86,8 +92,11 @@ class Browser:
 
     def texts(self, selector):
         """The text of each visible element that matches."""
-        return self.run("return [...document.querySelectorAll(arguments[0])].filter(node => node.checkVisibility())"
-                        ".map(node => node.innerText ?? node.textContent)", selector)
+        return self.run(
+            "return [...document.querySelectorAll(arguments[0])].filter(node => node.checkVisibility())"
+            ".map(node => node.innerText ?? node.textContent)",
+            selector,
+        )
 
     def text(self, selector):
         return "\n".join(self.texts(selector))

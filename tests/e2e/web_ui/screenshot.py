@@ -24,8 +24,9 @@ def write(browser, directory, path):
 
     def lock(resource, holder, *options, ttl="15s"):
         """Starts a client that waits for the resource, and then renews its lease."""
-        clients[holder] = cluster.spawn(holder, "lock", resource, "--holder", holder, "--ttl", ttl, "--wait", "forever",
-                                        *options, "--", "sleep", "600")
+        clients[holder] = cluster.spawn(
+            holder, "lock", resource, "--holder", holder, "--ttl", ttl, "--wait", "forever", *options, "--", "sleep", "600"
+        )
 
     def shard(holder):
         lock("ingest/shards", holder, "--slots", 3)
@@ -59,20 +60,43 @@ def write(browser, directory, path):
 
     # The second of each step, its function and the arguments. The picture shows the last 120 s.
     steps = [
-        (0, lock, "billing/invoices", "worker-a"), (0, lock, "billing/scheduler", "api-2", "--note", "10.0.4.17:8443"),
-        (0, shard, "ingest-0"), (1, shard, "ingest-1"), (2, shard, "ingest-2"), (3, shard, "ingest-3"),
-        (4, shard, "ingest-4"), (0, read, "query-1"), (0, read, "query-2"),
-        (0, lock, "storage/volume-7", "db-7", "--lock-delay", "60s"), (5, lock, "billing/scheduler", "api-1"),
-        (5, lock, "billing/invoices", "worker-b"), (8, lock, "deploy/web", "ci-5820"), (23, stop, "worker-a"),
-        (12, lock, "deploy/web", "ci-5821"), (14, lock, "search/index", "indexer"), (26, stop, "query-1"),
-        (27, put, "worker-b"), (31, restart_leader), (35, stop, "query-2"), (38, stop, "ingest-2"),
-        (40, lock, "billing/invoices", "worker-c", "--note", "batch 8 of 20"), (45, stop, "ci-5820"),
-        (52, lambda: stop("worker-b", number=signal.SIGSTOP)), (56, lock, "billing/invoices", "worker-d"),
-        (60, read, "query-3"), (60, read, "query-4"), (62, lock, "deploy/web", "ci-5822"), (70, stop, "indexer"),
-        (75, put, "worker-c"), (76, stop, "ingest-1"), (80, shard, "ingest-5"), (86, put, "worker-b"),
+        (0, lock, "billing/invoices", "worker-a"),
+        (0, lock, "billing/scheduler", "api-2", "--note", "10.0.4.17:8443"),
+        (0, shard, "ingest-0"),
+        (1, shard, "ingest-1"),
+        (2, shard, "ingest-2"),
+        (3, shard, "ingest-3"),
+        (4, shard, "ingest-4"),
+        (0, read, "query-1"),
+        (0, read, "query-2"),
+        (0, lock, "storage/volume-7", "db-7", "--lock-delay", "60s"),
+        (5, lock, "billing/scheduler", "api-1"),
+        (5, lock, "billing/invoices", "worker-b"),
+        (8, lock, "deploy/web", "ci-5820"),
+        (23, stop, "worker-a"),
+        (12, lock, "deploy/web", "ci-5821"),
+        (14, lock, "search/index", "indexer"),
+        (26, stop, "query-1"),
+        (27, put, "worker-b"),
+        (31, restart_leader),
+        (35, stop, "query-2"),
+        (38, stop, "ingest-2"),
+        (40, lock, "billing/invoices", "worker-c", "--note", "batch 8 of 20"),
+        (45, stop, "ci-5820"),
+        (52, lambda: stop("worker-b", number=signal.SIGSTOP)),
+        (56, lock, "billing/invoices", "worker-d"),
+        (60, read, "query-3"),
+        (60, read, "query-4"),
+        (62, lock, "deploy/web", "ci-5822"),
+        (70, stop, "indexer"),
+        (75, put, "worker-c"),
+        (76, stop, "ingest-1"),
+        (80, shard, "ingest-5"),
+        (86, put, "worker-b"),
         (90, lambda: stop("db-7", number=signal.SIGSTOP)),
         (93, force, "deploy/web", "the runner hangs"),
-        (100, lock, "billing/invoices", "worker-a"), *((11 + 15 * number, cron, number) for number in range(8)),
+        (100, lock, "billing/invoices", "worker-a"),
+        *((11 + 15 * number, cron, number) for number in range(8)),
         (122, browser.open, f"{ui.url}&resource=billing/invoices"),
         (124, browser.wait_for_text, "#rows", "Late write refused"),
     ]

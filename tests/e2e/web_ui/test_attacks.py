@@ -18,8 +18,7 @@ import pytest
 from browser import ENTER, TIMEOUT
 from ui_cluster import OPERATOR, TENANT
 
-POLICY = ("default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; frame-ancestors 'none'; "
-          "require-trusted-types-for 'script'")
+POLICY = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -145,12 +144,17 @@ def test_a_form_on_another_site_forces_no_release(browser, stack, ui, victim):
     visit_attacker(browser, stack)
     # The browser joins name and value with "=", so the body is valid JSON.
     name, value = json.dumps(victim.release_request | {"reason": "a=b"}).split("=")
-    browser.run("""const [action, name, value] = arguments;
+    browser.run(
+        """const [action, name, value] = arguments;
         const form = document.createElement('form');
         Object.assign(form, { action, method: 'POST', enctype: 'text/plain' });
         form.append(Object.assign(document.createElement('input'), { name, value }));
         document.body.append(form);
-        form.submit();""", f"http://127.0.0.1:{proxy.port}/api/force-release", name, value)
+        form.submit();""",
+        f"http://127.0.0.1:{proxy.port}/api/force-release",
+        name,
+        value,
+    )
     browser.wait(lambda: proxy.received, "an answer")
     assert victim.token.encode() in proxy.sent
     assert re.search(rb"^HTTP/1.1 40[13]", proxy.received)
@@ -160,14 +164,18 @@ def test_a_form_on_another_site_forces_no_release(browser, stack, ui, victim):
 def test_a_script_on_another_site_reads_nothing_and_forces_no_release(browser, stack, ui, victim):
     proxy = RecordingProxy(stack, ui.port)
     visit_attacker(browser, stack)
-    outcomes = browser.run("""const [api, key, body] = arguments;
+    outcomes = browser.run(
+        """const [api, key, body] = arguments;
         const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
         return Promise.all([
             fetch(`${api}/history`, { headers }),
             fetch(`${api}/force-release`, { method: 'POST', headers, body }),
             fetch(`${api}/force-release`, { method: 'POST', headers, body, mode: 'no-cors' }),
         ].map(call => call.then(response => response.type, () => 'blocked')));""",
-                                f"http://127.0.0.1:{proxy.port}/api", ui.key, json.dumps(victim.release_request))
+        f"http://127.0.0.1:{proxy.port}/api",
+        ui.key,
+        json.dumps(victim.release_request),
+    )
     assert outcomes[:2] == ["blocked", "blocked"]
     for request in (b"OPTIONS /api/history", b"OPTIONS /api/force-release", b"POST /api/force-release"):
         assert request in proxy.sent
@@ -189,8 +197,7 @@ def test_a_request_without_the_header_of_the_web_ui_is_refused(cluster, victim):
 
 def test_only_post_with_json_forces_a_release(victim):
     query = f"/api/force-release?resource={victim.resource}&token={victim.token}&reason=attack"
-    victim.assert_refused({"method": "GET", "path": query}, {"method": "PUT"},
-                        {"Content_Type": "text/plain"}, {"Content_Type": None})
+    victim.assert_refused({"method": "GET", "path": query}, {"method": "PUT"}, {"Content_Type": "text/plain"}, {"Content_Type": None})
 
 
 def test_a_missing_or_wrong_key_opens_nothing(browser, ui, victim):
@@ -212,12 +219,16 @@ def test_dns_rebinding_reaches_nothing(browser, stack, cluster, ui, victim):
         browser.open(f"http://attacker.test:{proxy.port}/")
         # From now on the attacker's name leads to the web UI, so the browser sees one origin.
         proxy.target = ui.port
-        return browser.run("""const [key, body] = arguments;
+        return browser.run(
+            """const [key, body] = arguments;
             const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
             return Promise.all([
                 fetch('/page.js'), fetch('/api/history', { headers }),
                 fetch('/api/force-release', { method: 'POST', headers, body }),
-            ].map(call => call.then(response => response.status)));""", ui.key, json.dumps(victim.release_request))
+            ].map(call => call.then(response => response.status)));""",
+            ui.key,
+            json.dumps(victim.release_request),
+        )
 
     assert statuses_after_rebinding(ui) == [403, 403, 403]
     victim.assert_lease_survived()
@@ -228,9 +239,12 @@ def test_dns_rebinding_reaches_nothing(browser, stack, cluster, ui, victim):
 
 def test_another_site_cannot_show_the_web_ui_in_a_frame(browser, stack, ui):
     visit_attacker(browser, stack)
-    browser.run("""const frame = Object.assign(document.createElement('iframe'), { src: arguments[0] });
+    browser.run(
+        """const frame = Object.assign(document.createElement('iframe'), { src: arguments[0] });
         document.body.append(frame);
-        return new Promise(resolve => { frame.onload = () => resolve() });""", ui.url)
+        return new Promise(resolve => { frame.onload = () => resolve() });""",
+        ui.url,
+    )
     browser.wait(lambda: any("frame-ancestors" in line for line in browser.console()), "a refusal")
     browser.command("/frame", id=0)
     assert browser.texts("#timeline") == []

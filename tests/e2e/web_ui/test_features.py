@@ -11,8 +11,11 @@ from ui_cluster import SecureCluster, UiServer
 def test_the_late_write_of_the_demo_appears(directory, browser):
     ui = UiServer(Process(directory, "demo", [LEASEHOLD, "demo", "--ui"], stop_signal=signal.SIGTERM))
     browser.open(ui.url)
-    browser.wait_for_match("#panel", r"refused a late write\s+It had token \S+ of A, but the store had seen"
-                                          r".*Granted to B.*The lease of A expired.*Granted to A")
+    browser.wait_for_match(
+        "#panel",
+        r"refused a late write\s+It had token \S+ of A, but the store had seen"
+        r".*Granted to B.*The lease of A expired.*Granted to A",
+    )
     assert browser.resources() == ["account/42"]
     assert "Late write refused" in browser.text("#rows")
     assert browser.console() == []
@@ -179,8 +182,7 @@ def test_a_phone_needs_no_horizontal_scrolling(browser, cluster, ui):
     cluster.acquire("long/" + "name" * 50, "holder" * 40, "--note", "note" * 200)
     browser.resize(390, 800)
     browser.show(ui, "long/" + "name" * 50)
-    assert not browser.run("return [...document.querySelectorAll('html, #panel > div')]"
-                                      ".some(node => node.scrollWidth > node.clientWidth)")
+    assert not browser.run("return [...document.querySelectorAll('html, #panel > div')].some(node => node.scrollWidth > node.clientWidth)")
 
 
 def test_a_missing_permission_is_named_and_a_narrower_prefix_works(browser, cluster):
@@ -232,10 +234,8 @@ def test_of_100000_leases_the_web_ui_shows_100_and_finds_any_other(directory, br
     cluster.acquire("zebra", "last")
     cluster.run("force-release", "yak", "--token", cluster.acquire("yak", "lost"), "--reason", "a test")
     cluster.acquire("yak", "next")
-    load = cluster.spawn("bench", "bench", "hold", "--resources", 100_000, "--clients", 1000,
-                              "--ttl", "1h", "--duration", "1h")
-    wait_for(lambda: any(node["claims"] > 100_000 for node in cluster.status().values()), "all leases", load,
-             pause=1)
+    load = cluster.spawn("bench", "bench", "hold", "--resources", 100_000, "--clients", 1000, "--ttl", "1h", "--duration", "1h")
+    wait_for(lambda: any(node["claims"] > 100_000 for node in cluster.status().values()), "all leases", load, pause=1)
     browser.open(f"{ui.url}&range=3600")
     browser.wait_for_match("#state", "The cluster has 100,002 claims.*at most 100 resources")
     assert len(browser.resources()) == 100

@@ -48,8 +48,7 @@ class SecureCluster(Cluster):
         # A client sends a bearer token only over TLS.
         run(LEASEHOLD, "certs", directory, "--host", "127.0.0.1")
         self.directory = directory
-        guarded = (f'access = "{directory}/access.toml"\n'
-                   f'[tls]\ncertificate = "{directory}/server.pem"\nkey = "{directory}/server.key"\n')
+        guarded = f'access = "{directory}/access.toml"\n[tls]\ncertificate = "{directory}/server.pem"\nkey = "{directory}/server.key"\n'
         self.settings = guarded + TIMING
         self.nodes = [self.new_node(f"node-{number}").start(LEASEHOLD) for number in (1, 2, 3)]
         self.stores = [Daemon(directory, "store", "store", guarded).start(LEASEHOLD)]
@@ -76,8 +75,14 @@ class SecureCluster(Cluster):
             return json.load(connection.getresponse()).get("lease")
 
         def acquire(holder):
-            request = {"resource": resource, "holder": holder, "kind": "LEASE_KIND_SLOT", "slots": slots, "ttl": "600s",
-                       "requestId": base64.b64encode(os.urandom(16)).decode()}
+            request = {
+                "resource": resource,
+                "holder": holder,
+                "kind": "LEASE_KIND_SLOT",
+                "slots": slots,
+                "ttl": "600s",
+                "requestId": base64.b64encode(os.urandom(16)).decode(),
+            }
             return wait_for(lambda: send(request), "a slot")["token"]
 
         with closing(HTTPSConnection(self.leader().address, context=context, timeout=TIMEOUT)) as connection:

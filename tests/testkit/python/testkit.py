@@ -139,7 +139,7 @@ class Process(subprocess.Popen):
         _processes.append(self)
 
     def output(self):
-        return self.log.read_bytes()[self.log_start:].decode(errors="replace")
+        return self.log.read_bytes()[self.log_start :].decode(errors="replace")
 
     def last_lines(self, count=15):
         return "".join(f"\n  {line}" for line in self.output().splitlines()[-count:])
