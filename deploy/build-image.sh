@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the image leasehold:local without pulling a base image. It compiles the command on this
+# Builds the image leasehold:local without pulling a base image. It compiles the binary on this
 # machine, and runs only the last stage of the Dockerfile.
 set -euo pipefail
 cd "$(dirname "$0")/.."

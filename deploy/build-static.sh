@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds target/static/release/leasehold, the statically linked command of the image and the packages.
+# Builds target/static/release/leasehold, the statically linked binary for the image and the packages.
 # It shares the libraries of `cargo build --release`, and leaves target/release/leasehold as it is.
 set -euo pipefail
 cd "$(dirname "$0")/.."

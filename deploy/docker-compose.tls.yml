@@ -1,4 +1,5 @@
-# The same cluster with TLS on all connections. Its certificates are made at the first start. In this folder:
+# The same cluster with TLS on all connections. Its certificates are generated at the first start. In this
+# directory:
 #
 #   export COMPOSE_FILE=docker-compose.yml:docker-compose.tls.yml
 #   docker compose up --wait
@@ -45,8 +46,8 @@ services:
   lease-3: *node
   init: {<<: *certs, environment: *client}
   store: {<<: *certs, environment: *server}
-  # This cluster admits only clients with a certificate, and a page that others can reach must not have one.
-  # So run `leasehold ui` on the host, with your own certificate.
+  # This cluster admits only clients with a certificate, and a web UI that others can reach must not have
+  # one. So run `leasehold ui` on the host, with your own certificate.
   ui:
     deploy: {replicas: 0}
 

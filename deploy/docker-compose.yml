@@ -1,10 +1,10 @@
-# Three lease nodes, a store and the page on this machine, to try Leasehold. In this folder:
+# Three lease nodes, a store and the web UI on this machine, to try Leasehold. In this directory:
 #
 #   docker compose up --wait
 #   docker compose exec lease-1 leasehold status
 #
-# With the files of a release, first run `docker load --input leasehold-image-*.tar.gz`.
-# The page is at http://127.0.0.1:7600. Programs on this machine need:
+# With the files of a release, first run `docker load --input leasehold-image-*.tar.gz`. The web UI is at http://127.0.0.1:7600.
+# Programs on this machine need:
 #
 #   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103 LEASEHOLD_STORE=127.0.0.1:7300
 #
@@ -16,8 +16,8 @@
 #   docker compose exec -T lease-1 leasehold cluster backup - > cluster.backup
 #   docker compose exec -T lease-1 leasehold data backup - > store.backup
 #
-# Run the commands that `status` prints with `docker compose exec -T lease-1` before them. If it tells you to move the files
-# out of a node's data directory, delete that volume. Its name begins with the name of this folder:
+# Run the commands that `status` prints with `docker compose exec -T lease-1` before them. If it tells you to move the files out
+# of a node's data directory, delete that volume. Its name begins with the name of this directory:
 #
 #   docker compose rm --stop --force lease-2
 #   docker volume rm deploy_lease-2
@@ -28,7 +28,7 @@
 #   docker compose up --detach lease-1 lease-2 lease-3
 #   docker compose exec -T lease-1 leasehold cluster restore - lease-{1,2,3}:7100 --grace-period 2m < cluster.backup
 #
-# Restore the store, while the nodes run. This deletes its present data:
+# Restore the store, while the nodes run. This deletes its current data:
 #
 #   docker compose rm --stop --force store
 #   docker volume rm --force deploy_store
@@ -42,7 +42,7 @@ x-container: &container
   restart: unless-stopped
   stop_grace_period: 15s
 
-# With these variables, the command needs no flags inside a container.
+# With these variables, the CLI needs no flags inside a container.
 x-client: &client
   LEASEHOLD_ENDPOINTS: lease-1:7100,lease-2:7100,lease-3:7100
   LEASEHOLD_STORE: store:7300
@@ -122,7 +122,7 @@ services:
     command: [ui, --listen, "0.0.0.0:7600"]
     environment: *client
     ports: ["127.0.0.1:7600:7600"]
-    # Without this condition, `up --wait` takes the end of `init` for a failure.
+    # Without this condition, `up --wait` treats the exit of `init` as a failure.
     depends_on: {init: {condition: service_completed_successfully}}
 
 volumes:

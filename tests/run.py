@@ -101,7 +101,7 @@ def cpu_bound_suites(seed):
             {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7},
         ),
         Suite("crowds", None, f"{sim} crowd", {"crowds": 7}),
-        Suite("slow-worlds", f"{sim} sweep --slow --seeds 0..50", f"{sim} sweep --slow {seeds(500)}", {"seeds": 50}),
+        Suite("slow-scenarios", f"{sim} sweep --slow --seeds 0..50", f"{sim} sweep --slow {seeds(500)}", {"seeds": 50}),
         Suite("replay", f"{sim} meta --seeds 0..10", f"{sim} meta {seeds(50)}", {"replayed_seeds": 10}),
         Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}),
         Suite("sim-mutations", None, f"{sim} mutations --seeds 0..300", {"planted_bugs_noticed": 30}),
@@ -112,7 +112,7 @@ def cpu_bound_suites(seed):
         Suite(
             "fuzz",
             None,
-            """set -e; PATH=$PWD/target/tools/bin:$PATH
+            """set -e; PATH=$PWD/target/cargo-fuzz/bin:$PATH
               targets=$(cargo fuzz list --fuzz-dir tests/fuzz); test -n "$targets"
               for name in $targets; do
                 mkdir -p target/fuzz/$name
@@ -120,7 +120,7 @@ def cpu_bound_suites(seed):
                   $name target/fuzz/$name tests/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
                   $(find tests/fuzz/dictionaries -name $name.dict -printf -dict=%p)
               done""",
-            needs="cargo install --locked --debug --root target/tools cargo-fuzz --version 0.13.2",
+            needs="cargo install --locked --debug --root target/cargo-fuzz cargo-fuzz --version 0.13.2",
         ),
     ]
 
@@ -194,6 +194,7 @@ def waiting_suites(seed):
     chaos = "target/release/leasehold-chaos"
     return [
         Suite("privileged", "cargo test --locked --workspace --tests -- --ignored", None),
+        Suite("book", "pytest tests/e2e/book", None),
         Suite("guides", "pytest tests/e2e/test_guides.py", None),
         Suite("python", "clients/python/test target/release/leasehold", None, needs=WHEEL),
         Suite("go", "clients/go/test target/release/leasehold", None, needs=GO_DRIVER),

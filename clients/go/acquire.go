@@ -15,7 +15,7 @@ import (
 	"example.com/leasehold/clients/go/internal/clock"
 )
 
-// Forever is the [Options.Wait] without a limit. It also outlasts an outage of the cluster.
+// Forever is an unlimited [Options.Wait]. The client keeps waiting even during an outage.
 const Forever time.Duration = math.MaxInt64
 
 const (
@@ -23,7 +23,7 @@ const (
 	// The cluster's limits for a claim in a queue: its ttl, and its wait.
 	waitingTTLMax = 30 * time.Second
 	waitMax       = 24 * time.Hour
-	// The limit for the read that names the holder after a failed wait.
+	// The timeout for reading the current holder after a failed wait.
 	explainTimeout = time.Second
 )
 
@@ -34,8 +34,8 @@ type Options struct {
 	// that is less.
 	TTL time.Duration
 
-	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in the order in which
-	// they came. After each 24 h, a client joins the end of the queue again. Default: no wait.
+	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in FIFO order. After each
+	// 24 h, a client joins the end of the queue again. Default: no wait.
 	Wait time.Duration
 
 	// Notice is the time that the work gets to stop: 1 ms to a third of the ttl. If renewals fail, the lease's context
@@ -43,13 +43,13 @@ type Options struct {
 	// ttl.
 	Notice time.Duration
 
-	// MaxHold limits work that hangs: 1 ms or more. This long after the lease was returned, its context ends, and the
-	// client stops renewing it. The lease stays valid for the rest of its ttl. Default: no limit.
+	// MaxHold limits how long hung work can keep the lease: 1 ms or more. This long after the lease was returned, its
+	// context ends, and the client stops renewing it. The lease stays valid for the rest of its ttl. Default: no limit.
 	MaxHold time.Duration
 
 	// HoldAtLeast keeps the resource closed until this long after the grant, so that a short job runs on only one of
-	// the hosts that start it. It applies after every end of the lease, also after [Lease.Release], and LockDelay then
-	// does too. It has the limits of LockDelay, and excludes Wait and Shared. Default: none.
+	// the hosts that start it. If set, both it and LockDelay apply even after [Lease.Release]. It has the same range as
+	// LockDelay, and cannot be combined with Wait or Shared. Default: none.
 	HoldAtLeast time.Duration
 
 	// LockDelay keeps the resource closed for this long after the lease: 1 ms to 24 h, and at most the cluster's
@@ -57,20 +57,20 @@ type Options struct {
 	// ends a lease without it. Default: none.
 	LockDelay time.Duration
 
-	// Shared asks for a reader's lease. Any number of them can be held at a time, but never beside an exclusive lease.
+	// Shared requests a read lock. Any number can be held concurrently, but never together with an exclusive lease.
 	Shared bool
 
 	// Slots makes the resource a semaphore with this many holders: 1 to 1,000,000. The lease gets the lowest free
-	// [Lease.Slot]. All clients of a resource should name the same number. It excludes Shared.
+	// [Lease.Slot]. All clients of a resource should use the same number. It cannot be combined with Shared.
 	Slots int
 
-	// Note is a text for other clients, such as the holder's address: one line of at most 1,024 bytes.
+	// Note is text for other clients, such as the holder's address: one line of at most 1,024 bytes.
 	Note string
 
 	worker string // replaces Config.Holder in the claims of RunShards
 }
 
-// check finds the errors that the cluster cannot see. The cluster checks the other limits.
+// check validates the constraints that the cluster does not enforce.
 func (o Options) check() error {
 	switch noticeMax := cmp.Or(o.TTL, ttlDefault) / 3; {
 	case isTooShort(o.TTL):
@@ -97,7 +97,7 @@ func (o Options) check() error {
 	return checkText("Options.Note", o.Note)
 }
 
-// isTooShort also finds a number without a unit, because Go takes 60 as 60 ns.
+// isTooShort catches durations without a unit, such as 60, which means 60 ns.
 func isTooShort(d time.Duration) bool { return d != 0 && d < time.Millisecond }
 
 // checkText refuses bytes that are not UTF-8, because encoding/json would replace them, and so merge two names.
@@ -111,8 +111,8 @@ func checkText(field, text string) error {
 // Do acquires a lease, runs work under it, and ends it. The context of work ends with ctx, and with [Lease.Context].
 // The client renews the lease until work has returned, even if ctx has ended.
 //
-// If work returns nil, Do releases the lease. After an error or a panic it abandons the lease, because a request of
-// the work may still be under way. It waits up to [Config.Timeout] for the cluster's answer, and only logs a failure,
+// If work returns nil, Do releases the lease. After an error or a panic it abandons the lease, because a write to the
+// storage may still be in flight. It waits up to [Config.Timeout] for the cluster's response, and only logs a failure,
 // because the work is over.
 //
 // Do returns the error of [Client.Acquire] or of work. If the lease got notice or was lost before work returned, the
@@ -144,7 +144,7 @@ func (c *Client) Do(
 func (l *Lease) endWork(hasSucceeded bool) error {
 	notice, ctx := l.readClock(), context.Background()
 	if left := l.Remaining(); left > 0 {
-		// The cluster may be unreachable, and its answer is of no use once the lease has expired.
+		// The cluster may be unreachable, and its response is of no use once the lease has expired.
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
 		defer cancel()
@@ -163,14 +163,14 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 
 // Acquire requests a lease on a resource, whose name is 1 to 256 bytes of UTF-8, such as "jobs/report". The client
 // renews the lease until [Lease.Release], [Lease.Abandon] or [Client.Close]. The garbage collector never ends it.
-// Leases are not reentrant: a second Acquire waits for the first lease, also in the same process.
+// Leases are not reentrant: a second Acquire waits for the first lease, even in the same process.
 //
 // The context limits only this call, and never ends the lease. After an error, the client withdraws its claim in the
 // background.
 //
 // The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It then names the holder, if the
-// client has the right "inspect". It matches [ErrUnavailable] if the cluster gave no definite answer within the wait
-// plus [Config.Timeout]. Other reasons include BAD_FIELD, NOT_ALLOWED and OTHER_CLUSTER.
+// client has the "inspect" permission. It matches [ErrUnavailable] if the cluster gave no definite response within the
+// wait plus [Config.Timeout]. Other reasons include BAD_FIELD, NOT_ALLOWED and OTHER_CLUSTER.
 func (c *Client) Acquire(ctx context.Context, resource string, options Options) (*Lease, error) {
 	leases, err := c.acquireAll(ctx, []string{resource}, options)
 	if err != nil {
@@ -179,7 +179,7 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 	return leases[0], nil
 }
 
-// acquire makes claims on one resource, until one is granted or refused. wait is the rest of options.Wait.
+// acquire claims one resource, and retries until it is granted or refused. wait is the remainder of options.Wait.
 func (c *Client) acquire(ctx context.Context, resource string, options Options, wait time.Duration) (*Lease, error) {
 	request := acquireRequest{
 		Resource: resource, Holder: cmp.Or(options.worker, c.config.Holder), Slots: options.Slots, Note: options.Note,
@@ -221,7 +221,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 	}
 }
 
-// waitOver returns the error of a failed wait. It says what closes the resource, if one short read can tell.
+// waitOver returns the error for a wait that timed out. It includes the holder or lock-delay, on a best-effort basis.
 func (c *Client) waitOver(ctx context.Context, resource string, wait time.Duration) *Error {
 	failure := newError("WAIT_OVER", "%s was not acquired within %v", resource, wait)
 	read, err := c.get(ctx, resource, min(explainTimeout, c.config.Timeout), nil)
@@ -238,18 +238,18 @@ func (c *Client) waitOver(ctx context.Context, resource string, wait time.Durati
 	return failure
 }
 
-// mentionOwnLease adds to a refusal that this client holds the resource, if it does.
+// mentionOwnLease adds a hint to the refusal if this client already holds the resource.
 func (c *Client) mentionOwnLease(resource string, refusal *Error) *Error {
 	if c.holds(resource) {
 		metadata := map[string]string{"same_client": "true"}
 		maps.Copy(metadata, refusal.Metadata)
 		refusal.Metadata = metadata
-		refusal.Message += "; this client holds it itself, and leases are not reentrant"
+		refusal.Message += "; this client already holds it, and leases are not reentrant"
 	}
 	return refusal
 }
 
-// claim tries to get a lease with one request id. If it fails, it sees to it that the claim ends.
+// claim tries to get a lease with one request id. On failure, it cancels the claim.
 func (c *Client) claim(
 	ctx context.Context, request acquireRequest, options Options, waitEnds time.Time,
 ) (*Lease, error) {
@@ -279,7 +279,7 @@ func (c *Client) claim(
 	}
 	failure := detailsOf(err)
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
-		// The application never got the lease, so no work runs under it.
+		// The application never received the lease, so no work runs under it.
 		cancellation := c.cancel(request.RequestID, ttl, true)
 		if options.worker != "" {
 			// A worker waits even after the end of ctx, because its process may exit as soon as it has left.
@@ -288,14 +288,15 @@ func (c *Client) claim(
 					"resource", request.Resource, "error", err)
 			}
 		} else if failure.Reason != "" && !failure.isFault() {
-			// After a refusal no attempt may be granted. If the Cancel fails, it goes on in the background.
+			// Wait for the Cancel, so that no attempt is granted after the refusal. A failed Cancel is retried in the
+			// background.
 			_ = cancellation.wait(ctx)
 		}
 	}
 	return nil, err
 }
 
-// refresh renews a grant of which less than half is left, because it has waited or its answer was late.
+// refresh renews a new lease that has less than half its ttl left, as after queueing or a slow response.
 func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) error {
 	for least := lease.ttl / 2; lease.validUntil.Remaining(clock.Now()) <= least; least = lease.noticePeriod {
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{

@@ -11,24 +11,24 @@ import (
 )
 
 const (
-	// The bounds of the hedge: the time after which an unanswered call also goes to the next node.
+	// The range of the hedging delay, after which an unanswered call is also sent to the next node.
 	hedgeMin = 200 * time.Millisecond
 	hedgeMax = 5 * time.Second
-	// No attempt stays open for longer, so that the attempts at a silent node do not pile up.
+	// The time limit for one attempt, so that attempts do not pile up at an unresponsive node.
 	attemptMax = time.Minute
 )
 
-// A call is a request with all its attempts. Repeating it is safe, because a claim has a request id, a note and a write
-// have a number, and a read changes nothing. A write without a number sets mayRetry.
+// A call is a request with all its attempts. Retries are safe, because a claim has a request id, a note and a write
+// have a sequence number, and a read changes nothing. A write without one sets mayRetry.
 type call struct {
 	method   string
-	request  func() any // makes the message for one attempt
+	request  func() any // builds the message for one attempt
 	deadline time.Time
 	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
 	interval time.Duration
 	// after makes the first attempt go to the next node after this one, if it is set.
 	after *node
-	// mayRetry is asked before each further attempt, if it is set.
+	// mayRetry, if set, is called before each retry.
 	mayRetry func() bool
 
 	// unsettled counts the attempts that have had an effect, or may still have one.
@@ -45,7 +45,7 @@ type attempt[T any] struct {
 	failure   *Error
 }
 
-// run repeats a call on one node after another, until an attempt has a definite answer or the deadline has passed. A
+// run retries a call on one node after another, until an attempt has a definite response or the deadline has passed. A
 // timeout starts another attempt and does not end the first, because its node may only be slow.
 func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
 	if ctx.Err() != nil {
@@ -69,7 +69,7 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 				call.unsettled--
 			}
 			if a.failure == nil || !a.failure.isFault() {
-				return r.onAnswer(a)
+				return r.onResponse(a)
 			}
 			if a != r.latest || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
@@ -83,7 +83,7 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	}
 }
 
-// runWhenReady is run for a call that may be the first of its client.
+// runWhenReady waits until the cluster id is known, and then calls [run].
 func runWhenReady[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
 	if err := c.ready(ctx, call.deadline, false); err != nil {
 		return nil, err
@@ -129,12 +129,12 @@ func (r *retrier[T]) send(ctx context.Context) time.Duration {
 	return r.timeout
 }
 
-func (r *retrier[T]) onAnswer(a *attempt[T]) (*attempt[T], error) {
+func (r *retrier[T]) onResponse(a *attempt[T]) (*attempt[T], error) {
 	took := time.Since(a.began)
 	if r.interval == 0 {
-		r.cluster.measured(took)
+		r.cluster.recordRoundTrip(took)
 	}
-	// A claim that has waited says nothing about its nodes.
+	// Time spent in the queue does not indicate a slow node.
 	if a != r.first && (r.interval == 0 || took < hedgeMin) {
 		r.cluster.prefer(a.link.node)
 	}
@@ -146,7 +146,7 @@ func (r *retrier[T]) onAnswer(a *attempt[T]) (*attempt[T], error) {
 
 func (r *retrier[T]) onFault(ctx context.Context, fault *Error) (time.Duration, error) {
 	r.timeout = 0
-	r.cluster.doubt()
+	r.cluster.surveySoon()
 	r.faults.add(r.latest.link.node, fault)
 	if fault.isConflict() {
 		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
@@ -164,7 +164,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	switch quiet := link.quietFor(); {
 	case r.timeout == 0:
 	case r.interval > 0 && !isOver:
-		r.faults = faults{} // Silence is no fault while the claim waits.
+		r.faults = faults{} // No response is expected while the claim is queued.
 	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
 		// The node answers other calls, so it is only busy. Another attempt would add to its load.
 		return r.timeout - quiet, nil
@@ -179,7 +179,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	if r.mayRetry == nil || r.mayRetry() {
 		return r.send(ctx), nil
 	}
-	// This call cannot leave its node, but the next call must.
+	// This call cannot be retried, but the next call should use another node.
 	next, _ := r.cluster.pick(link.node)
 	r.cluster.prefer(next)
 	if r.timeout == 0 {
@@ -206,7 +206,7 @@ func (f *faults) add(n *node, fault *Error) {
 	f.nodes, f.last = append(f.nodes, n), append(f.last, fault)
 }
 
-// summary returns the error of a call that ends without a definite answer, or nil if there was no fault.
+// summary returns the error of a call that ends without a definite response, or nil if there was no fault.
 func (f *faults) summary(call *call) *Error {
 	if len(f.last) == 0 {
 		return nil
@@ -227,22 +227,22 @@ func (c *cluster) hedge() time.Duration {
 	return max(min(c.hedgeAfter, c.timeout/3), hedgeMin)
 }
 
-// measured adapts the hedge to the round trip of a definite answer.
-func (c *cluster) measured(roundTrip time.Duration) {
+// recordRoundTrip adapts the hedging delay to the round trip of a definite response.
+func (c *cluster) recordRoundTrip(roundTrip time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.hedgeAfter = min(max(3*roundTrip, c.hedgeAfter/2, hedgeMin), hedgeMax)
 }
 
-// timedOut doubles the hedge. Attempts that time out together double it only once.
+// timedOut doubles the hedging delay. Attempts that time out together double it only once.
 func (c *cluster) timedOut(timeout time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.hedgeAfter, c.surveyGap = min(max(c.hedgeAfter, 2*timeout), hedgeMax), min(c.surveyGap, surveyGapMin)
 }
 
-// backoff returns the pause after this many faults in a row. It doubles from 20 ms to 500 ms, and a random part is
-// taken off, so that clients that failed together do not return together. The node can ask for up to 1 s.
+// backoff returns the delay after this many consecutive faults: exponential from 20 ms to 500 ms, with jitter. The
+// node's retry-after hint can raise it to 1 s.
 func backoff(faults int, last *Error) time.Duration {
 	pause := min(10*time.Millisecond<<min(faults, 6), 500*time.Millisecond)
 	return max(pause-rand.N(pause/2), min(last.retryAfter, time.Second))

@@ -8,8 +8,8 @@ import (
 	"example.com/leasehold/clients/go/internal/clock"
 )
 
-// Further calls wait in the client, because thousands of leases can end at once, and thousands of observers can start.
-// Sent together, they would time out together, and their retries would keep the node overloaded.
+// Concurrency limits for Cancel and Get. Thousands of leases can end, or observers start, at the same time. Without a
+// limit, their calls would time out together, and the retries would keep the node overloaded.
 const (
 	cancelsMax = 256
 	getsMax    = 64
@@ -24,7 +24,7 @@ type Client struct {
 	open      context.Context // ends when Close begins
 	beginStop context.CancelFunc
 	close     func() error
-	// claims counts each running Acquire, each lease, and each Cancel under way. Close waits for them.
+	// claims counts each running Acquire, each lease, and each Cancel in flight. Close waits for them.
 	claims sync.WaitGroup
 	wake   chan struct{} // wakes the renewer
 
@@ -63,8 +63,8 @@ func New(config Config) (*Client, error) {
 }
 
 // Close abandons all leases, as [Lease.Abandon] does, and makes all other calls fail with [ErrClosed]. It waits up to
-// [Config.Timeout] for the cluster to confirm that the leases and waiting claims have ended. Then it ends the client's
-// goroutines and connections.
+// [Config.Timeout] for the cluster to confirm that the leases and waiting claims have ended. Then it stops the client's
+// goroutines and closes its connections.
 //
 // If the error is [ErrUnavailable], the remaining claims expire after their ttl. Further calls return the same result.
 func (c *Client) Close() error { return c.close() }
@@ -105,13 +105,13 @@ func (s semaphore) leave() { <-s }
 
 // A cancellation is a Cancel call that runs in the background.
 type cancellation struct {
-	done chan struct{} // closed after the answer, or after the request timeout
+	done chan struct{} // closed after the response, or after the request timeout
 	err  error
-	// hadEnded says that the claim had surely ended in another way.
+	// hadEnded is true if the claim had definitely ended before this Cancel.
 	hadEnded bool
 }
 
-// cancel ends a claim, whether it waits or is held. After the request timeout it goes on trying until the claim must
+// cancel ends a claim, whether it waits or is held. After the request timeout it keeps retrying until the claim must
 // have expired. The caller is counted in c.claims.
 func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
@@ -150,7 +150,8 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 	return result
 }
 
-// wasEndedByOthers renews a claim that has ended, because the refusal names the cause. Without an answer, it is false.
+// wasEndedByOthers reports whether another client ended the claim. It sends a renewal, because the refusal contains the
+// end reason. Without a response, it returns false.
 func (c *Client) wasEndedByOthers(requestID []byte, deadline time.Time) bool {
 	renewed, err := run[renewResponse](c.cluster.ctx, c.cluster, &call{
 		method: "Renew", deadline: deadline, request: func() any { return renewRequest{[][]byte{requestID}} },

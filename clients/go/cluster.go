@@ -15,20 +15,20 @@ const (
 	surveyGapMin = time.Second
 	surveyGapMax = time.Minute
 	// When most endpoints have answered, a new client waits this long for the others.
-	stragglers = 200 * time.Millisecond
-	// Further addresses of one name are ignored.
+	stragglerWait = 200 * time.Millisecond
+	// The maximum number of addresses per host name.
 	addressesMax = 32
 )
 
 // A cluster knows the nodes that the client may call, and the id of the cluster that they must belong to.
 //
-// An address does not prove an id, because another cluster can answer there. So the client looks up all names, and
+// An address does not identify a cluster, because another cluster can reuse it. So the client resolves all names, and
 // asks each address for its status: a survey. Only the first call waits for one.
 //
 //   - The id comes from the configuration, or else from the configured endpoints. A learned address never changes it.
 //   - Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
-//   - The client follows a new cluster only if it holds no lease, no id is configured, and every endpoint answers for
-//     the new cluster.
+//   - The client switches to a new cluster only if it holds no lease, no id is configured, and every endpoint belongs
+//     to the new cluster.
 //
 // A Store uses the same type: its nodes are the stores, and its id is that of their database.
 type cluster struct {
@@ -53,30 +53,30 @@ type cluster struct {
 
 	surveyedAt time.Time
 	surveyGap  time.Duration
-	unanswered int           // look-ups and status calls under way
-	answeredAt time.Time     // when the first endpoint named a cluster, plus the time that this took
+	unanswered int           // lookups and status calls in flight
+	answeredAt time.Time     // when the first cluster id arrived, plus its round trip
 	changed    chan struct{} // closed and replaced by update
 }
 
-// A name is a host and a port, with the nodes that its last successful look-up has found.
+// A name is a host and a port, with the nodes that its last successful lookup has found.
 type name struct {
 	address     string
 	isLearned   bool // from a node's list of members
 	nodes       []*node
 	isLookingUp bool
-	failure     *Error // of the last look-up
+	failure     *Error // of the last lookup
 }
 
-// A status is the last thing that a node has said about itself.
+// A status is the result of the latest Status call to a node.
 type status struct {
-	clusterID string // empty if the node has not named a cluster
+	clusterID string // empty if the node has not reported a cluster id
 	members   int
-	at        time.Time // when the node named it
+	at        time.Time // when the node reported it
 	isSilent  bool
 	failure   *Error
 }
 
-// newCluster takes a config that has its defaults. With an id, the client uses no other cluster.
+// newCluster expects a config with defaults applied. A non-empty id pins the client to that cluster.
 func newCluster(service *service, endpoints []string, id string, config Config) (*cluster, error) {
 	credentials, err := loadCredentials(config)
 	if err != nil {
@@ -125,15 +125,15 @@ func (c *cluster) prefer(n *node) {
 	c.preferred, c.surveyGap = n, min(c.surveyGap, surveyGapMin)
 }
 
-// doubt brings the next survey forward, because an attempt has failed.
-func (c *cluster) doubt() {
+// surveySoon brings the next survey forward, because an attempt has failed.
+func (c *cluster) surveySoon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.surveyGap = min(c.surveyGap, surveyGapMin)
 }
 
-// saw records that another cluster has answered at n.
-func (c *cluster) saw(n *node, clusterID string) {
+// recordCluster records that another cluster has answered at n.
+func (c *cluster) recordCluster(n *node, clusterID string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n.status.clusterID != clusterID {
@@ -179,12 +179,12 @@ func (c *cluster) ready(ctx context.Context, deadline time.Time, isNewClaim bool
 		case <-ctx.Done():
 			return interrupted(ctx, failure)
 		case <-changed:
-		case <-time.After(stragglers / 4):
+		case <-time.After(stragglerWait / 4):
 		}
 	}
 }
 
-// decide confirms a cluster or follows a new one, if the answers of the endpoints allow it. Otherwise it returns why
+// decide confirms a cluster or follows a new one, if the responses of the endpoints allow it. Otherwise it returns why
 // not, and whether waiting is useless. The caller holds c.mu.
 func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	if c.isConfirmed && c.conflict == nil {
@@ -213,23 +213,23 @@ func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	return c.unanswered == 0 || time.Since(c.surveyedAt) > surveyGapMin/2, c.conflict
 }
 
-// confirm is the part of decide that chooses the first cluster.
+// confirm chooses the cluster of a new client.
 func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 	if count.clusterID == "" {
 		isRefusal := func(e *Error) bool { return !e.Is(ErrUnavailable) }
 		if at := slices.IndexFunc(count.failures, isRefusal); at >= 0 {
 			return c.unanswered == 0, count.failures[at]
 		}
-		return false, join("UNREACHABLE", "no endpoint names its "+c.service.group, count.failures)
+		return false, join("UNREACHABLE", "no endpoint reported its "+c.service.group, count.failures)
 	}
 	wait := time.Second
 	if count.agreeing*2 > count.all {
-		wait = stragglers
+		wait = stragglerWait
 	}
 	// A cluster that is too small for the endpoints may be one node that was initialised by mistake.
 	isTooSmall := c.service == leaseService && !c.isPinned && count.silent*2 > count.all && count.members*2 < count.all
 	if isTooSmall || count.silent > 0 && time.Since(c.answeredAt) < min(wait, c.timeout/4) {
-		problem := "too few endpoints name the " + c.service.group + " " + count.clusterID
+		problem := "too few endpoints reported the " + c.service.group + " " + count.clusterID
 		return false, join("UNREACHABLE", problem, count.failures)
 	}
 	c.id, c.isConfirmed = count.clusterID, true
@@ -239,9 +239,9 @@ func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 
 // A tally sums up the statuses of the endpoints. Each address of a name counts as one.
 type tally struct {
-	clusterID             string // the first that an endpoint has named
+	clusterID             string // the first id reported
 	all, agreeing, silent int
-	members               int      // the most that a node has listed
+	members               int      // the largest member count reported
 	failures              []*Error // of the endpoints without a cluster
 }
 
@@ -269,7 +269,7 @@ func (c *cluster) countEndpoints() (count tally) {
 		case name.failure != nil:
 			count.add(status{failure: name.failure})
 		default:
-			failure := newError("UNREACHABLE", "the look-up of %s has not ended", name.address)
+			failure := newError("UNREACHABLE", "the DNS lookup of %s is still running", name.address)
 			count.add(status{isSilent: true, failure: failure})
 		}
 	}
@@ -315,12 +315,12 @@ func (c *cluster) warn(failure *Error) {
 	}
 	c.mu.Unlock()
 	if isDue {
-		c.logger.Warn("leasehold: the "+c.service.group+" is unavailable, and the client goes on trying",
+		c.logger.Warn("leasehold: the "+c.service.group+" is unavailable; retrying",
 			"error", failure.Message)
 	}
 }
 
-// join makes one error of the failures of several nodes.
+// join combines the failures of several nodes into one error.
 func join(reason, problem string, failures []*Error) *Error {
 	var messages []string
 	for _, failure := range failures {

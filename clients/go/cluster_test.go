@@ -37,7 +37,7 @@ func TestABadConfigIsRefusedWithItsCause(t *testing.T) {
 	}
 }
 
-func TestAnErrorNamesEachEndpointThatIsNoLeaseNode(t *testing.T) {
+func TestAnErrorListsEachUnusableEndpoint(t *testing.T) {
 	t.Parallel()
 	store := os.Getenv("LEASEHOLD_STORE")
 	client := connect(t, leasehold.Config{Endpoints: []string{"127.0.0.1:1", store}, Timeout: time.Second})
@@ -52,20 +52,20 @@ func TestAnErrorNamesEachEndpointThatIsNoLeaseNode(t *testing.T) {
 	defer cancel()
 	_, err := client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
 	if matches(t, err, context.DeadlineExceeded); !strings.Contains(err.Error(), store) {
-		t.Errorf("%q does not say why the wait was in vain", err)
+		t.Errorf("%q does not say why the wait failed", err)
 	}
 }
 
-func TestASilentNameServerStopsNoOtherEndpoint(t *testing.T) {
+func TestAHungDNSLookupDoesNotBlockOtherEndpoints(t *testing.T) {
 	t.Parallel()
 	_, port, err := net.SplitHostPort(endpoints()[0])
 	must(t, err)
 	client := connect(t, leasehold.Config{Endpoints: []string{"silent.test:1", "http://localhost:" + port}})
 	acquire(t, client, newResource(t), leasehold.Options{})
-	waitFor(t, "the look-up", func() bool { return lookUps.Load() > 0 })
+	waitFor(t, "the lookup", func() bool { return lookups.Load() > 0 })
 }
 
-func TestAHolderGoesOnWithLearnedNodesWhenItsOnlyEndpointIsGone(t *testing.T) {
+func TestAHolderFailsOverToDiscoveredNodes(t *testing.T) {
 	t.Parallel()
 	relay := startRelay(t, endpoints()[0])
 	lease := acquire(t, connect(t, leasehold.Config{Endpoints: []string{relay.address}}), newResource(t), renewing)
@@ -93,7 +93,7 @@ func TestEndpointsOfTwoClustersAreAnError(t *testing.T) {
 	id, other := acquire(t, own, resource, leasehold.Options{}).ClusterID(), startCluster(t, "")
 	for _, configured := range []string{"", id} {
 		client := connect(t, leasehold.Config{Endpoints: []string{endpoints()[0], other}, ClusterID: configured})
-		// A busy machine can delay one answer for so long that the first call does not wait for it.
+		// A busy machine can delay one response for so long that the first call does not wait for it.
 		waitFor(t, "the conflict", func() bool {
 			_, err := client.Acquire(t.Context(), newResource(t), leasehold.Options{})
 			return reasonOf(err) == "OTHER_CLUSTER" && strings.Contains(err.Error(), id)
@@ -144,7 +144,7 @@ func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
 	_, err = waiter.Acquire(t.Context(), "b", leasehold.Options{})
 	matches(t, err, leasehold.ErrUnavailable)
 	waitFor(t, "a warning", func() bool { return logged.contains("the cluster is unavailable") })
-	waitFor(t, "doubt", func() bool { return lease.State() == leasehold.Uncertain })
+	waitFor(t, "the state Uncertain", func() bool { return lease.State() == leasehold.Uncertain })
 
 	relay.switchTo(node)
 	must(t, <-granted)
@@ -157,22 +157,22 @@ func TestTheDefaultTTLFitsTheClusterAndAWaiterOutlastsItsGracePeriod(t *testing.
 	client := connect(t, leasehold.Config{Endpoints: []string{node}})
 	_, err := client.Acquire(t.Context(), "a", leasehold.Options{})
 	fails(t, err, "GRACE_PERIOD")
-	_, err = client.Acquire(t.Context(), "a", leasehold.Options{Wait: patience})
+	_, err = client.Acquire(t.Context(), "a", leasehold.Options{Wait: testTimeout})
 	must(t, err)
 	_, err = client.Acquire(t.Context(), "b", leasehold.Options{TTL: 30 * time.Second})
 	fails(t, err, "TTL_TOO_LONG")
 }
 
-func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
-	folder, strangers := t.TempDir(), t.TempDir()
-	command(t, "certs", folder, "--client", "worker", "--client", "nobody")
-	command(t, "certs", strangers, "--client", "worker")
-	access := write(t, folder, "access.toml", fmt.Sprintf(`
+func TestCredentialsAreReloadedAndErrorsIdentifyTheBadOne(t *testing.T) {
+	dir, untrusted := t.TempDir(), t.TempDir()
+	command(t, "certs", dir, "--client", "worker", "--client", "nobody")
+	command(t, "certs", untrusted, "--client", "worker")
+	access := write(t, dir, "access.toml", fmt.Sprintf(`
 		rule = [{ principals = ["cn:worker", "bearer:ci"], resources = [""], may = ["admin", "hold"] }]
 		bearer = [{ name = "ci", sha256 = "%x" }]`, sha256.Sum256([]byte("right"))))
 	node := startCluster(t, fmt.Sprintf(`access = %q
-		tls = { ca = "%s/ca.pem", certificate = "%[2]s/server.pem", key = "%[2]s/server.key" }`, access, folder),
-		"--ca", folder+"/ca.pem", "--cert", folder+"/worker.pem", "--key", folder+"/worker.key")
+		tls = { ca = "%s/ca.pem", certificate = "%[2]s/server.pem", key = "%[2]s/server.key" }`, access, dir),
+		"--ca", dir+"/ca.pem", "--cert", dir+"/worker.pem", "--key", dir+"/worker.key")
 
 	address, used := startRelay(t, node).address, t.TempDir()
 	plain := connect(t, leasehold.Config{Endpoints: []string{address}, Timeout: 200 * time.Millisecond})
@@ -181,9 +181,9 @@ func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
 		must(t, err)
 		return write(t, used, name, string(content))
 	}
-	t.Setenv("LEASEHOLD_CA", use(strangers, "ca.pem"))
-	t.Setenv("LEASEHOLD_CERT", use(strangers, "worker.pem"))
-	t.Setenv("LEASEHOLD_KEY", use(strangers, "worker.key"))
+	t.Setenv("LEASEHOLD_CA", use(untrusted, "ca.pem"))
+	t.Setenv("LEASEHOLD_CERT", use(untrusted, "worker.pem"))
+	t.Setenv("LEASEHOLD_KEY", use(untrusted, "worker.key"))
 	t.Setenv("LEASEHOLD_BEARER_FILE", write(t, used, "token", "wrong"))
 	client := connect(t, leasehold.Config{Endpoints: []string{"https://" + address}})
 	expect := func(client *leasehold.Client, reason, word string) {
@@ -194,20 +194,20 @@ func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
 	}
 	expect(plain, "UNREACHABLE", "LEASEHOLD_CA")
 	expect(client, "BAD_CERTIFICATE", "LEASEHOLD_CA")
-	use(folder, "ca.pem")
+	use(dir, "ca.pem")
 	expect(client, "BAD_CERTIFICATE", "LEASEHOLD_CERT")
-	use(folder, "worker.pem")
-	use(folder, "worker.key")
+	use(dir, "worker.pem")
+	use(dir, "worker.key")
 	expect(client, "NOT_AUTHENTICATED", "token")
 	write(t, used, "token", "right\n")
 	expect(client, "NOT_ALLOWED", "inspect")
 	acquire(t, client, "a", leasehold.Options{})
 
-	t.Setenv("LEASEHOLD_CERT", folder+"/nobody.pem")
-	t.Setenv("LEASEHOLD_KEY", folder+"/nobody.key")
+	t.Setenv("LEASEHOLD_CERT", dir+"/nobody.pem")
+	t.Setenv("LEASEHOLD_KEY", dir+"/nobody.key")
 	t.Setenv("LEASEHOLD_BEARER_FILE", "")
 	_, err := connect(t, leasehold.Config{Endpoints: []string{address}}).Acquire(t.Context(), "a", leasehold.Options{})
-	fails(t, err, "NOT_ALLOWED", "cn:nobody has no right at all", "hold")
+	fails(t, err, "NOT_ALLOWED", "cn:nobody has no permissions", "hold")
 }
 
 func TestAnObserverWithoutAWatchSaysWhyAndRecovers(t *testing.T) {
@@ -248,7 +248,7 @@ func TestWaitersShareConnectionsAndObserversShareAWatch(t *testing.T) {
 	lease, results := acquire(t, client, "a", leasehold.Options{}), make(chan error, waiters+2*observers)
 	for range waiters {
 		go func() {
-			results <- errorOf(client.Acquire(t.Context(), "a", leasehold.Options{Wait: patience, Shared: true}))
+			results <- errorOf(client.Acquire(t.Context(), "a", leasehold.Options{Wait: testTimeout, Shared: true}))
 		}()
 	}
 	for range observers {

@@ -19,11 +19,11 @@ import (
 )
 
 // Config configures a [Client] or a [Store]. The zero Config takes everything from the environment variables that the
-// command leasehold reads.
+// leasehold CLI reads.
 type Config struct {
-	// Endpoints are the addresses of 1 to 64 nodes, as "host:port". Name all nodes, although the client learns of the
-	// others from the first that answers. A name stands for all its IP addresses, and an address may be that of a TCP
-	// balancer. Default: LEASEHOLD_ENDPOINTS, separated by commas.
+	// Endpoints are the addresses of 1 to 64 nodes, as "host:port". List all nodes, although the client discovers the
+	// others from the first that responds. A host name expands to all its IP addresses. A TCP load balancer also works.
+	// Default: LEASEHOLD_ENDPOINTS, separated by commas.
 	Endpoints []string
 
 	// Stores are the addresses for [NewStore], in the same form. All stores must have the same database, because each
@@ -32,11 +32,10 @@ type Config struct {
 
 	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
 	// LEASEHOLD_CLUSTER_ID, or else the cluster that answers at the endpoints. Without a configured id, the client
-	// follows a new cluster if it holds no lease and every endpoint answers for the new one, as after a restore.
+	// switches to a new cluster if it holds no lease and every endpoint belongs to the new one, as after a restore.
 	ClusterID string
 
-	// Holder is the name under which people see the leases of this client: at most 256 bytes. Default:
-	// "host/pid/program".
+	// Holder is a human-readable name for this client: at most 256 bytes. Default: "host/pid/program".
 	Holder string
 
 	// Timeout limits a request with all its retries: 1 ms to 1 h. The time in the queue of a resource does not count.
@@ -103,7 +102,7 @@ func isAddress(address string) bool {
 func isNotGraphic(r rune) bool { return r <= ' ' || r > '~' }
 
 func defaultHolder() string {
-	host, _ := os.Hostname() // The name is only for people, so it may lack the host.
+	host, _ := os.Hostname() // The name is only for display, so it may lack the host.
 	program, _ := os.Executable()
 	short := func(text string) string {
 		text = strings.Join(strings.FieldsFunc(text, isNotGraphic), "")
@@ -130,7 +129,7 @@ func loadCredentials(config Config) (*credentials, error) {
 	case secret != "" && config.TLS == nil && c.ca == "":
 		return nil, newError("BAD_FIELD", "%s needs TLS; set Config.TLS or LEASEHOLD_CA", secret)
 	case (c.cert == "") != (c.key == ""):
-		return nil, newError("BAD_FIELD", "LEASEHOLD_CERT and LEASEHOLD_KEY belong together; set both, or none")
+		return nil, newError("BAD_FIELD", "LEASEHOLD_CERT and LEASEHOLD_KEY must be set together")
 	}
 	c.tls.Store(config.TLS.Clone())
 	if err := c.read(); err != nil {
@@ -139,7 +138,7 @@ func loadCredentials(config Config) (*credentials, error) {
 	return c, nil
 }
 
-// read takes the contents of the files into use, if all are valid.
+// read loads the files, and applies them only if all are valid.
 func (c *credentials) read() error {
 	contents := map[string][]byte{}
 	for _, path := range []string{c.ca, c.cert, c.key, c.bearerFile} {
@@ -167,7 +166,7 @@ func (c *credentials) read() error {
 		if c.cert != "" {
 			pair, err := tls.X509KeyPair(contents[c.cert], contents[c.key])
 			if err != nil {
-				return fmt.Errorf("%s and %s are no certificate with its key: %w", c.cert, c.key, err)
+				return fmt.Errorf("%s and %s are not a valid certificate and key pair: %w", c.cert, c.key, err)
 			}
 			config.Certificates = []tls.Certificate{pair}
 		}
@@ -180,12 +179,12 @@ func (c *credentials) read() error {
 	return nil
 }
 
-// reload reads the files every second. It has a goroutine of its own, so that a slow disk delays no renewal.
+// reload reads the files every second. It has its own goroutine, so that a slow disk delays no renewal.
 func (c *credentials) reload(ctx context.Context, logger *slog.Logger) {
 	for failed := false; len(c.contents) > 0 && sleep(ctx, time.Second); {
 		err := c.read()
 		if err != nil && !failed {
-			logger.Warn("leasehold: the old credentials stay in use", "error", err)
+			logger.Warn("leasehold: cannot reload the credentials; keeping the old ones", "error", err)
 		}
 		failed = err != nil
 	}

@@ -5,7 +5,7 @@ import "context"
 // A leaseContext ends when one of its leases gets notice. Its methods read the clock first, because the renewer's timer
 // can fire late after a pause.
 //
-// It embeds a standard context, so the package context ends derived contexts synchronously, without a goroutine.
+// It embeds a standard context, so package context cancels derived contexts synchronously, without a goroutine.
 type leaseContext struct {
 	context.Context
 	leases []*Lease
@@ -60,7 +60,7 @@ type clockKey struct{}
 // Value is the only method that every derived context passes on to its parent.
 func readClocks(ctx context.Context) { ctx.Value(clockKey{}) }
 
-// bind returns the context for a request of the application. It also ends with open, when the client is closed.
+// bind derives the context for a request. It is also cancelled when open ends, that is, when the client is closed.
 func bind(ctx, open context.Context) (context.Context, context.CancelFunc) {
 	readClocks(ctx)
 	ctx, cancel := context.WithCancelCause(ctx)

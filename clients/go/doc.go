@@ -16,8 +16,8 @@
 //
 // A lease is a lock with a time to live (ttl). The client renews it in the background, so the ttl limits only how long
 // others wait for a dead holder. If renewals fail, the holder first gets notice: the lease's context ends, and the work
-// has [Options.Notice] to stop. Then the lease is lost for good. [Lease.Check] and [Lease.Lost] report the loss before
-// the cluster can grant the resource to another client.
+// has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the loss
+// before the cluster can grant the resource to another client.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. An election is
 // a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows. [Client.RunShards] spreads
@@ -26,13 +26,13 @@
 // # Contexts after a pause
 //
 // A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context],
-// [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If notice is due, they end at once, with
-// all derived contexts.
+// [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If notice is due, they end immediately,
+// with all derived contexts.
 //
-// Go gives this package no way to act in two cases: a select that is already waiting, and Err or Done of a context that
-// was derived before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to
-// 200 ms after the process runs again. So call Err of the lease's own context before each step. The requests of this
-// package read the clock through any derived context.
+// This is not possible in two cases: a select that is already waiting, and Err or Done of a context that was derived
+// before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to 200 ms
+// after the process runs again. So call Err of the lease's own context before each step. The requests of this package
+// read the clock through any derived context.
 //
 // # Fencing
 //
@@ -47,12 +47,12 @@
 //
 // The client retries each request on the other nodes until [Config.Timeout] has passed. Test the errors for [ErrHeld],
 // [ErrLost], [ErrUnavailable] and [ErrClosed] with [errors.Is]. An [*Error] has the details. Failures that no call can
-// return are warnings of [Config.Logger]. The package leaseholdtest causes such failures in your tests.
+// return are logged as warnings to [Config.Logger]. The package leaseholdtest injects such failures in your tests.
 //
 // # Clocks
 //
-// On Linux, the validity of a lease follows the clocks MONOTONIC, MONOTONIC_RAW and BOOTTIME. So it is right after the
-// machine was suspended, and while a time service slows the clock. On other systems, the client counts the faster of
-// Go's monotonic clock and the time of day. There, setting the time of day forward can end a lease early, and setting
-// it back can hide as much of a sleep.
+// On Linux, the validity of a lease follows the clocks MONOTONIC, MONOTONIC_RAW and BOOTTIME. So it stays correct after
+// the machine was suspended, and while a time service slows the clock. On other systems, the client counts the faster
+// of Go's monotonic clock and the wall-clock time. There, setting the wall-clock time forward can end a lease early,
+// and setting it back can hide an equal amount of suspended time.
 package leasehold

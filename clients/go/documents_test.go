@@ -24,7 +24,7 @@ func blocks(t *testing.T, document, language string) (found []string) {
 	return found
 }
 
-// inFreshModule runs a script in a new folder with these files. Returns the folder and the output.
+// inFreshModule runs a script in a new directory with these files. Returns the directory and the output.
 func inFreshModule(t *testing.T, files map[string]string, script string) (string, string) {
 	checkout, err := filepath.Abs("../..")
 	must(t, err)
@@ -70,8 +70,8 @@ func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
 	for _, document := range []string{"../../docs/clients.md", "../../docs/recipes.md"} {
 		for _, program := range blocks(t, document, "go") {
 			if strings.Contains(program, "func lead(") {
-				folder, _ := inFreshModule(t, mainFile(program), install+"go build -o leader")
-				checkLeaderLoop(t, filepath.Join(folder, "leader"))
+				dir, _ := inFreshModule(t, mainFile(program), install+"go build -o leader")
+				checkLeaderLoop(t, filepath.Join(dir, "leader"))
 				loops++
 			} else if program != first {
 				inFreshModule(t, mainFile(program), install+"go run .")
@@ -86,10 +86,10 @@ func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
 func TestTheWorkerOfTheShardsGuideSavesItsPositionAndLeavesAfterSIGTERM(t *testing.T) {
 	client, _ := begin(t)
 	install, _, _ := strings.Cut(blocks(t, "README.md", "sh")[0], "leasehold dev")
-	folder, _ := inFreshModule(t, mainFile(blocks(t, "../../docs/shards.md", "go")[0]), install+"go build -o worker")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	dir, _ := inFreshModule(t, mainFile(blocks(t, "../../docs/shards.md", "go")[0]), install+"go build -o worker")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	worker := exec.CommandContext(ctx, filepath.Join(folder, "worker"), "a")
+	worker := exec.CommandContext(ctx, filepath.Join(dir, "worker"), "a")
 	output := &syncBuffer{}
 	worker.Stderr = output
 	must(t, worker.Start())
@@ -97,7 +97,7 @@ func TestTheWorkerOfTheShardsGuideSavesItsPositionAndLeavesAfterSIGTERM(t *testi
 	must(t, worker.Process.Signal(syscall.SIGTERM))
 	must(t, worker.Wait())
 
-	store, err := leasehold.NewStore(leasehold.Config{Timeout: patience})
+	store, err := leasehold.NewStore(leasehold.Config{Timeout: testTimeout})
 	must(t, err)
 	defer store.Close()
 	saved, err := store.Get(ctx, "orders#0", "position")

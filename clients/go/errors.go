@@ -23,8 +23,8 @@ var (
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
 	ErrVersionMismatch = errors.New("leasehold: the key has another version")
-	// ErrUnavailable means that the cluster or the store gave no definite answer within [Config.Timeout]. A later call
-	// may succeed.
+	// ErrUnavailable means that the cluster or the store gave no definite response within [Config.Timeout]. A later
+	// call may succeed.
 	ErrUnavailable = errors.New("leasehold: the service is unavailable")
 	// ErrClosed means that [Client.Close] or [Store.Close] was called. The reason is CLOSED.
 	ErrClosed = errors.New("leasehold: the client is closed")
@@ -36,10 +36,10 @@ type Error struct {
 	// lease.proto and store.proto list the reasons of the servers. The client adds NOTICE, LEASE_LOST, CLOSED,
 	// UNREACHABLE and BAD_CERTIFICATE.
 	Reason string
-	// Message is an explanation for people.
+	// Message is a human-readable description.
 	Message string
-	// Metadata has details for programs, such as "holder", "token" and "same_client" for HELD and WAIT_OVER. It may be
-	// nil.
+	// Metadata has machine-readable details, such as "holder", "token" and "same_client" for HELD and WAIT_OVER. It may
+	// be nil.
 	Metadata map[string]string
 
 	retryAfter time.Duration
@@ -70,7 +70,7 @@ func (e *Error) Is(kind error) bool {
 	return false
 }
 
-// isFault reports whether another attempt may get a definite answer. Every other error is a refusal.
+// isFault reports whether another attempt may get a definite response. Every other error is a refusal.
 func (e *Error) isFault() bool {
 	return e.Is(ErrUnavailable) || e.isConflict() || e.Reason == "BAD_CERTIFICATE"
 }
@@ -112,7 +112,7 @@ func interrupted(ctx context.Context, fault *Error) error {
 	case cause == ErrClosed:
 		return closed()
 	case fault != nil:
-		return fmt.Errorf("leasehold: %w; until then: %s", err, fault.Message)
+		return fmt.Errorf("leasehold: %w; last fault: %s", err, fault.Message)
 	}
 	return err
 }

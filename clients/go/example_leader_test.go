@@ -37,7 +37,7 @@ func Example_leaderLoop() {
 	go func() {
 		for leader, err := range client.Observe(ctx, "api/leader") {
 			if errors.Is(err, leasehold.ErrUnavailable) {
-				log.Print(err) // The last leader may be out of date. The observer goes on.
+				log.Print(err) // The last leader may be out of date. The observer continues.
 				continue
 			} else if err != nil {
 				log.Fatal(err)

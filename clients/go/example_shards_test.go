@@ -15,7 +15,7 @@ import (
 
 // consume processes the records of one partition until ctx ends. It continues where the last worker has stopped.
 func consume(ctx context.Context, partition int, data *leasehold.FencedStore) error {
-	saved, err := data.Get(ctx, "position") // A fenced read shuts out the last worker.
+	saved, err := data.Get(ctx, "position") // A fenced read fences off the previous worker.
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ func Put(key string, value []byte) Mutation {
 	return Mutation{operation: "put", key: key, value: value}
 }
 
-// Delete returns a mutation that removes a key. A missing key is no error.
+// Delete returns a mutation that removes a key. A missing key is not an error.
 func Delete(key string) Mutation { return Mutation{operation: "delete", key: key} }
 
 // Append returns a mutation that adds bytes to the end of a value, and creates a missing key.
@@ -58,7 +58,7 @@ func (m Mutation) toWire() (map[string]any, error) {
 // only reads. It is safe for concurrent use.
 type FencedStore struct {
 	store *Store
-	lease *Lease       // nil for a grant that was passed on
+	lease *Lease       // nil for a grant from another process
 	grant func() Grant // a function, because a renewal can bring a new proof
 }
 
@@ -66,8 +66,8 @@ type FencedStore struct {
 // over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
 func (s *Store) Fenced(lease *Lease) *FencedStore { return &FencedStore{s, lease, lease.Grant} }
 
-// FencedBy returns the handle for a token that was passed on. Its writes have no numbers, because other processes may
-// use the same token. So the client retries a write only if it was surely not applied.
+// FencedBy returns the handle for a token from another process. Its writes have no sequence numbers, because other
+// processes may use the same token. So the client retries a write only if it was definitely not applied.
 //
 // An error has the reason BAD_FIELD.
 func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
@@ -164,8 +164,8 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	if err := work(ctx); err != nil {
 		return true, err
 	}
-	// The record is sent even after a loss, because the store accepts it until the next holder has looked for it. It
-	// needs no sequence, because repeating it does no harm.
+	// The record is sent even after a loss, because the store accepts it until the next holder has read the key. It
+	// needs no sequence, because the write is idempotent.
 	record.Proof = f.request().Proof
 	_, err = f.send(context.WithoutCancel(ctx), &call{method: "Write"}, record)
 	return true, err
@@ -207,7 +207,7 @@ func (f *FencedStore) send(ctx context.Context, write *call, request storeReques
 	switch failure, isOwn := err.(*Error); {
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
-	// These refusals use up the sequence, so all attempts get the same answer.
+	// These refusals use up the sequence, so all attempts get the same response.
 	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
 		err = newError("OUTCOME_UNKNOWN", "a write got no answer, and its retry was refused: %s", failure.Message)
 	case write.unsettled == 0 && failure.isFault():

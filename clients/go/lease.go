@@ -16,7 +16,7 @@ import (
 type State int
 
 const (
-	// Lost means that the lease is over for good. Stop acting.
+	// Lost means that the lease is permanently lost. Stop acting.
 	Lost State = iota
 	// Stopping means that the lease is valid, but has notice. Save the state of the work, and release the lease.
 	Stopping
@@ -63,10 +63,10 @@ type Lease struct {
 	validUntil clock.Moment
 	overdueAt  clock.Moment // the lease is uncertain from then on
 	renewUntil clock.Moment // the end of Options.MaxHold
-	isInUse    bool         // whether the application has got the lease
+	isInUse    bool         // whether the application has received the lease
 	proof      []byte
 	schedule   schedule
-	cancels    []context.CancelCauseFunc // of the contexts that end with the notice
+	cancels    []context.CancelCauseFunc // called on notice
 	notice     *Error                    // nil before the notice
 	loss       *Error                    // nil while the lease is valid
 	release    *cancellation             // set if the application has ended the lease while it was valid
@@ -104,7 +104,7 @@ func (l *Lease) Slot() (int, bool) { return l.slot, l.options.Slots > 0 }
 // ClusterID returns the id of the cluster that granted the lease. A store refuses the tokens of other clusters.
 func (l *Lease) ClusterID() string { return l.clusterID }
 
-// Proof returns the proof of the grant for stores that check it, or nil if the cluster makes no proofs. A renewal can
+// Proof returns the proof of the grant for stores that check it, or nil if the cluster issues no proofs. A renewal can
 // bring a new one.
 func (l *Lease) Proof() []byte {
 	l.mu.Lock()
@@ -112,11 +112,11 @@ func (l *Lease) Proof() []byte {
 	return bytes.Clone(l.proof)
 }
 
-// String describes the lease for logs. It hides the request id, because that is the key to the lease.
+// String describes the lease for logs. It hides the request id, because any client that knows it can end the lease.
 func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fencedAs, l.token) }
 
-// Check returns nil if the lease is valid now, also after notice. Otherwise its error matches [ErrLost], and says why.
-// It reads the clock and makes no request, so it is cheap, and right even after a pause of the process.
+// Check returns nil if the lease is valid now, even after notice. Otherwise its error matches [ErrLost], and says why.
+// It reads the clock and makes no request, so it is cheap, and correct even after a pause of the process.
 //
 // The process can still pause after Check has returned. Only storage that checks [Lease.Token] stops a late write.
 func (l *Lease) Check() error {
@@ -153,8 +153,8 @@ func (l *Lease) State() State {
 // Context returns a context that ends when the work must stop. Its [context.Cause] matches [ErrNotice], or [ErrLost] if
 // the lease was lost or released first. To save the state of the work after notice, use [context.WithoutCancel].
 //
-// Each use of the context reads the clock, so it is right even after a pause of the process. The package's
-// documentation says what holds for derived contexts.
+// Each use of the context reads the clock, so it is correct even after a pause of the process. The package's
+// documentation covers derived contexts.
 func (l *Lease) Context() context.Context { return l.ctx }
 
 // Lost returns a channel that is closed when the lease is lost or released. From then on, another client may hold the
@@ -183,17 +183,17 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 	return err
 }
 
-// Release ends the lease, and says that the work under it has stopped. So there is no lock-delay, except with
+// Release ends the lease, and asserts that the work under it has stopped. So there is no lock-delay, except with
 // [Options.HoldAtLeast]. From this call on, [Lease.Check] fails, whatever the cluster answers.
 //
-// Release waits for the answer until ctx ends or [Config.Timeout] has passed. After that, the release goes on in the
-// background. If the lease was lost before this call, by the clock or by the cluster's answer, the error matches
-// [ErrLost], and the lock-delay applies. Notice alone is no loss.
+// Release waits for the response until ctx ends or [Config.Timeout] has passed. After that, the release continues in
+// the background. If the lease was lost before this call, by the clock or by the cluster's response, the error matches
+// [ErrLost], and the lock-delay applies. Notice alone is not a loss.
 //
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
 func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
 
-// Abandon is like [Lease.Release], but the lock-delay applies. Use it if a request of the work may still be under way.
+// Abandon is like [Lease.Release], but the lock-delay applies. Use it if a write to the storage may still be in flight.
 func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, false) }
 
 func (l *Lease) end(ctx context.Context, workStopped bool) error {
@@ -228,7 +228,7 @@ func (l *Lease) handOver() bool {
 	return true
 }
 
-// discard ends a lease that the application never got.
+// discard ends a lease that the application never received.
 func (l *Lease) discard(ctx context.Context) error {
 	l.mu.Lock()
 	l.isInUse = false
@@ -245,7 +245,7 @@ func (l *Lease) lose(why string) {
 	}
 }
 
-// askToStop gives notice. The renewals go on.
+// askToStop gives notice. The renewals continue.
 func (l *Lease) askToStop(why string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -289,7 +289,7 @@ func (l *Lease) lostBecause(why string) *Error {
 	return newError("LEASE_LOST", "the lease on %s is over: %s", l, why)
 }
 
-// giveNotice ends the contexts of the lease. The first cause stays. The caller holds l.mu.
+// giveNotice ends the contexts of the lease. The first cause wins. The caller holds l.mu.
 func (l *Lease) giveNotice(cause *Error) {
 	l.notice = cmp.Or(l.notice, cause)
 	for _, cancel := range l.cancels {
@@ -298,17 +298,17 @@ func (l *Lease) giveNotice(cause *Error) {
 	l.cancels = nil
 }
 
-// finish marks the lease as lost for good, and only then tells the cluster. The caller holds l.mu.
+// finish marks the lease as permanently lost, and only then tells the cluster. The caller holds l.mu.
 func (l *Lease) finish(why string, workStopped bool) *cancellation {
 	l.loss = l.lostBecause(why)
 	l.giveNotice(l.loss)
 	close(l.lost)
-	opensAtOnce := !l.isInUse || workStopped && l.options.HoldAtLeast == 0
+	skipsLockDelay := !l.isInUse || workStopped && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
-	return l.client.cancel(l.requestID, l.ttl, opensAtOnce)
+	return l.client.cancel(l.requestID, l.ttl, skipsLockDelay)
 }
 
-// extend applies the answer to a request that was sent at sent, and reports whether it prolongs the lease. The caller
+// extend applies the response to a request that was sent at sent, and reports whether it extends the lease. The caller
 // holds l.mu, or has the only reference to l.
 //
 // The cluster applied the request after it was sent, so the lease lasts at least ValidFor from then. The clocks of the

@@ -17,9 +17,9 @@ import (
 
 var (
 	delayed = leasehold.Options{TTL: time.Hour, LockDelay: time.Hour}
-	// renewing has a ttl that is renewed soon, and that a busy machine can keep.
-	renewing  = leasehold.Options{TTL: 12 * time.Second}
-	errOfWork = errors.New("the work has failed")
+	// renewing has a ttl that is short enough for an early renewal, but long enough for a busy machine.
+	renewing = leasehold.Options{TTL: 12 * time.Second}
+	errWork  = errors.New("the work has failed")
 )
 
 func forceRelease(t *testing.T, lease *leasehold.Lease) {
@@ -50,8 +50,8 @@ func TestDoReleasesAfterSuccess(t *testing.T) {
 
 func TestDoAbandonsAfterAnErrorAndReturnsIt(t *testing.T) {
 	client, resource := begin(t)
-	err := client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { return errOfWork })
-	if err != errOfWork {
+	err := client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { return errWork })
+	if err != errWork {
 		t.Fatalf("got %v", err)
 	}
 	_, err = client.Acquire(t.Context(), resource, leasehold.Options{})
@@ -62,13 +62,13 @@ func TestDoAbandonsAfterAnErrorAndReturnsIt(t *testing.T) {
 func TestDoAbandonsAfterAPanicAndPassesItOn(t *testing.T) {
 	client, resource := begin(t)
 	defer func() {
-		if value := recover(); value != errOfWork {
+		if value := recover(); value != errWork {
 			t.Fatalf("recovered %v", value)
 		}
 		_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
 		fails(t, err, "IN_LOCK_DELAY")
 	}()
-	client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { panic(errOfWork) })
+	client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { panic(errWork) })
 }
 
 func TestDoRenewsAfterACancellationUntilTheWorkReturns(t *testing.T) {
@@ -86,7 +86,7 @@ func TestDoRenewsAfterACancellationUntilTheWorkReturns(t *testing.T) {
 
 func TestDoEndsTheContextAndReportsALossWhateverTheWorkReturns(t *testing.T) {
 	client, resource := begin(t)
-	for _, result := range []error{nil, errOfWork} {
+	for _, result := range []error{nil, errWork} {
 		err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
 			forceRelease(t, lease)
 			matches(t, lease.SetNote(ctx, "finds the loss"), leasehold.ErrLost)
@@ -120,7 +120,7 @@ func TestDoRunsNoWorkWithoutTheLease(t *testing.T) {
 	matches(t, client.Do(ctx, resource+"/free", leasehold.Options{}, work), context.DeadlineExceeded)
 }
 
-func TestReleaseWithACancelledContextGoesOnInTheBackground(t *testing.T) {
+func TestReleaseWithACancelledContextContinuesInTheBackground(t *testing.T) {
 	client, resource := begin(t)
 	lease := acquire(t, client, resource, delayed)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -129,13 +129,13 @@ func TestReleaseWithACancelledContextGoesOnInTheBackground(t *testing.T) {
 		matches(t, err, context.Canceled)
 	}
 	matches(t, lease.Check(), leasehold.ErrLost)
-	acquire(t, client, resource, leasehold.Options{Wait: patience})
+	acquire(t, client, resource, leasehold.Options{Wait: testTimeout})
 	must(t, lease.Abandon(t.Context()))
 }
 
 func TestDoReportsALossThatOnlyTheReleaseFinds(t *testing.T) {
 	client, resource := begin(t)
-	// On a busy machine the client repeats a slow release, and then cannot know of the loss.
+	// On a busy machine the client retries a slow release, and then cannot detect the loss.
 	waitFor(t, "the loss", func() bool {
 		err := client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
 			forceRelease(t, lease)
@@ -145,7 +145,7 @@ func TestDoReportsALossThatOnlyTheReleaseFinds(t *testing.T) {
 	})
 }
 
-func TestARefusalSaysWhatClosesTheResource(t *testing.T) {
+func TestARefusalReportsTheHolderOrLockDelay(t *testing.T) {
 	other, resource := begin(t)
 	client := connect(t, leasehold.Config{Holder: "worker"})
 	lease := acquire(t, client, resource, leasehold.Options{HoldAtLeast: time.Hour})

@@ -17,7 +17,7 @@ const relistPause = 200 * time.Millisecond
 
 // join acquires the worker's own lease.
 func (w *shardWorker) join(ctx context.Context) (*Lease, error) {
-	// The first check comes before the join, so that a wrong worker disturbs no other.
+	// Check before joining, so that a misconfigured worker does not disturb the group.
 	if !w.hasChecked.Load() {
 		listing, err := w.client.list(ctx, w.prefix, nil)
 		if err != nil {
@@ -29,7 +29,7 @@ func (w *shardWorker) join(ctx context.Context) (*Lease, error) {
 		w.hasChecked.Store(true)
 	}
 	warning := time.AfterFunc(cmp.Or(w.options.TTL, ttlDefault)+2*time.Second, func() {
-		w.logger.Warn("leasehold: the worker has waited more than a ttl for its name; two live workers may have one name")
+		w.logger.Warn("leasehold: the worker has waited more than a ttl for its name; two live workers may have the same name")
 	})
 	defer warning.Stop()
 	return w.client.Acquire(ctx, w.prefix+w.name,
@@ -40,7 +40,7 @@ func (w *shardWorker) note(isFailing bool) string {
 	return member{count: w.count, atMost: w.options.AtMost, isFailing: isFailing}.note()
 }
 
-// checkCount fails if a worker with a smaller token, or the holder of a shard, has another number of shards.
+// checkCount fails if a worker with a smaller token, or the holder of a shard, uses a different shard count.
 func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, token uint64) error {
 	mismatch := func(worker string, count int) error {
 		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s has that number; "+
@@ -105,8 +105,7 @@ func (w *shardWorker) announceFailures(ctx context.Context, lease *Lease, failed
 	}
 }
 
-// followWorkers lists and watches the workers until ctx ends. Each watch begins at another node, as those of a watcher
-// do.
+// followWorkers lists and watches the workers until ctx ends. Each new watch uses the next node.
 func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *roster) {
 	update := func(change func()) {
 		w.update(change)
@@ -140,7 +139,7 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *
 		if hasWorked {
 			sleep(ctx, relistPause)
 		} else {
-			// A refusal such as REVISION_NOT_RETAINED is not final. The next listing meets every refusal that is.
+			// Treat refusals such as REVISION_NOT_RETAINED as transient. A permanent one also fails the next List.
 			w.pauseOrLeave(ctx, newError("UNREACHABLE", "the watch of %s has not started: %s", w.prefix, fault.Message))
 		}
 	}

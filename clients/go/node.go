@@ -20,16 +20,16 @@ import (
 
 const (
 	connectTimeout = 10 * time.Second
-	// A connection is pinged after this much silence, and closed after as much again.
-	keepAlive      = 5 * time.Second
-	idleTimeout    = 90 * time.Second
-	answerBytesMax = 16 << 20
-	// The first byte of a TLS alert. That of HTTP/2 is 0.
+	// The idle time before a ping, and the timeout for the ping.
+	keepAlive        = 5 * time.Second
+	idleTimeout      = 90 * time.Second
+	responseBytesMax = 16 << 20
+	// The first byte of a TLS alert. An HTTP/2 frame starts with 0.
 	tlsAlert = 0x15
 )
 
-// A lane is a kind of traffic with a connection of its own. So renewals never wait behind other calls, and the limits
-// that a node has for one connection cannot stop them.
+// A lane is a traffic class with a dedicated connection. So renewals never wait behind other calls, and a node's
+// per-connection limits cannot stop them.
 type lane int
 
 const (
@@ -54,7 +54,7 @@ type link struct {
 	node      *node
 	lane      lane
 	transport *http.Transport
-	// rejection is why the newest connection has ended at once, which net/http does not report.
+	// rejection is why the server closed the latest connection immediately, which net/http does not report.
 	rejection atomic.Pointer[error]
 
 	// Guarded by node.mu.
@@ -69,8 +69,8 @@ func (n *node) String() string {
 	return n.name + " (" + n.address + ")"
 }
 
-// link returns the link for a new attempt. It replaces a silent link, because a balancer may choose another node for
-// a new connection. The attempts on the old link go on.
+// link returns the link for a new attempt. It replaces a silent link, because a load balancer may choose another node
+// for a new connection. The attempts on the old link continue.
 func (n *node) link(lane lane) *link {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -104,8 +104,8 @@ type dialError struct{ error }
 
 func (e dialError) Unwrap() error { return e.error }
 
-// dial opens a connection that lives at most as long as the client. It makes the TLS handshake in place of net/http,
-// because the credentials can change. No attempt's timeout ends it, because a slow connection can serve the next
+// dial opens a connection that lives at most as long as the client. It performs the TLS handshake instead of net/http,
+// because the credentials can change. It ignores the attempt's timeout, because a slow connection can serve the next
 // attempt.
 func (l *link) dial(context.Context, string, string) (net.Conn, error) {
 	n := l.node
@@ -157,7 +157,7 @@ func (c *connection) Close() error {
 	return c.Conn.Close()
 }
 
-// quietFor returns the time since the last answer on this link.
+// quietFor returns the time since the last response on this link.
 func (l *link) quietFor() time.Duration {
 	l.node.mu.Lock()
 	defer l.node.mu.Unlock()
@@ -184,7 +184,7 @@ func (l *link) finished(isAnswered bool) {
 	}
 }
 
-// post makes one attempt of a unary call, and decodes the answer into response. With a clusterID, only a node of that
+// post makes one attempt of a unary call, and decodes the response into response. With a clusterID, only a node of that
 // cluster accepts it. The node ends the call after limit, and the client a little later.
 func (l *link) post(ctx context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
 	ctx, cancel := context.WithTimeout(ctx, limit+limit/4)
@@ -205,7 +205,7 @@ func (l *link) post(ctx context.Context, method, clusterID string, limit time.Du
 	return failure
 }
 
-// send returns the body of a successful answer. The caller must close it.
+// send returns the body of a successful response. The caller must close it.
 func (l *link) send(ctx context.Context, method, clusterID string, header http.Header, body []byte) (
 	io.ReadCloser, *Error,
 ) {
@@ -228,9 +228,9 @@ func (l *link) send(ctx context.Context, method, clusterID string, header http.H
 	answer, err := l.transport.RoundTrip(request.WithContext(ctx))
 	if err != nil {
 		if rejection := l.rejection.Load(); rejection != nil {
-			err = fmt.Errorf("the connection has ended at once: %w", *rejection)
+			err = fmt.Errorf("the connection was closed immediately: %w", *rejection)
 		}
-		return nil, l.node.broken(err)
+		return nil, l.node.connectionError(err)
 	}
 	if answer.StatusCode == http.StatusOK {
 		return answer.Body, nil
@@ -240,17 +240,17 @@ func (l *link) send(ctx context.Context, method, clusterID string, header http.H
 		return nil, newError("OUTCOME_UNKNOWN", "%s answers %q; check that it is a %s",
 			l.node, answer.Status, service.server)
 	}
-	return nil, l.node.refused(&failure)
+	return nil, l.node.serverError(&failure)
 }
 
 func (l *link) read(body io.ReadCloser, response any) *Error {
 	defer body.Close()
-	content, err := io.ReadAll(io.LimitReader(body, answerBytesMax))
+	content, err := io.ReadAll(io.LimitReader(body, responseBytesMax))
 	if err == nil {
 		err = json.Unmarshal(content, response)
 	}
 	if err != nil {
-		return l.node.broken(err)
+		return l.node.connectionError(err)
 	}
 	return nil
 }
@@ -263,19 +263,19 @@ func encode(request any) []byte {
 	return body
 }
 
-// refused converts an error that the node has sent.
-func (n *node) refused(sent *wireError) *Error {
+// serverError converts an error that the node has sent.
+func (n *node) serverError(sent *wireError) *Error {
 	failure := sent.decode()
 	if failure.Reason == "OTHER_CLUSTER" {
-		n.cluster.saw(n, failure.Metadata["found"])
+		n.cluster.recordCluster(n, failure.Metadata["found"])
 	} else if failure.isFault() {
 		failure.Message = n.String() + ": " + failure.Message
 	}
 	return failure
 }
 
-// broken converts an error of the connection.
-func (n *node) broken(err error) *Error {
+// connectionError converts a connection error.
+func (n *node) connectionError(err error) *Error {
 	var network *net.OpError
 	switch {
 	case errors.As(err, new(*tls.CertificateVerificationError)):

@@ -24,7 +24,7 @@ func isClosed(channel <-chan struct{}) bool {
 	}
 }
 
-func TestEveryWayToAskAContextReadsTheClock(t *testing.T) {
+func TestEveryContextMethodReadsTheClock(t *testing.T) {
 	client := connect(t, leasehold.Config{})
 	for name, hasEnded := range map[string]func(own, derived, nested context.Context) bool{
 		"Err":    func(own, _, _ context.Context) bool { return own.Err() != nil },
@@ -90,11 +90,11 @@ func TestMaxHoldGivesNoticeByItselfAndEndsTheRenewals(t *testing.T) {
 	fails(t, limited.Release(t.Context()), "LEASE_LOST", "max_hold")
 }
 
-func TestAcquireAllStartsAgainAfterNoticeAndItsWaitIsNoPartOfMaxHold(t *testing.T) {
+func TestAcquireAllRestartsAfterNoticeAndMaxHoldExcludesTheWait(t *testing.T) {
 	client, prefix := connect(t, leasehold.Config{}), newResource(t)
 	a, b := prefix+"/a", prefix+"/b"
 	blocker := acquire(t, client, b, leasehold.Options{TTL: 24 * time.Hour})
-	options := leasehold.Options{TTL: time.Hour, LockDelay: time.Hour, Wait: patience, MaxHold: 10 * time.Minute}
+	options := leasehold.Options{TTL: time.Hour, LockDelay: time.Hour, Wait: testTimeout, MaxHold: 10 * time.Minute}
 	var set *leasehold.LeaseSet
 	acquired := make(chan error)
 	go func() {

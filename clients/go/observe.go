@@ -7,11 +7,11 @@ import (
 	"sync"
 )
 
-// The most results that wait for one observer.
+// The maximum number of buffered results per observer.
 const backlogMax = 1_000
 
 // Observe follows the exclusive holder of a resource, such as the leader of an election. It yields the current holder,
-// and then each change: another holder, another note, or nil for no holder. It needs the right "inspect". With the
+// and then each change: another holder, another note, or nil for no holder. It needs the "inspect" permission. With the
 // name of a slot, such as "orders#200", it follows the holder of that slot.
 //
 // Holders come in the order of their tokens, and nil can come between two of them. A holder may have been replaced by
@@ -20,7 +20,7 @@ const backlogMax = 1_000
 // behind misses the oldest.
 //
 // If the observer has had no working watch for [Config.Timeout], it yields [ErrUnavailable], and again after each
-// further timeout. The last holder may then be out of date. Go on with the loop: after the outage, the observer yields
+// further timeout. The last holder may then be out of date. Continue the loop: after the outage, the observer yields
 // the current holder, even if it is the same. Every other error ends the sequence, as the end of ctx does.
 func (c *Client) Observe(ctx context.Context, resource string) iter.Seq2[*Holder, error] {
 	return func(yield func(*Holder, error) bool) {

@@ -16,7 +16,7 @@ type Holder struct {
 func (l wireLease) holder() *Holder { return &Holder{l.Holder, l.Token, l.Note, l.Slot} }
 
 // Get returns the holders of a resource, oldest first, and at most 101. A free resource has none. The read is
-// linearizable, and needs the right "inspect". With the name of a slot, such as "orders#200", Get returns only the
+// linearizable, and needs the "inspect" permission. With the name of a slot, such as "orders#200", Get returns only the
 // holder of that slot.
 func (c *Client) Get(ctx context.Context, resource string) ([]Holder, error) {
 	ctx, unbind := bind(ctx, c.open)
@@ -59,7 +59,7 @@ type Resource struct {
 	QueueLength int     // the number of waiting claims
 }
 
-// List returns the resources in use whose names start with prefix, in byte order. It needs the right "inspect". It
+// List returns the resources in use whose names start with prefix, in byte order. It needs the "inspect" permission. It
 // reads 1,000 resources at a time, so a longer list is not a snapshot.
 func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
 	if err := checkText("the prefix", prefix); err != nil {
@@ -82,7 +82,7 @@ func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
 	return resources, nil
 }
 
-// list returns the first page with the resources of all pages. So a watch from its revision misses no change.
+// list merges all pages into the first, so that a watch from the returned revision misses no change.
 func (c *Client) list(ctx context.Context, prefix string, after *node) (first *attempt[listResponse], err error) {
 	request := listRequest{Prefix: prefix, PageSize: pageSize}
 	for {

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// The renewer reads the clock at least this often, because Go's timers stand still during a suspension.
+	// The renewer reads the clock at least this often, because Go's timers stop during a suspension.
 	watchInterval = 200 * time.Millisecond
-	// The time until the next visit of a renewer without leases.
+	// The renewer's sleep time when there are no leases.
 	never time.Duration = math.MaxInt64
-	// The most leases in one Renew call. The cluster allows 5,000.
+	// The maximum number of leases in one Renew call. The cluster allows 5,000.
 	renewalLeasesMax = 1_000
 )
 
-// A schedule says when and where a lease is renewed next. An answer that prolongs the lease resets it.
+// A schedule says when and where a lease is renewed next. A response that extends the lease resets it.
 type schedule struct {
 	sendAt clock.Moment
 	latest *renewal // nil before the first attempt
@@ -35,7 +35,7 @@ type renewal struct {
 	leases    []*Lease
 }
 
-// explanation describes the latest attempt, as the end of a sentence.
+// explanation describes the latest attempt, as a suffix for an error message.
 func (s *schedule) explanation() string {
 	switch {
 	case s.fault != nil:
@@ -63,7 +63,7 @@ func (c *Client) keep(lease *Lease) error {
 	return nil
 }
 
-// forget undoes keep.
+// forget removes a lease from the renewer.
 func (c *Client) forget(lease *Lease) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,7 +101,7 @@ func (c *Client) visitBy(moment clock.Moment) {
 }
 
 // renewer is the goroutine that renews all leases, gives notice, and ends the leases whose validity has run out. It
-// never waits for an answer.
+// never waits for a response.
 func (c *Client) renewer() {
 	for timer := time.NewTimer(never); ; {
 		select {
@@ -126,7 +126,7 @@ func (c *Client) renewer() {
 }
 
 // visit starts the renewals that are due, and returns the time until the next visit. Leases that are due within a
-// twelfth of their ttl go along, so that many leases need few calls and few visits.
+// twelfth of their ttl are renewed early, so that many leases need few calls and few visits.
 func (c *Client) visit(now clock.Reading) time.Duration {
 	next := never
 	var soon []*Lease
@@ -147,7 +147,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 		}
 		l.mu.Unlock()
 	}
-	// Each lease goes to the node after that of its last attempt.
+	// Each retry goes to the next node in the ring.
 	open := map[*node]*renewal{}
 	var renewals []*renewal
 	for _, l := range soon {
@@ -177,7 +177,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 	return next
 }
 
-// renew makes one attempt. Its answer counts even if later attempts have begun, but it never revives a lost lease.
+// renew makes one attempt. Its response counts even if later attempts have begun, but it never revives a lost lease.
 func (c *Client) renew(r *renewal) {
 	var request renewRequest
 	var response renewResponse
@@ -204,7 +204,7 @@ func (c *Client) renew(r *renewal) {
 			l.finish(endedBy(result.Refused.decode()), false)
 		case result.Claim.Lease.Token != l.token:
 			// The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
-			l.finish("the cluster has another claim in its place", false)
+			l.finish("another claim has replaced it", false)
 		case l.extend(sent, result.Claim.Lease, now):
 			next = min(next, l.schedule.sendAt.Remaining(now))
 		}
@@ -218,7 +218,7 @@ func (c *Client) renew(r *renewal) {
 
 // retry schedules the next attempt after a fault, for the leases that have no later attempt yet.
 func (c *Client) retry(r *renewal, fault *Error) {
-	c.cluster.doubt()
+	c.cluster.surveySoon()
 	now, next, pause := clock.Now(), never, time.Duration(0)
 	for _, l := range r.leases {
 		l.mu.Lock()

@@ -12,7 +12,7 @@ import (
 const (
 	// A worker flaps if its lease has expired twice within this many ttls.
 	flapWindowTTLs = 10
-	// The others ignore the next lease of a flapping worker for this many ttls.
+	// Other workers ignore the next lease of a flapping worker for this many ttls.
 	dampingTTLs = 4
 )
 
@@ -51,11 +51,11 @@ func parseMember(note string) (m member) {
 	return m
 }
 
-// A roster is a group, as one of its workers sees it. The worker can leave others out, and then queues for their
-// shards. The workers need not agree on that: it only raises a share, so the shares still cover all shards.
+// A roster is one worker's view of its group. The worker may exclude failing or flapping workers when it computes its
+// share. Workers need not agree on the exclusions: an exclusion only raises a share, so all shards remain covered.
 //
 // The roster damps flapping workers, because a worker in a crash loop would otherwise get its shards back at each
-// expiry, and they would stay idle for ever.
+// expiry, and they would stay idle forever.
 type roster struct {
 	own      uint64 // the token of this worker's lease
 	ttl      time.Duration
@@ -86,8 +86,8 @@ func (r *roster) apply(event wireEvent, now time.Time) (isFlapping bool) {
 	return event.Kind == "EVENT_KIND_GRANTED" && len(expiries) >= 2
 }
 
-// limit returns the most shards that a worker takes. Failing workers count each other, so that shares stay even while
-// all work fails.
+// limit returns the maximum number of shards that a worker takes. Failing workers count each other, so that shares stay
+// even while all work fails.
 func (r *roster) limit(token uint64) int {
 	m, own := r.members[token], r.members[r.own]
 	if m.count != own.count || r.damped[token] || m.isFailing && !own.isFailing {

@@ -15,7 +15,7 @@ type LeaseSet struct {
 	ctx    context.Context
 }
 
-// AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] counts for
+// AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] applies to
 // all of them together, and a repeated name counts once.
 //
 // The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients take
@@ -58,18 +58,18 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 		if err == nil && handOverAll(leases) {
 			return leases, nil
 		}
-		_ = endAll(ctx, leases, (*Lease).discard) // Without an answer, the releases go on in the background.
+		_ = endAll(ctx, leases, (*Lease).discard) // Without a response, the releases continue in the background.
 		if err != nil {
 			return nil, err
 		}
-		// A lease got notice during the wait for another. The client starts again, because the order must hold.
+		// A lease got notice while the client waited for another. Start over to preserve the lock order.
 		if limit := cmp.Or(options.Wait, c.config.Timeout); time.Since(began) >= limit {
 			return nil, newError("WAIT_OVER", "%q were not held together within %v", resources, limit)
 		}
 	}
 }
 
-// acquireEach also returns the leases that it has got before an error.
+// acquireEach acquires the resources in order. On error, it also returns the leases acquired so far.
 func (c *Client) acquireEach(
 	ctx context.Context, resources []string, options Options, began time.Time,
 ) (leases []*Lease, err error) {

@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// The most claims that one worker has in the queue of its group. A hand-over takes a round for each of these batches.
+	// The maximum number of queued claims per worker. A larger hand-over takes several rounds.
 	shardClaimsMax = 64
 	// The bounds of the backoff after work that has ended without notice.
 	workBackoffMin = time.Second
 	workBackoffMax = 30 * time.Second
-	// How long a failure counts after the end of its backoff.
+	// How long a failure is remembered after its backoff ends.
 	failureMemory = 30 * time.Second
 )
 
@@ -47,26 +47,26 @@ type Shard struct {
 }
 
 // RunShards makes this process a worker of a group, until ctx ends. The workers spread count shards evenly among
-// themselves, and each calls work in one goroutine for each of its shards. All workers must name the same count.
+// themselves, and each calls work in one goroutine for each of its shards. All workers must use the same count.
 //
 // The name of the worker must be unique in the group, and should stay the same after a restart, as a host name does.
 // Shard 7 of "orders" is the slot "orders#7", so [Client.Get] and [Client.Observe] find its worker. A worker needs the
-// rights "hold" and "inspect" on "orders" and under "orders/workers/".
+// permissions "hold" and "inspect" on "orders" and under "orders/workers/".
 //
 // The context of work has the values of ctx. It ends with notice: the shard must move, the worker leaves, or renewals
 // fail. The lease stays valid until [Lease.Lost] is closed, so work can save its state with [context.WithoutCancel].
-// The worker never releases a shard whose work still runs. But a lost shard can start again at once, even in this
+// The worker never releases a shard whose work still runs. But a lost shard can start again immediately, even in this
 // process.
 //
 //   - If work returns nil after notice, the worker releases the shard without a lock-delay. After an error it abandons
-//     the shard, because a request may still be under way. It logs each error except that of the context.
+//     the shard, because a request may still be in flight. It logs each error except that of the context.
 //   - If work returns without notice, the worker logs that, and abandons the shard after a backoff of 1 to 30 s.
 //     If all its work fails, healthy workers take over.
-//   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic ends the process.
+//   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic crashes the process.
 //
 // When ctx ends, the worker leaves: RunShards gives notice to all shards, waits for their work, and waits up to
-// [Config.Timeout] for the releases. Then it returns nil. It logs outages and reached limits, and retries for ever.
-// After any other error, it leaves and returns the error. If the group has another count, the reason is BAD_FIELD.
+// [Config.Timeout] for the releases. Then it returns nil. It logs outages and exceeded quotas, and retries forever.
+// After any other error, it leaves and returns the error. If the group uses a different count, the reason is BAD_FIELD.
 func (c *Client) RunShards(
 	ctx context.Context, group string, count int, worker string, options ShardOptions,
 	work func(ctx context.Context, shard *Shard) error,
@@ -107,7 +107,7 @@ type shardWorker struct {
 	leave      context.CancelFunc
 	tasks      sync.WaitGroup // the goroutines that RunShards waits for
 	hasChecked atomic.Bool    // whether the first check of the count has passed
-	hasWarned  atomic.Bool    // whether a pausing request has logged its error; many claims fail together
+	hasWarned  atomic.Bool    // limits warnings to one per backoff, because many claims fail together
 
 	mu           sync.Mutex      // is never locked while a Lease's mutex is held
 	membership   context.Context // ends when the worker leaves, or its own lease gets notice
@@ -116,7 +116,7 @@ type shardWorker struct {
 	claims       []*shardClaim       // oldest first
 	shards       []*Lease            // without notice, oldest first
 	failures     map[int]workFailure // by shard
-	failingUntil time.Time           // until when the other workers should queue for this worker's share
+	failingUntil time.Time           // the worker advertises itself as failing until this time
 	failed       chan<- struct{}     // signals a change of failingUntil
 	err          error               // why the worker leaves
 }
@@ -176,7 +176,7 @@ func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
 		failure.isFault() && w.hasChecked.Load(): // At the start, another cluster or CA is a configuration error.
 		if !w.hasWarned.Swap(true) {
 			defer w.hasWarned.Store(false)
-			w.logger.Warn("leasehold: a request of the worker has failed, and is retried in 1s", "error", err)
+			w.logger.Warn("leasehold: a worker request failed; retrying in 1s", "error", err)
 		}
 		sleep(ctx, time.Second)
 	default:
@@ -187,7 +187,7 @@ func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
 	}
 }
 
-// update makes a change under w.mu, and follows the new share.
+// update applies a change under w.mu, recomputes the share, and rebalances.
 func (w *shardWorker) update(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -263,7 +263,7 @@ func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
 	markReturned()
 	switch {
 	case ctx.Err() == nil:
-		// The worker keeps the lease, because its next claim would get the same slot at once.
+		// The worker keeps the lease, because its next claim would get the same slot immediately.
 		pause := w.recordFailure(lease.slot)
 		w.logger.Warn("leasehold: the work on a shard has ended without notice, and starts again after a backoff",
 			"shard", lease.slot, "backoff", pause, "error", err)

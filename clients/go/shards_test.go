@@ -17,7 +17,7 @@ import (
 func runFirstShard(
 	t *testing.T, client *leasehold.Client, group string, work func(ctx context.Context, leave func()) error,
 ) error {
-	ctx, leave := context.WithTimeout(t.Context(), patience)
+	ctx, leave := context.WithTimeout(t.Context(), testTimeout)
 	defer leave()
 	options := leasehold.ShardOptions{TTL: time.Hour, LockDelay: time.Hour}
 	err := client.RunShards(ctx, group, 1, "a", options, func(ctx context.Context, _ *leasehold.Shard) error {
@@ -38,8 +38,8 @@ func TestOnlyWorkThatReturnsNilSkipsTheLockDelayOfItsShard(t *testing.T) {
 	}{
 		"nil":     {func(context.Context) error { return nil }, ""},
 		"Cause":   {context.Cause, "IN_LOCK_DELAY"},
-		"failure": {func(context.Context) error { return errOfWork }, "IN_LOCK_DELAY"},
-		// Goexit unwinds the stack as a panic does, but the process goes on.
+		"failure": {func(context.Context) error { return errWork }, "IN_LOCK_DELAY"},
+		// Goexit unwinds the stack as a panic does, but the process continues.
 		"panic": {func(context.Context) error { runtime.Goexit(); return nil }, "IN_LOCK_DELAY"},
 	} {
 		must(t, runFirstShard(t, client, prefix+name, func(ctx context.Context, leave func()) error {
@@ -65,7 +65,7 @@ func TestTheContextOfAShardReadsTheClock(t *testing.T) {
 
 func TestClosingTheClientEndsItsWorker(t *testing.T) {
 	client, group := begin(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	work := func(context.Context, *leasehold.Shard) error { return client.Close() }
 	matches(t, client.RunShards(ctx, group, 1, "a", leasehold.ShardOptions{}, work), leasehold.ErrClosed)
@@ -95,7 +95,7 @@ func TestGetAndObserveFindTheHolderOfOneSlot(t *testing.T) {
 	if must(t, err); len(holders) != 1 || holders[0].Token != lease.Token() || holders[0].Slot != 1 {
 		t.Fatalf("got %v, want %v", holders, lease)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	want := holders[0]
 	for holder, err := range client.Observe(ctx, group+"#1") {

@@ -40,8 +40,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Get reads a key without a lease. A missing key is no error: its [Entry.Version] is 0. To write the value back, read
-// it with [FencedStore.Get].
+// Get reads a key without a lease. A missing key is not an error: its [Entry.Version] is 0. To write the value back,
+// read it with [FencedStore.Get].
 func (s *Store) Get(ctx context.Context, resource, key string) (Entry, error) {
 	return s.get(ctx, storeRequest{Resource: resource}, key)
 }
@@ -75,7 +75,7 @@ func (s *Store) list(ctx context.Context, request storeRequest, prefix string) (
 	}
 }
 
-// send completes the call and the request, and runs the call.
+// send fills in the deadline and the ids, and runs the call.
 func (s *Store) send(ctx context.Context, call *call, request storeRequest) (storeResponse, error) {
 	if err := cmp.Or(
 		checkText("the resource", request.Resource), checkText("the key", request.Key),

@@ -16,7 +16,7 @@ import (
 )
 
 func openStore(t *testing.T, addresses ...string) *leasehold.Store {
-	store, err := leasehold.NewStore(leasehold.Config{Stores: addresses, Timeout: patience})
+	store, err := leasehold.NewStore(leasehold.Config{Stores: addresses, Timeout: testTimeout})
 	must(t, err)
 	t.Cleanup(func() { must(t, store.Close()) })
 	return store
@@ -91,19 +91,19 @@ func TestConcurrentWritesOfOneLeaseAreAllApplied(t *testing.T) {
 	hasValue(t, store.Fenced(lease), "log", strings.Repeat("x", cap(written)))
 }
 
-func TestAWriteWhoseAnswerIsLostIsAppliedOnce(t *testing.T) {
+func TestAWriteWhoseResponseIsLostIsAppliedOnce(t *testing.T) {
 	client, resource := begin(t)
 	relay, answer := startRelay(t, os.Getenv("LEASEHOLD_STORE")), `"mark"`
 	store, lease := openStore(t, relay.address), acquire(t, client, resource, leasehold.Options{})
-	relay.loseAnswer.Store(&answer)
+	relay.dropResponse.Store(&answer)
 	must(t, errorOf(store.Fenced(lease).Append(t.Context(), "log", []byte("a"))))
-	if relay.loseAnswer.Load() != nil {
+	if relay.dropResponse.Load() != nil {
 		t.Fatal("no answer was lost")
 	}
 
-	// This write has its own relay, because a retry of the first may still be under way.
+	// This write has its own relay, because a retry of the first may still be in flight.
 	relay = startRelay(t, os.Getenv("LEASEHOLD_STORE"))
-	relay.loseAnswer.Store(&answer)
+	relay.dropResponse.Store(&answer)
 	passedOn, err := openStore(t, relay.address).FencedBy(lease.Grant())
 	must(t, err)
 	fails(t, errorOf(passedOn.Append(t.Context(), "log", []byte("b"))), "OUTCOME_UNKNOWN")
@@ -126,7 +126,7 @@ func TestAWriteGoesToTheStoreThatAnswers(t *testing.T) {
 func TestStoresOfTwoDatabasesAreNeverUsedTogether(t *testing.T) {
 	client, resource := begin(t)
 	own, other := os.Getenv("LEASEHOLD_STORE"), startDev(t)["LEASEHOLD_STORE"]
-	// A busy machine can delay one answer for so long that the first call does not wait for it.
+	// A busy machine can delay one response for so long that the first call does not wait for it.
 	waitFor(t, "the conflict", func() bool {
 		return reasonOf(errorOf(openStore(t, own, other).Get(t.Context(), resource, "a"))) == "WRONG_DATABASE"
 	})
@@ -152,7 +152,7 @@ func TestStoresOfTwoDatabasesAreNeverUsedTogether(t *testing.T) {
 	fails(t, errorOf(openStore(t, other).Fenced(lease).Put(t.Context(), "a", nil)), "WRONG_CLUSTER")
 }
 
-func TestTheGrantOfLockWritesToAStoreWithTLS(t *testing.T) {
+func TestGrantFromEnvWritesToAStoreWithTLS(t *testing.T) {
 	for name, value := range startDev(t, "--tls") {
 		t.Setenv(name, value)
 	}
@@ -182,7 +182,7 @@ func TestTheGrantOfLockWritesToAStoreWithTLS(t *testing.T) {
 func TestOnceRecordsOnlySuccessfulWorkEvenAfterItsLease(t *testing.T) {
 	client, resource := begin(t)
 	store := openStore(t)
-	for round, result := range []error{errOfWork, nil, nil} {
+	for round, result := range []error{errWork, nil, nil} {
 		lease := acquire(t, client, resource, leasehold.Options{})
 		hasRun, err := store.Fenced(lease).Once(lease.Context(), "today", func(context.Context) error {
 			must(t, lease.Release(t.Context()))

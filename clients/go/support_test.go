@@ -20,13 +20,13 @@ import (
 	leasehold "example.com/leasehold/clients/go"
 )
 
-// patience limits every wait for a state. It is long, because the machine may be busy.
-const patience = 2 * time.Minute
+// testTimeout limits every wait for a state. It is long, because the machine may be busy.
+const testTimeout = 2 * time.Minute
 
 var (
 	binary = cmp.Or(os.Getenv("LEASEHOLD_BINARY"), "leasehold")
-	// lookUps counts the questions to the name server, which never answers.
-	lookUps atomic.Int64
+	// lookups counts the queries to the fake DNS server, which never responds.
+	lookups atomic.Int64
 	// portsTried keeps freeAddress from returning a port twice.
 	portsTried atomic.Int64
 )
@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 		log.Fatal("the tests need a cluster; run them with `leasehold dev -- go test -race ./...`")
 	}
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		lookUps.Add(1)
+		lookups.Add(1)
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}}
@@ -45,7 +45,7 @@ func TestMain(m *testing.M) {
 
 func endpoints() []string { return strings.Split(os.Getenv("LEASEHOLD_ENDPOINTS"), ",") }
 
-// begin returns a client of the cluster in the environment, and a new resource. The test runs beside others.
+// begin returns a client of the cluster in the environment, and a new resource. The test runs in parallel.
 func begin(t *testing.T) (*leasehold.Client, string) {
 	t.Parallel()
 	return connect(t, leasehold.Config{}), newResource(t)
@@ -55,7 +55,7 @@ func newResource(t *testing.T) string { return t.Name() + "/" + rand.Text() }
 
 func connect(t *testing.T, config leasehold.Config) *leasehold.Client {
 	t.Helper()
-	config.Timeout = cmp.Or(config.Timeout, patience)
+	config.Timeout = cmp.Or(config.Timeout, testTimeout)
 	client, err := leasehold.New(config)
 	must(t, err)
 	t.Cleanup(func() { must(t, client.Close()) })
@@ -108,8 +108,8 @@ func matches(t *testing.T, err error, kinds ...error) {
 func waitFor(t *testing.T, state string, isReached func() bool) {
 	t.Helper()
 	for began := time.Now(); !isReached(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(began) > patience {
-			t.Fatalf("waited in vain for %s", state)
+		if time.Since(began) > testTimeout {
+			t.Fatalf("timed out waiting for %s", state)
 		}
 	}
 }
@@ -149,25 +149,25 @@ func freeAddress() string {
 	}
 }
 
-// startCluster starts another cluster of one node, and returns its address. The node tells clients an address that they
-// cannot reach, as behind a balancer. The options are for "leasehold cluster init".
+// startCluster starts another cluster of one node, and returns its address. The node advertises an unreachable address,
+// as behind a load balancer. The options are for "leasehold cluster init".
 func startCluster(t *testing.T, settings string, options ...string) string {
 	t.Helper()
-	address, folder := freeAddress(), t.TempDir()
-	config := write(t, folder, "node.toml", fmt.Sprintf(`cluster_name = "other"
+	address, dir := freeAddress(), t.TempDir()
+	config := write(t, dir, "node.toml", fmt.Sprintf(`cluster_name = "other"
 		name = "node"
 		data_dir = "%s/data"
 		client_listen = %q
 		client_address = "127.0.0.1:1"
 		peer_listen = %q
-		%s`, folder, address, freeAddress(), settings))
-	// The node ends with its input, even if the test panics.
+		%s`, dir, address, freeAddress(), settings))
+	// The node exits when its stdin closes, even if the test panics.
 	node := exec.Command("sh", "-c", `"$0" server --config "$1" & read -r _; kill -9 $!; wait`, binary, config)
 	node.Env = []string{"PATH=" + os.Getenv("PATH")}
 	input, err := node.StdinPipe()
 	must(t, errors.Join(err, node.Start()))
 	t.Cleanup(func() { must(t, errors.Join(input.Close(), node.Wait())) })
-	init := []string{"cluster", "init", "--timeout", patience.String(), "--single", startRelay(t, address).address}
+	init := []string{"cluster", "init", "--timeout", testTimeout.String(), "--single", startRelay(t, address).address}
 	// Without LEASEHOLD_STORE, because that store belongs to the main cluster.
 	initialise := exec.Command(binary, append(init, options...)...)
 	initialise.Env = node.Env
@@ -177,19 +177,19 @@ func startCluster(t *testing.T, settings string, options ...string) string {
 	return address
 }
 
-func write(t *testing.T, folder, name, content string) string {
+func write(t *testing.T, dir, name, content string) string {
 	t.Helper()
-	path := filepath.Join(folder, name)
+	path := filepath.Join(dir, name)
 	must(t, os.WriteFile(path, []byte(content), 0o600))
 	return path
 }
 
-// A relay passes TCP connections to a node, as a balancer does.
+// A relay passes TCP connections to a node, as a load balancer does.
 type relay struct {
-	address    string
-	dropped    atomic.Int64           // bytes
-	open       atomic.Int64           // sockets; a connection has two
-	loseAnswer atomic.Pointer[string] // the next answer with this text closes its connection instead
+	address      string
+	dropped      atomic.Int64           // bytes
+	open         atomic.Int64           // sockets; a connection has two
+	dropResponse atomic.Pointer[string] // the next response with this text closes its connection instead
 
 	mu      sync.Mutex
 	target  string
@@ -227,8 +227,8 @@ func (r *relay) pass(from, to net.Conn, number int) {
 	defer from.Close()
 	for buffer := make([]byte, 4096); ; {
 		count, err := from.Read(buffer)
-		if text := r.loseAnswer.Load(); text != nil && strings.Contains(string(buffer[:count]), *text) {
-			r.loseAnswer.Store(nil)
+		if text := r.dropResponse.Load(); text != nil && strings.Contains(string(buffer[:count]), *text) {
+			r.dropResponse.Store(nil)
 			to.Close()
 			return
 		}

@@ -15,7 +15,7 @@ func (c *cluster) surveyAll() {
 	}
 }
 
-// survey asks the known nodes of a name at once, because its look-up may be slow. The caller holds c.mu.
+// survey resolves a name again, and queries its cached nodes without waiting for DNS. The caller holds c.mu.
 func (c *cluster) survey(name *name) {
 	for _, n := range name.nodes {
 		c.unanswered++
@@ -28,7 +28,7 @@ func (c *cluster) survey(name *name) {
 	}
 }
 
-// lookUp replaces the nodes of a name, and asks the new ones. After a failure the old ones stay.
+// lookUp resolves a name, and queries any new nodes. On failure, it keeps the old nodes.
 func (c *cluster) lookUp(name *name) {
 	host, port, _ := net.SplitHostPort(name.address) // The address has passed isAddress.
 	ips, err := net.DefaultResolver.LookupHost(c.ctx, host)
@@ -42,7 +42,7 @@ func (c *cluster) lookUp(name *name) {
 		name.failure = newError("UNREACHABLE", "%s has no IP address: %v", host, err)
 		return
 	}
-	slices.Sort(ips) // Name servers rotate their answers, but retries need one order.
+	slices.Sort(ips) // Name servers rotate their responses, but retries need one order.
 	old := name.nodes
 	name.nodes = nil
 	for _, ip := range ips[:min(len(ips), addressesMax)] {
@@ -67,14 +67,15 @@ func (c *cluster) ask(name *name, n *node) {
 	took := time.Since(began)
 	switch {
 	case failure != nil && failure.Reason == "NOT_ALLOWED":
-		// Any right allows Status. The node names "inspect" for all resources, which is far more than a client needs.
+		// Any permission is enough for Status. The node's message asks for "inspect" on all resources, which is too
+		// much.
 		principal := failure.Metadata["principal"]
-		failure = newError("NOT_ALLOWED", "%s has no right at all; a rule in the access file of %s must give it one, "+
+		failure = newError("NOT_ALLOWED", "%s has no permissions; a rule in the access file of %s must give it one, "+
 			"such as \"hold\" for its resources", principal, n)
 		failure.Metadata = map[string]string{"principal": principal}
 	case failure != nil:
 	case answer.Role == "NODE_ROLE_REMOVED":
-		failure = newError("NODE_REMOVED", "%s was removed from its cluster; name the current nodes", n)
+		failure = newError("NODE_REMOVED", "%s was removed from its cluster; update the endpoints", n)
 	case answer.ClusterID == "":
 		failure = newError("NO_LEADER", "%s belongs to no cluster yet; run `leasehold cluster init`", n)
 	}
@@ -84,7 +85,7 @@ func (c *cluster) ask(name *name, n *node) {
 	defer c.update()
 	c.unanswered--
 	if failure != nil {
-		if took <= time.Since(n.status.at) { // A later survey may have got an answer.
+		if took <= time.Since(n.status.at) { // A later survey may have got a response.
 			n.status = status{isSilent: took >= time.Second, failure: failure}
 		}
 		return
@@ -115,7 +116,7 @@ func (c *cluster) status(l *link) (answer statusResponse, failure *Error) {
 }
 
 // learn adds the members that a node has listed. Only the leader's list removes members, because the list of another
-// node may be old. The caller holds c.mu.
+// node may be stale. The caller holds c.mu.
 func (c *cluster) learn(answer statusResponse, isLeader bool) {
 	listed := map[string]bool{}
 	for _, member := range answer.Members {

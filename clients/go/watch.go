@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// After this much silence, the node of a watch is stuck, because a watch reports its progress every 5 s.
+// A watch that is silent for this long is stuck, because the node reports progress every 5 s.
 const watchSilenceMax = 12 * time.Second
 
 // A watcher follows one resource across failures, and publishes the results for Observe.
@@ -62,7 +62,7 @@ func (w *watcher) report(result observation) {
 }
 
 // follow reads the resource, and watches it on the same node until the watch ends. Each call begins at another node,
-// because a node can answer reads while it has no room for a watch.
+// because a node can answer reads while it is at its watch limit.
 func (w *watcher) follow(ctx context.Context) error {
 	if err := w.client.gets.enter(ctx, "Get", w.timeout()); err != nil {
 		return err
@@ -77,7 +77,7 @@ func (w *watcher) follow(ctx context.Context) error {
 	if lease := read.response.State.Lease; lease != nil && w.follows(lease.Kind) {
 		current.holder = *lease.holder()
 	}
-	// After an error, a holder announces the recovery. So it must wait for the first message of the watch.
+	// After an error, reporting a holder signals recovery, so wait until the watch is established.
 	if w.last == nil || w.last.err == nil {
 		w.report(current)
 	}
@@ -95,7 +95,7 @@ func (w *watcher) follow(ctx context.Context) error {
 	if fault.Is(ErrUnavailable) {
 		return fault
 	}
-	// A refusal such as REVISION_NOT_RETAINED is not final. The next read meets every refusal that is.
+	// Treat refusals such as REVISION_NOT_RETAINED as transient. A permanent one also fails the next Get.
 	return newError("UNREACHABLE", "%s has refused the watch: %s", w.node, fault.Message)
 }
 
@@ -112,7 +112,7 @@ func (w *watcher) reportEvents(message watchResponse) {
 	}
 }
 
-// holder returns the lease after the event, or the zero Holder if it has ended. An event of a waiter is no change.
+// holder returns the lease after the event, or the zero Holder if it has ended. Events of queued claims are ignored.
 func (e wireEvent) holder() (holder Holder, isChange bool) {
 	switch e.Kind {
 	case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
@@ -161,13 +161,13 @@ func (l *link) watch(
 func (l *link) readEnvelope(body io.Reader) (message watchResponse, failure *Error) {
 	var head [5]byte
 	if _, err := io.ReadFull(body, head[:]); err != nil {
-		return message, l.node.broken(err)
+		return message, l.node.connectionError(err)
 	}
 	content := io.LimitReader(body, int64(binary.BigEndian.Uint32(head[1:])))
 	switch failure = l.read(io.NopCloser(content), &message); {
 	case failure != nil:
 	case message.Error != nil:
-		failure = l.node.refused(message.Error)
+		failure = l.node.serverError(message.Error)
 	case head[0] != 0:
 		failure = newError("UNREACHABLE", "%s has ended the watch", l.node)
 	}

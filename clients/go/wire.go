@@ -1,7 +1,7 @@
 package leasehold
 
-// The messages of proto/leasehold in proto3 JSON, with the fields that this client uses. Rare answers have
-// no tags, because encoding/json also finds a field whose name differs in case.
+// The messages of proto/leasehold in proto3 JSON, with the fields that this client uses. Infrequent responses have no
+// struct tags, because encoding/json matches field names case-insensitively.
 
 import (
 	"cmp"
@@ -11,12 +11,12 @@ import (
 
 // A service has the names that differ between lease nodes and stores.
 type service struct {
-	path     string // of its methods
+	path     string // the URL prefix of its methods
 	server   string
-	group    string // the thing that all its servers must have in common
+	group    string // what all its servers must share: "cluster" or "database"
 	conflict string // the reason of the error if they do not
 	setting  string // the field of Config with its addresses
-	variable string // the default of that field
+	variable string // the environment variable with the default addresses
 }
 
 var (

@@ -1,5 +1,5 @@
-//! Records when the program is built, because a clock that shows an earlier time is wrong.
-//! `SOURCE_DATE_EPOCH` replaces this time, for builds that must be repeatable.
+//! Records the build time, which is a lower bound for a correct wall clock. `SOURCE_DATE_EPOCH`
+//! overrides it for reproducible builds.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,40 +1,40 @@
--- The fence for data in PostgreSQL 15 or later: refuses writes of clients whose lease was taken over by another one.
+-- The fence for data in PostgreSQL 15 or later: refuses writes from clients whose lease has passed to another client.
 --
 --   begin;
 --   select leasehold.fence('account/7', 1885152343082013);   -- the resource and the token of the lease
 --   update accounts set ... ;
 --   commit;
 --
--- `fence` raises an error if the token is old, and then the transaction cannot commit. Call it first, because what the
--- transaction has read before may have changed. Let an application use it, and nothing else:
+-- `fence` raises an error if the token is stale, which aborts the transaction. Call it first, because data read before it may be
+-- out of date. Grant an application access to this function only:
 --
 --   grant usage on schema leasehold to app;
 --   grant execute on function leasehold.fence to app;
 --   select leasehold.protect('accounts');
 --
--- Protect every table that the application changes. Many drivers use autocommit: then the fence has a transaction of its own, and
--- only `protect` stops a late write after it.
+-- Protect every table that the application changes. Under autocommit, the default of many drivers, the fence commits separately
+-- from the write, and only `protect` stops a stale write.
 --
 -- The mark stays locked until the transaction ends. So limit how long a paused holder can keep its successor waiting:
 --
 --   alter role app set idle_in_transaction_session_timeout = '10s';
 --
--- If a commit is cancelled while it waits for a standby, PostgreSQL reports success with only a WARNING, and a failover can lose it.
--- Treat such a commit as unknown: repeat the transaction with the same sequence.
+-- If a commit is cancelled while it waits for a standby, PostgreSQL reports success with only a WARNING, and a failover can lose
+-- it. Treat such a commit as unknown: retry the transaction with the same sequence.
 --
--- `leasehold store` with `engine = "postgres"` keeps its data here, too. Its user needs more:
+-- `leasehold store` with `engine = "postgres"` keeps its data here, too. Its user needs more privileges:
 --
 --   grant usage on schema leasehold to store;
 --   grant select, insert, update, delete on all tables in schema leasehold to store;
 --   grant select, update on all sequences in schema leasehold to store;
 --
--- `leasehold data install-sql URL` runs this file. It can run again, and keeps what is there. The rule is that of
+-- `leasehold data install-sql URL` runs this file. It is idempotent and keeps existing data. It implements the same rule as
 -- crates/fence/src/mark.rs.
 --
 -- The role that installs the file owns the schema, and can change its functions. So a superuser must not call the functions of
--- another role's installation. With psql, use --no-psqlrc, because ON_ERROR_ROLLBACK would go on after a refusal.
+-- another role's installation. With psql, use --no-psqlrc, because ON_ERROR_ROLLBACK would continue after a failed check.
 
--- The owner of the database chooses the defaults of these settings. With its search path, its functions would run with our rights.
+-- The database owner controls the defaults of these settings. Its search path could make its functions run with our privileges.
 begin isolation level read committed;
 set local search_path = pg_catalog, pg_temp;
 set local standard_conforming_strings = on;
@@ -43,7 +43,7 @@ set local lock_timeout = '2s';
 
 create schema if not exists leasehold;
 
--- Refuses objects of another role, because its triggers, defaults and functions would run with the rights of the installer.
+-- Refuses objects of another role, because its triggers, defaults and functions would run with the privileges of the installer.
 do $$ declare
   foreign_object record;
 begin
@@ -53,10 +53,10 @@ begin
      where d.datname = current_database() and setrole = 0 and setting ilike 'role=%'
   ) then
     raise exception 'the database makes every session act as the role %, but % has logged in', current_user, session_user
-      using errcode = 'insufficient_privilege', hint = 'Log in as the role that shall own the schema leasehold.';
+      using errcode = 'insufficient_privilege', hint = 'Log in as the role that should own the schema leasehold.';
   end if;
   -- The inner query lists the schema, its objects and their parts, such as triggers, and everything that they use, unless a
-  -- superuser owns it. The store runs the same text before it uses the schema. It cannot be a function, because a function in
+  -- superuser owns it. The store runs the same query before it uses the schema. It cannot be a function, because a function in
   -- the schema could belong to the other role.
   select name, rolname into foreign_object from (
     -- <ownership query>
@@ -72,7 +72,7 @@ begin
     ), owned (catalog, id, owner) as (
       select classid, objid, refobjid from pg_shdepend join pg_database as d on d.oid = dbid
        where deptype = 'o' and datname = current_database() union all
-      -- pg_shdepend leaves out predefined roles, such as pg_database_owner.
+      -- pg_shdepend omits predefined roles, such as pg_database_owner.
       select tableoid, oid, nspowner from pg_namespace union all select tableoid, oid, relowner from pg_class union all
       select tableoid, oid, proowner from pg_proc union all select tableoid, oid, typowner from pg_type union all
       select tableoid, oid, oprowner from pg_operator
@@ -95,23 +95,24 @@ select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || 
 -- The highest (token, sequence) that was seen for each resource. Only `leasehold data prune` may delete rows, through a store on
 -- this database.
 --
--- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
+-- If a forged token locks out every holder, acquire the lease and set the mark back to its token:
 --
 --   set search_path = pg_catalog;
 --   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7' and token = FORGED;
 --
 -- For a resource with data in the store, use `leasehold data reset-mark` instead.
 --
--- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its own
--- sequence. Both check their numbers themselves, because PostgreSQL would parse a check constraint again for each call.
+-- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its
+-- own sequence. Both validate token and sequence themselves, because PostgreSQL would parse a check constraint again for each
+-- call.
 create table if not exists leasehold.mark (
   resource text collate "C" primary key,
   token bigint not null,
   sequence bigint not null default 0
 ) with (fillfactor = 50);
 
--- These columns belong to the store: see Record in crates/store/src/rules/mod.rs.
--- The catalog is asked first, because even an `alter table` that changes nothing holds up all transactions.
+-- These columns belong to the store: see Record in crates/store/src/rules/mod.rs. The catalog is checked first, because even a
+-- no-op `alter table` blocks all transactions.
 do $$ begin
   if not exists (select from pg_attribute where attrelid = 'leasehold.mark'::regclass and attname = 'answer') then
     alter table leasehold.mark
@@ -134,7 +135,7 @@ create table if not exists leasehold.value (
 -- Settings and counters of the whole store, in one row.
 create table if not exists leasehold.store (
   is_only boolean primary key default true check (is_only),
-  -- By this, clients notice that two of their stores have different databases.
+  -- Lets clients detect that two stores use different databases.
   database_id bigint not null default ('x' || substr(md5(gen_random_uuid()::text), 1, 15))::bit(60)::bigint,
   -- Null while the store is unbound.
   cluster_id text,
@@ -159,7 +160,7 @@ do $$ begin
   end if;
 end $$;
 
--- The id of the last transaction that has raised such a floor. A sequence, so that an older snapshot can notice it.
+-- The id of the last transaction that has raised a prefix floor. A sequence, so that an older snapshot can notice it.
 create sequence if not exists leasehold.last_prune minvalue 0 start 0;
 
 -- After a `truncate`, the floor refuses all tokens that the lost rows had, and the store is unbound.
@@ -197,12 +198,12 @@ begin
   end loop;
 end $$;
 
--- Raises the mark of a resource. All changes of this transaction are made under it.
+-- Raises the high-water mark of a resource, and so fences all changes in this transaction.
 --
--- A write that may be repeated has a sequence: 1 for the first write under a token, then 2 and so on. If a write with the same
--- token and sequence was committed before, the result is false, and the transaction must change nothing, whatever its other
+-- A write that may be retried needs a sequence number: 1 for the first write under a token, then 2 and so on. If a write with the
+-- same token and sequence was committed before, the result is false, and the transaction must change nothing, whatever its other
 -- fences return. Errors: LH001 (old token), LH002 (old sequence), LH003 (token below the floor), LH004 (a repeated write has
--- changed a protected table). Above read committed, also 40001 if the resource was pruned after the snapshot: try again.
+-- changed a protected table). Above read committed, also 40001 if the resource was pruned after the snapshot: retry.
 --
 -- The first call for a resource takes an advisory lock. So `max_locks_per_transaction` limits a transaction to a few thousand new
 -- resources.
@@ -221,7 +222,7 @@ begin
   elsif sequence is null or sequence < 0 then
     raise exception 'sequence: got %, expected 0 or more', sequence using errcode = 'invalid_parameter_value';
   end if;
-  -- Otherwise a failover could lose the mark after the writer was told that it is committed.
+  -- Otherwise a failover could lose the mark after the commit was acknowledged.
   if current_setting('synchronous_commit') in ('off', 'local') then
     perform set_config('synchronous_commit', 'on', true);
   end if;
@@ -233,13 +234,13 @@ begin
      where m.resource = fence.resource
        and (m.token < fence.token or m.token = fence.token and (fence.sequence = 0 or m.sequence < fence.sequence));
     exit when found;
-    -- With the lock, the answer to a repeated write waits until the first one is as durable as any commit.
+    -- The row lock makes a retried write wait until the original commit is durable.
     select * into seen from leasehold.mark as m where m.resource = fence.resource for update;
-    -- Otherwise the mark was reset since the update.
+    -- Loops again if the mark was reset since the update.
     exit when found and (fence.token, fence.sequence) <= (seen.token, seen.sequence) and (fence.token < seen.token or fence.sequence > 0);
     seen := null;
     continue when found;
-    -- Stores do not wait for a transaction that makes the same mark. They see this lock.
+    -- Stores test this lock, so that their group commits do not block on a transaction that is inserting the same mark.
     perform pg_advisory_xact_lock(hashtextextended(fence.resource, 7300));
     insert into leasehold.mark (resource, token, sequence) values (fence.resource, fence.token, fence.sequence)
       on conflict do nothing;
@@ -279,11 +280,11 @@ begin
   return false;
 end $$;
 
--- Refuses all changes of a table in transactions in which no `fence` has returned true, or one has returned false: protection
--- against autocommit, drivers that go on after an error, and code that forgot the fence. Call it again after you have added a
--- partition or a child table, or attached this table to another one.
+-- Refuses changes to a table unless `fence` has returned true, and never false, in the same transaction. This guards against
+-- autocommit, drivers that continue after an error, and code that omits the fence. Call it again after adding a partition or a
+-- child table, or after attaching this table to another one.
 --
--- It stops mistakes, not attacks: see docs/security.md. It does not check which resource was fenced, and it forgets a fence that
+-- It stops mistakes, not attacks: see docs/threats.md. It does not check which resource was fenced, and it forgets a fence that
 -- was rolled back to a savepoint. So fence several resources in one statement, which fails as a whole:
 --
 --   select leasehold.fence('account/7', 33), leasehold.fence('account/8', 34);
@@ -292,7 +293,8 @@ language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   execute format('create or replace trigger leasehold_fence before insert or update or delete or truncate on %s '
                  'for each statement execute function leasehold.refuse_unfenced()', target);
-  -- That trigger fires only for the table that a statement names. These rows can also change under another name.
+  -- A statement trigger fires only for the table that the statement names. These rows can also change through a parent table or a
+  -- partition.
   if (exists (select from pg_inherits where inhrelid = target) or (select relkind from pg_class where oid = target) = 'p')
      and not exists (select from pg_trigger where tgrelid = target and tgname = 'leasehold_fence_rows') then
     execute format('create or replace trigger leasehold_fence_rows after insert or update or delete on %s '
@@ -304,7 +306,7 @@ end $$;
 create or replace function leasehold.refuse_unfenced() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
-  -- The settings contain the id of their transaction, so that a value from an earlier one means nothing.
+  -- The settings contain the id of their transaction, so that a value from an earlier one is ignored.
   this text := pg_current_xact_id();
 begin
   if current_setting('leasehold.repeated', true) = this then
@@ -331,11 +333,11 @@ begin
   end if;
   lock table leasehold.mark in exclusive mode;
   perform setval('leasehold.floor', greatest(token, (select last_value from leasehold.floor)));
-  -- So that no version comes back that a client of the store has read before the restore. The random part separates two restores of
-  -- the same backup.
+  -- Skips revisions, so that the store never reuses a version that a client read before the restore. The random part separates
+  -- two restores of the same backup.
   update leasehold.store set first_revision = greatest(first_revision, (select max(revision) from leasehold.mark)) + (1::bigint << 40)
                                               + (random() * (1::bigint << 44))::bigint;
-  -- A dump brings the transaction id of another server. No prune runs now, because the update has locked its row.
+  -- A restored dump contains the transaction id of another server. No prune runs now, because the update has locked its row.
   perform setval('leasehold.last_prune', pg_current_xact_id()::text::bigint);
 exception when lock_not_available then
   raise exception 'the floor was not raised, because a fenced transaction is still open'
@@ -356,7 +358,8 @@ begin
     execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
                    'revoke all on all functions in schema leasehold from %1$s', grantee);
   end loop;
-  -- With these two rights, a role could add a trigger or a function of the same name, which would run with the rights of the owner.
+  -- With CREATE or TRIGGER, a role could add a trigger or a function of the same name, which would run with the privileges of the
+  -- owner.
   for grantee in
     select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
       from (select nspowner, nspacl from pg_namespace where nspname = 'leasehold' union all

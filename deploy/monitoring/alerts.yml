@@ -14,7 +14,7 @@ groups:
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "None of {{ $value }} nodes reports a leader. No lease is granted or renewed."
-          runbook: docs/operating.md#noleader
+          runbook: docs/alerts.md#noleader
 
       - alert: StoreDown
         expr: |
@@ -24,7 +24,7 @@ groups:
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "None of {{ $value }} stores accepts writes."
-          runbook: docs/operating.md#storedown
+          runbook: docs/alerts.md#storedown
 
       - alert: StoreUnbound
         expr: leasehold_store_unbound == 1
@@ -32,9 +32,9 @@ groups:
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "The store {{ $labels.instance }} has no data. Mount its volume, restore a backup, or run `leasehold data adopt`."
-          runbook: docs/operating.md#storeunbound
+          runbook: docs/alerts.md#storeunbound
 
-      # The window is shorter than `for`, so that the faults of one failover wake nobody.
+      # The window is shorter than `for`, so that the faults of one failover page nobody.
       - alert: Faults
         expr: |
           sum by (cluster, job) (rate(leasehold_requests_total{outcome="fault"}[2m]))
@@ -42,11 +42,11 @@ groups:
         for: 5m
         labels: {service: leasehold, severity: page}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail by a fault of the servers."
-          runbook: docs/operating.md#faults
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail with a server fault."
+          runbook: docs/alerts.md#faults
 
-      # The window is shorter than `for`, so that one step of the clock of Prometheus wakes nobody.
-      # The second line demands a drift of 0.2 s, because the jitter of a few scrapes looks like a wrong rate.
+      # The window is shorter than `for`, so that a single clock step on the Prometheus host pages nobody. The second line demands
+      # a drift of 0.2 s, because the jitter of a few scrapes looks like a wrong rate.
       - alert: ClockRate
         expr: |
           abs(deriv(leasehold_clock_raw_seconds[5m]) - 1) > 0.001
@@ -56,7 +56,7 @@ groups:
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "The clock rates of {{ $labels.instance }} and Prometheus differ by {{ $value | humanizePercentage }}. The limit is 0.1%."
-          runbook: docs/operating.md#clockrate
+          runbook: docs/alerts.md#clockrate
 
       - alert: DiskLow
         expr: leasehold_disk_free_bytes < 2^30
@@ -64,7 +64,7 @@ groups:
         labels: {service: leasehold, severity: page}
         annotations:
           summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
-          runbook: docs/operating.md#disklow
+          runbook: docs/alerts.md#disklow
 
       - alert: ServerDown
         expr: up{job=~"leasehold-(node|store)"} == 0
@@ -72,17 +72,17 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "Prometheus gets no metrics from {{ $labels.instance }}."
-          runbook: docs/operating.md#serverdown
+          runbook: docs/alerts.md#serverdown
 
       - alert: PeerUnreachable
         expr: leasehold_peer_reachable == 0
         for: 5m
         labels: {service: leasehold, severity: ticket}
         annotations:
-          summary: "The node {{ $labels.instance }} cannot call the member {{ $labels.peer }}."
-          runbook: docs/operating.md#peerunreachable
+          summary: "The node {{ $labels.instance }} cannot reach the member {{ $labels.peer }}."
+          runbook: docs/alerts.md#peerunreachable
 
-      # `last_over_time` bridges a change of leader. The second line exempts a cluster of one node, which has no peer.
+      # `last_over_time` bridges a leader change. The second line exempts a cluster of one node, which has no peer.
       - alert: NoSpareVoter
         expr: |
           max by (cluster) (last_over_time(leasehold_spare_voters[1m])) == 0
@@ -91,14 +91,14 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "The cluster has {{ $value }} spare voters. It loses its quorum if one more node fails."
-          runbook: docs/operating.md#nosparevoter
+          runbook: docs/alerts.md#nosparevoter
 
       - alert: LeaderFlaps
         expr: round(max by (cluster) (increase(leasehold_leader_changes_total[15m]))) > 5
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "The leader has changed {{ $value }} times in 15 minutes."
-          runbook: docs/operating.md#leaderflaps
+          runbook: docs/alerts.md#leaderflaps
 
       - alert: SlowMember
         expr: |
@@ -113,7 +113,7 @@ groups:
           summary: >-
             On {{ $labels.instance }}, a {{ $labels.cause }}{{ with $labels.peer }} to {{ . }}{{ end }} takes
             {{ $value | humanizeDuration }} (p99). The limit is a third of election_min.
-          runbook: docs/operating.md#slowmember
+          runbook: docs/alerts.md#slowmember
 
       - alert: LateRenewals
         expr: |
@@ -123,7 +123,7 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the renewals arrive with less than a third of the ttl left."
-          runbook: docs/operating.md#laterenewals
+          runbook: docs/alerts.md#laterenewals
 
       # `gave_up` does not count, because such a claim never had a lease.
       - alert: LeasesExpire
@@ -134,14 +134,14 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the leases with the prefix {{ $labels.prefix }} end by expiry."
-          runbook: docs/operating.md#leasesexpire
+          runbook: docs/alerts.md#leasesexpire
 
       - alert: LateWrite
         expr: round(sum by (cluster, prefix) (increase(leasehold_stale_refusals_total[15m]))) > 0
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "The store has refused stale tokens for the prefix {{ $labels.prefix }}: {{ $value }} in 15 minutes."
-          runbook: docs/operating.md#latewrite
+          runbook: docs/alerts.md#latewrite
 
       # The threshold is below a half, because one client gets at most half of a limit.
       - alert: NearLimit
@@ -150,7 +150,7 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.limit }} is in use on {{ $labels.job }}. One client gets at most 50%."
-          runbook: docs/operating.md#nearlimit
+          runbook: docs/alerts.md#nearlimit
 
       - alert: StoreNeedsPrune
         expr: leasehold_limit_used{limit="resources_max"} / leasehold_limit_max > 0.4
@@ -158,14 +158,14 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "The store {{ $labels.instance }} uses {{ $value | humanizePercentage }} of resources_max. Run `leasehold data prune` before 50%."
-          runbook: docs/operating.md#storeneedsprune
+          runbook: docs/alerts.md#storeneedsprune
 
       - alert: LimitReached
         expr: round(sum by (cluster, job, limit) (increase(leasehold_limit_reached_total[15m]))) > 0
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $labels.job }} has refused requests because of {{ $labels.limit }}: {{ $value }} in 15 minutes."
-          runbook: docs/operating.md#limitreached
+          runbook: docs/alerts.md#limitreached
 
       # Only one server records a backup, and a restart resets its gauge to 0. So the first line takes the maximum over all servers and
       # a day. The second line exempts a removed cluster. `for` gives a new cluster a day for its first backup.
@@ -177,15 +177,15 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "The daily backup of {{ $labels.job }} is missing."
-          runbook: docs/operating.md#backupold
+          runbook: docs/alerts.md#backupold
 
       - alert: CertificateEnds
         expr: leasehold_certificate_end_timestamp_seconds and leasehold_certificate_left_ratio < 0.2
         for: 10m
         labels: {service: leasehold, severity: ticket}
         annotations:
-          summary: "The certificate {{ $labels.file }} of {{ $labels.instance }} ends at {{ $value | humanizeTimestamp }}."
-          runbook: docs/operating.md#certificateends
+          summary: "The certificate {{ $labels.file }} of {{ $labels.instance }} expires at {{ $value | humanizeTimestamp }}."
+          runbook: docs/alerts.md#certificateends
 
       - alert: InvalidFile
         expr: leasehold_file_invalid == 1
@@ -193,4 +193,4 @@ groups:
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} cannot reload {{ $labels.file }}, and still uses the earlier content."
-          runbook: docs/operating.md#invalidfile
+          runbook: docs/alerts.md#invalidfile

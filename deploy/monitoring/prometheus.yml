@@ -1,4 +1,4 @@
-# An example config of Prometheus for the cluster of docs/operating.md. Each server needs `listen` in its section [http].
+# An example Prometheus config for the cluster of docs/operating.md. Each server needs `listen` in its section [http].
 global:
   # The rules need an interval of 30 s or less.
   scrape_interval: 15s

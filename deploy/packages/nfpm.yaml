@@ -7,7 +7,7 @@ maintainer: The Leasehold authors
 license: MIT OR Apache-2.0
 description: |-
   Lease service with fencing tokens
-  Distributed locks and leader elections. One command is the lease server, the
+  Distributed locks and leader elections. One binary is the lease server, the
   store that refuses late writes, and the client of both.
 # For groupadd.
 overrides:

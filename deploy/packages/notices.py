@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the licences of the libraries that are linked into the static command."""
+"""Prints the licences of the libraries that are linked into the static binary."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-# Where Debian and Fedora keep them.
+# Where Debian and Fedora keep glibc's licence files.
 GLIBC = ["doc/libc6/copyright", "common-licenses/LGPL-2.1", "licenses/glibc/*"]
 
 
@@ -21,7 +21,7 @@ tree = output("cargo tree --locked --package=leasehold --features=postgres --edg
 linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
 packages = json.loads(output("cargo metadata --locked --format-version=1 --features=leasehold/postgres"))["packages"]
 glibc = []
-print("The command leasehold contains these libraries.\n")
+print("The leasehold binary contains these libraries.\n")
 # On macOS, the C library is not a part of the binary.
 if sys.platform == "linux":
     glibc = [path for pattern in GLIBC for path in Path("/usr/share").glob(pattern)]

@@ -95,7 +95,7 @@ def main():
         ]
         times = measure([row[-1] for row in rows], cluster.environment(), arguments.rounds, arguments.pairs)
     medians = [statistics.median(each) for each in times]
-    print("| Library | Server | Syncs to disk | Median of a pair | Ratio to Rust |\n|---|---|---|---:|---:|")
+    print("| Library | Server | fsync | Median of a pair | Ratio to Rust |\n|---|---|---|---:|---:|")
     for (library, server, syncs, _), median in zip(rows, medians):
         print(f"| {library} | {server} | {syncs} | {median:.2f} ms | {median / medians[0]:.2f} |")
     slow = [row[0] for row, median in zip(rows, medians) if row[1] == ours and median > RATIO_MAX * medians[0]]

@@ -11,7 +11,7 @@ Installs what is missing from Debian's packages, and starts three nodes of each 
   slow      the rates with fsyncs of 2 ms and round trips of 1 ms
 
 Each part prints its table, and replaces its own figures in docs/performance.md, docs/performance.svg and
-tests/comparison/results.csv. With --only, --cells, --no-page or --brief, the script writes only tests/comparison/target/results.csv.
+tests/comparison/results.csv. With --only, --cells, --no-report or --brief, the script writes only tests/comparison/target/results.csv.
 
 The script stops all its child processes, even when it is interrupted or killed. Its directory is deleted, unless it is killed.
 
@@ -317,7 +317,7 @@ def measure_rates(options, environment, plan, directory):
     failed = sum(row["failed"] for row in rows)
     return rows, (
         f"{report.table(rows, environment)}\n\n{', '.join(cluster.version() for cluster in clusters.values())}.\n"
-        f"Medians of {options.rounds} rounds of {options.seconds:g} s. A sync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
+        f"Medians of {options.rounds} rounds of {options.seconds:g} s. An fsync took {sync:.2f} ms, and a round trip {round_trip:.2f} ms. "
         f"{f'{failed:,} operations' if failed else 'No operation'} failed."
     )
 
@@ -371,10 +371,10 @@ def arguments():
     parser.add_argument("--leasehold", type=Path, help="this command instead of one that is built")
     parser.add_argument("--etcd", metavar="PATH", help="etcd 3.5 or later (the one in the PATH, or else that of Debian 13)")
     parser.add_argument("--no-install", action="store_true", help="install nothing")
-    parser.add_argument("--no-page", action="store_true", help="do not write docs/performance.md")
+    parser.add_argument("--no-report", action="store_true", help="do not write docs/performance.md")
     parser.add_argument("--brief", action="store_true", help="only check that the parts work, with short runs")
     if parser.parse_args().brief:
-        parser.set_defaults(rounds=1, seconds=1, warmup=0.1, settle=2, faults=1, no_page=True)
+        parser.set_defaults(rounds=1, seconds=1, warmup=0.1, settle=2, faults=1, no_report=True)
     return parser.parse_args()
 
 
@@ -382,7 +382,7 @@ def run(options):
     plans = {part: plan_of(part, options) for part in options.parts if part in report.LINES}
     if "slow" in plans and os.geteuid() != 0:
         raise Failure("the slow environment needs root; run as root, or omit slow from --parts")
-    writes_document = len(options.only) == len(KINDS) and not (options.cells or options.no_page)
+    writes_document = len(options.only) == len(KINDS) and not (options.cells or options.no_report)
     data_dir = durable_directory(options.data_dir)
     install(["drivers", *options.parts, *options.only], not options.no_install)
     if "etcd" in options.only:

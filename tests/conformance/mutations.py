@@ -29,7 +29,7 @@ SHARDS = "S"
 
 
 class Bug(NamedTuple):
-    """`text` occurs in `file` exactly once. `rule` is a number of the rules in docs/clients.md, or SHARDS."""
+    """`text` occurs in `file` exactly once. `rule` is a number of the rules in docs/http.md, or SHARDS."""
 
     name: str
     rule: int | str

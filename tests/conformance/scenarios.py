@@ -418,12 +418,12 @@ def a_client_stays_with_its_cluster_when_another_takes_the_addresses(testbed):
 
 @scenario(22, is_secure=True)
 def certificates_and_bearer_tokens_work_and_errors_name_their_cause(testbed):
-    certs, strangers = testbed.cluster.certs, testbed.directory / "strangers"
-    testkit.run(testbed.binary, "certs", strangers)
+    certs, other_certs = testbed.cluster.certs, testbed.directory / "other_certs"
+    testkit.run(testbed.binary, "certs", other_certs)
     (testbed.directory / "token").write_text(f"{BEARER_TOKEN}\n")
     (testbed.directory / "wrong-token").write_text("wrong\n")
     identity = {"CERT": certs / "worker.pem", "KEY": certs / "worker.key"}
-    wrong_ca = testbed.start_driver(CA=strangers / "ca.pem", **identity).start_acquire("allowed/a")
+    wrong_ca = testbed.start_driver(CA=other_certs / "ca.pem", **identity).start_acquire("allowed/a")
     wrong_token = testbed.start_driver(CA=certs / "ca.pem", BEARER_FILE=testbed.directory / "wrong-token").start_acquire("allowed/a")
 
     worker = testbed.start_driver(CA=certs / "ca.pem", **identity)

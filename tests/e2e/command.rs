@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
-use crate::harness::timing::{stable_cluster, stable_cluster_with, wait_for_exit_code};
+use crate::harness::timing::{stable_cluster, wait_for_exit_code};
 use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for};
 
 fn code(output: &Output) -> i32 {
@@ -186,7 +186,7 @@ async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
     let node_keys = "client_address = \"127.0.0.1:9\"".to_owned();
-    let cluster = stable_cluster_with(3, Options { node_keys, ..Options::default() }).await;
+    let cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
     let nodes =
         |first: usize| (first..first + 3).map(|at| cluster.address(at % 3).to_owned()).collect();
     let slow = balancer(nodes(0), std::time::Duration::from_millis(2_500)).await;
@@ -196,7 +196,7 @@ async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
     assert_eq!((code(&status), code(&health)), (0, 0), "{status:?} {health:?}");
     assert_eq!(text(&status).matches("(up)").count(), 2, "{status:?}");
     assert!(text(&status).contains("runs, but cannot be checked from here"), "{status:?}");
-    assert!(text(&status).contains("warning: the answer of node-"), "{status:?}");
+    assert!(text(&status).contains("warning: the response from node-"), "{status:?}");
 
     let hung = (cluster.wait_for_leader().await + 1) % 3;
     let quick = balancer(nodes(hung), std::time::Duration::ZERO).await;

@@ -22,6 +22,6 @@ fn the_demo_observes_every_step() {
     assert!(quoted.len() >= 8, "{quoted:?}");
     for line in quoted {
         let line = line.replace("&quot;", "\"").replace("&#x27;", "'");
-        assert!(events.any(|event| event == line), "draw it again with docs/draw-demo: {line}");
+        assert!(events.any(|event| event == line), "draw it again with docs/draw_demo.py: {line}");
     }
 }

@@ -21,7 +21,7 @@ async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {
         assert!(Instant::now() < deadline, "nobody answered a get:\n{}", cluster.logs());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    unreachable!("the nodes repeat for ever")
+    unreachable!("the nodes repeat forever")
 }
 
 #[tokio::test]

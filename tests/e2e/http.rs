@@ -176,7 +176,7 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
         (&path, JSON.into(), with("requestId", uuid), 400, "16 random bytes"),
         (&path, JSON.into(), with("kind", json!("shared")), 400, "LEASE_KIND_SHARED"),
         (&path, JSON.into(), with("request_id", json!("")), 400, "twice"),
-        (&path, JSON.into(), with("slots", json!(1e19)), 400, "exact"),
+        (&path, JSON.into(), with("slots", json!(1e19)), 400, "precision"),
         (&path, JSON.into(), format!("{good}{good}"), 400, "trailing"),
         (&path, JSON.into(), String::new(), 400, "EOF"),
         (&path, JSON.into(), "[".repeat(10_000), 400, "recursion"),
@@ -360,7 +360,7 @@ async fn tls_permissions_limits_audit_and_metrics_also_apply_to_http() {
     let lease = &bob.lease("Acquire", acquire("jobs/a")).await["lease"];
     let (status, error) = bob.call(&path, acquire("other/a")).await;
     assert_eq!((status, &error["metadata"]["principal"]), (403, &json!("cn:bob")), "{error}");
-    wait_for("the audit", || cluster.log(0).contains("cn:bob has no right").then_some(()));
+    wait_for("the audit", || cluster.log(0).contains("cn:bob has no permission").then_some(()));
 
     let mut ann = HttpConnection::with(&files.connector("ann"), cluster.store_address()).await;
     let status = ann.call(&format!("{STORE}/Status"), json!({})).await;

@@ -86,7 +86,7 @@ async fn lock_warns_if_the_ttl_is_too_short_for_a_failover() {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    assert!(stderr("5s").await.contains("change of leader"));
+    assert!(stderr("5s").await.contains("leader change"));
     assert_eq!(stderr("6s").await, "");
 }
 

@@ -197,7 +197,7 @@ async fn a_cluster_in_its_grace_period_is_reported_as_unavailable() {
     assert!(saved.status.success(), "{saved:?}");
     let again =
         format!("cluster restore {} --single {address} --grace-period 1m", backup.display());
-    assert_fails(&run(&cluster, &again).await, 2, &["too short", "the cluster before"]);
+    assert_fails(&run(&cluster, &again).await, 2, &["too short", "the previous cluster"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

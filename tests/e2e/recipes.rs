@@ -273,10 +273,11 @@ async fn the_quick_start_has_the_output_that_the_readme_shows() {
 }
 
 #[tokio::test]
-async fn the_first_command_of_the_readme_writes_under_a_lease() {
+async fn the_lock_example_of_the_readme_writes_under_a_lease() {
     let cluster = Cluster::start(1).await;
     let readme = document("README.md");
-    let first = shell_blocks(&readme).next().expect("it is there");
+    let first =
+        shell_blocks(&readme).find(|it| it.starts_with("leasehold lock")).expect("it is there");
     let output = shell(&cluster, &format!("{first}leasehold data get jobs/report status"));
     assert_eq!(text(&output), "done", "{output:?}");
 }

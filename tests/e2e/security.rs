@@ -1,10 +1,8 @@
-//! Tests of TLS, identities, permissions and proofs, with real processes. [`docs/security.md`]
-//! names the test of each promise.
+//! Tests of TLS, identities, permissions and proofs, with real processes. `docs/threats.md` lists
+//! the threats.
 //!
 //! The harness itself connects without TLS, so the ports here accept both, and the access files let
 //! anonymous clients do everything. The clients of the tests use TLS.
-//!
-//! [`docs/security.md`]: ../docs/security.md
 
 mod every_message;
 mod handshakes;

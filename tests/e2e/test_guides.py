@@ -23,20 +23,20 @@ def is_free(cluster):
 
 
 def test_curl_takes_renews_and_releases_a_lease_and_writes(cluster):
-    output = run("bash", "-eo", "pipefail", "-c", block("clients.md", "$url/Acquire"), env=cluster.environment())
+    output = run("bash", "-eo", "pipefail", "-c", block("http.md", "$url/Acquire"), env=cluster.environment())
     assert '"validFor"' in output and '"wasLive":true' in output and is_free(cluster), output
     assert cluster.run("data", "get", "jobs/report", "status").strip() == "done", "nothing was written"
 
 
 def test_curl_works_over_tls_with_each_version_of_http_and_plain_http_gets_a_hint():
-    command = block("clients.md", "--cacert").rstrip()
+    command = block("http.md", "--cacert").rstrip()
     variants = [f"{command} --http1.1 -w %{{http_version}}.", f"{command} -w %{{http_version}}.", command.replace("https:", "http:")]
     output = run(LEASEHOLD, "dev", "--tls", "--", "bash", "-ec", "\n".join(variants))
     assert re.search(r'"clusterId".*\n1\.1\..*"clusterId".*\n2\..*use https://', output), output
 
 
 def test_buf_curl_watches_and_calls_with_reflection_or_with_the_proto_files(directory, cluster):
-    watch = Process(directory, "buf", ["bash", "-c", "exec " + block("clients.md", "buf curl")], env=cluster.environment())
+    watch = Process(directory, "buf", ["bash", "-c", "exec " + block("http.md", "buf curl")], env=cluster.environment())
     wait_for(lambda: "revision" in watch.output(), "the start of the watch", watch)
     url = f"http://{cluster.endpoints[0]}/leasehold.lease.v1.LeaseService/Acquire"
     request = '{"resource":"jobs/buf","requestId":"AAAAAAAAAAAAAAAAAAAAAQ==","ttl":"1s"}'
@@ -50,8 +50,8 @@ def test_plain_grpc_works_with_only_the_packages_that_the_document_names(directo
     pins = tomllib.loads((ROOT / "tests" / "pyproject.toml").read_text())["project"]["dependencies"]
     (directory / "pins.txt").write_text("\n".join(pin for pin in pins if pin.startswith("grpcio")))
     (directory / "proto").symlink_to(ROOT / "proto")
-    (directory / "example.py").write_text(block("clients.md", "lease_pb2_grpc"))
-    script = f"python3 -m venv venv; . venv/bin/activate\n{block('clients.md', 'grpc_tools.protoc')}python example.py"
+    (directory / "example.py").write_text(block("http.md", "lease_pb2_grpc"))
+    script = f"python3 -m venv venv; . venv/bin/activate\n{block('http.md', 'grpc_tools.protoc')}python example.py"
     variables = {"PIP_CONSTRAINT": str(directory / "pins.txt")}
     run("bash", "-ec", script, cwd=directory, env=cluster.environment() | variables)
     for options in [], ["--tls"]:
@@ -63,7 +63,7 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
     step = "printf $LEASEHOLD_TOKEN > token; echo $1 >> steps; until [ -e gate ]; do sleep 0.05; done"
     (directory / "step.sh").write_text(f"#!/bin/sh\n{step}\n")
     (directory / "step.sh").chmod(0o755)
-    script = ["bash", "-c", block("recipes.md", "# with-curl.sh")]
+    script = ["bash", "-c", block("http.md", "# with-curl.sh")]
 
     def in_first_step(name, fault):
         """Returns the exit status and the steps that have run."""
@@ -97,7 +97,7 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
 
 
 def test_the_nodejs_program_skips_a_dead_node_and_is_refused_as_a_rival_and_as_a_late_writer(directory, cluster):
-    (directory / "report.mjs").write_text(block("recipes.md", "// report.mjs"))
+    (directory / "report.mjs").write_text(block("http.md", "// report.mjs"))
     environment = cluster.environment() | {"LEASEHOLD_ENDPOINTS": ",".join(["127.0.0.1:2", *cluster.endpoints])}
     program = ["node", directory / "report.mjs"]
     run(*program, env=environment)

@@ -11,7 +11,7 @@ use leasehold_history::record::{EventKind, Record};
 use leasehold_history::{History, Recorder, check};
 use leasehold_testkit::Outcome;
 use leasehold_testkit::clients::{
-    Habits, Journal, JournalFile, Prober, Worker, counter, read_journal, total, watch,
+    Journal, JournalFile, Prober, Worker, WorkloadConfig, counter, read_journal, total, watch,
 };
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
@@ -36,7 +36,7 @@ impl Workload {
             Self { tasks: JoinSet::new(), journals: Vec::new(), ending: Arc::default() };
         let endpoints = Vec::from_iter(cluster.endpoints().split(',').map(str::to_owned));
         let config = || ClientConfig { endpoints: endpoints.clone(), ..ClientConfig::default() };
-        let habits = Habits {
+        let worker_config = WorkloadConfig {
             counters: 1,
             suffix: String::new(),
             unprotected_one_in: 0,
@@ -54,7 +54,7 @@ impl Workload {
             let (client, journal) =
                 (Client::new(config()).unwrap(), workload.journal(cluster, &name));
             let stores = vec![StoreClient::new(cluster.store_address()).unwrap()];
-            let worker = Worker::new(habits.clone(), name, client, stores, journal, random);
+            let worker = Worker::new(worker_config.clone(), name, client, stores, journal, random);
             match number < WORKERS {
                 true => workload.tasks.spawn(worker.work(workload.ending.clone())),
                 false => workload.tasks.spawn(worker.mix_kinds(workload.ending.clone())),

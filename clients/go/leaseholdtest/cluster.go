@@ -21,7 +21,7 @@ import (
 
 // A Cluster is one node and one store, which end with their test.
 type Cluster struct {
-	// Client and Store are for the application. It may also make its own, with the zero [leasehold.Config].
+	// Client and Store are for the application. It may also create its own, with the zero [leasehold.Config].
 	Client *leasehold.Client
 	Store  *leasehold.Store
 
@@ -33,7 +33,7 @@ type Cluster struct {
 
 // Start runs "leasehold dev --nodes 1" until the test ends, or its process dies. That takes about a second.
 //
-// For the time of the test, Start replaces all LEASEHOLD_* variables with the addresses of this cluster. So the
+// For the duration of the test, Start replaces all LEASEHOLD_* variables with the addresses of this cluster. So the
 // application and its child processes find it, and no variable leads them to production. As with [testing.T.Setenv],
 // the test must not be parallel. Its subtests may be.
 func Start(t testing.TB) *Cluster {
@@ -69,11 +69,11 @@ func Start(t testing.TB) *Cluster {
 	return c
 }
 
-// startServers returns the addresses of the servers. The node names only endpoint to its clients, because they would
-// otherwise bypass the relay.
+// startServers returns the addresses of the servers. The node advertises only endpoint to its clients, because they
+// would otherwise bypass the relay.
 func (c *Cluster) startServers(endpoint string) (node, store string) {
 	c.t.Helper()
-	// The servers end with the script's input. The kernel closes that pipe even if this process is killed.
+	// The servers exit when the script's stdin closes. The kernel closes that pipe even if this process is killed.
 	const script = `echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ || true`
 	dev := exec.Command(c.binary, "dev", "--nodes", "1", "--advertise", endpoint, "--", "/bin/sh", "-c", script)
 	var log bytes.Buffer

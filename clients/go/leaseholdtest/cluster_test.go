@@ -25,7 +25,7 @@ func waitFor(t *testing.T, state string, isReached func() bool) {
 	t.Helper()
 	for began := time.Now(); !isReached(); time.Sleep(20 * time.Millisecond) {
 		if time.Since(began) > 2*time.Minute {
-			t.Fatalf("waited in vain for %s", state)
+			t.Fatalf("timed out waiting for %s", state)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func TestTakeOverPassesALockDelayAndAWaiterDuringACutOff(t *testing.T) {
 	must(t, <-acquired)
 }
 
-func TestTheServersEndWithAKilledTest(t *testing.T) {
+func TestTheServersExitWhenTheTestIsKilled(t *testing.T) {
 	if os.Getenv("IS_VICTIM") != "" {
 		leaseholdtest.Start(t)
 		fmt.Println(os.Getenv("LEASEHOLD_STORE"))

@@ -69,7 +69,7 @@ def _file(name: str, value: object) -> str | None:
     if value is None:
         return os.environ.get(f"LEASEHOLD_{name.upper()}") or None
     if not isinstance(value, (str, os.PathLike)):
-        # Without the value, because it may be a key.
+        # Omit the value, because it may be a private key.
         raise TypeError(f"{name}: got {type(value).__name__}, expected the path of a file")
     return os.fsdecode(value)
 
@@ -129,7 +129,7 @@ class Options(TypedDict, total=False):
 
 
 class Request:
-    """Checked `Options`, with their defaults."""
+    """Validated `Options`, with defaults applied."""
 
     def __init__(self, options: Options) -> None:
         def optional_seconds(name: str) -> float | None:
@@ -137,7 +137,7 @@ class Request:
 
         known_keys("option", options, Options.__annotations__)
         self.ttl = optional_seconds("ttl")
-        self.wait = seconds("wait", options.get("wait", 0), "seconds or a timedelta, or math.inf to wait for ever")
+        self.wait = seconds("wait", options.get("wait", 0), "seconds or a timedelta, or math.inf to wait forever")
         self.shared = flag("shared", options.get("shared", False))
         self.slots = None if options.get("slots") is None else integer("slots", options["slots"], 1, 1_000_000)
         self.lock_delay = seconds("lock_delay", options.get("lock_delay", 0))
@@ -150,7 +150,7 @@ class Request:
 
 
 class ShardsRequest(Request):
-    """The checked arguments of `run_shards`."""
+    """The validated arguments of `run_shards`."""
 
     def __init__(self, group: str, count: int, worker: str, at_most: int | None, options: Options) -> None:
         super().__init__(options)

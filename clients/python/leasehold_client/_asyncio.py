@@ -28,7 +28,7 @@ _current: ContextVar[AsyncLease] = ContextVar("lease")
 
 
 class AsyncClient(BaseClient):
-    """`Client` for asyncio. It belongs to no event loop, and it renews its leases even while the loop is blocked.
+    """`Client` for asyncio. It is not tied to an event loop, and it renews its leases even while the loop is blocked.
 
     Every call can be cancelled at any time.
     """
@@ -55,7 +55,7 @@ class AsyncClient(BaseClient):
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
             _decorator.check_function(function, is_async=True)
-            name = _decorator.naming(resource, function)
+            name = _decorator.resource_namer(resource, function)
 
             async def run(*args: P.args, **kwargs: P.kwargs) -> T:
                 call = self._native.acquire(name(*args, **kwargs), request)
@@ -91,9 +91,9 @@ class AsyncClient(BaseClient):
         A cancellation makes the worker leave, as `stop` does. The work gets notice and is not cancelled, so it can
         still save its state. A second cancellation ends the wait, and releases no shard whose work still runs.
 
-        Await this call before the main task ends, because `asyncio.run` then cancels all tasks, also those of the
-        work. It also does so after SystemExit, a second Ctrl-C, or in Python 3.10 the first one. Cancelled work counts
-        as failed. So let a signal handler set `stop`.
+        Await this call before the main task ends, because `asyncio.run` then cancels all tasks, including the
+        shards' tasks. It also does so after SystemExit, a second Ctrl-C, or in Python 3.10 the first one. Cancelled work
+        counts as failed. So let a signal handler set `stop`.
         """
         _shards.check_arguments(work, stop, is_async=True)
         options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
@@ -136,7 +136,7 @@ async def _take(call: Call[list[_native.Lease]], owner: type[AnyOwner]) -> AnyOw
 
 
 class _Observer(AsyncIterator[Holder | None]):
-    """Not a generator, because an error or a cancelled step would end that."""
+    """Not a generator, because an error or a cancelled step would terminate a generator."""
 
     def __init__(self, native: _native.Observer) -> None:
         self._native = native
@@ -156,11 +156,11 @@ class _AsyncOwner(Owner, AsyncBlock):
         return await complete(_native.wait_lost(self._natives, time_limit(timeout)))
 
     async def release(self) -> None:
-        """Ends the lease without its lock-delay. See `Lease.release`. If cancelled, it goes on in the background."""
+        """Ends the lease without its lock-delay. See `Lease.release`. If cancelled, it continues in the background."""
         await complete(_native.end(self._natives, work_stopped=True))
 
     async def abandon(self) -> None:
-        """Like `release`, but the lock-delay applies. Use it if a request of the work may still be under way."""
+        """Like `release`, but the lock-delay applies. Use it if a write to the storage may still be in flight."""
         await complete(_native.end(self._natives, work_stopped=False))
 
     async def __aenter__(self) -> Self:
@@ -170,7 +170,7 @@ class _AsyncOwner(Owner, AsyncBlock):
 class AsyncLease(BaseLease, _AsyncOwner):
     """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
 
-    Neither notice nor a loss cancels the holder's task. Call `should_stop`, or await `wait_notice` beside the work.
+    Neither notice nor a loss cancels the holder's task. Call `should_stop`, or await `wait_notice` concurrently.
     """
 
     async def set_note(self, note: str) -> None:
@@ -222,7 +222,7 @@ class AsyncStore(BaseStore):
     """`Store` for asyncio."""
 
     def fenced(self, lease: AsyncLease | Grant) -> AsyncFencedStore:
-        """Returns the keys of the lease's resource or slot. Each request for them carries the lease's token."""
+        """Returns a handle for the keys of the lease's resource or slot. Each request carries the lease's token."""
         return AsyncFencedStore(self, lease)
 
     async def get(self, resource: str, key: str) -> bytes | None:

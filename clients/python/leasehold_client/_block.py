@@ -43,7 +43,7 @@ class _BlockingExit(_Exit):
                 block_on(self.call)
 
     def __bool__(self) -> bool:
-        """Lets the exception of the block pass."""
+        """Lets the block's exception propagate."""
         return False
 
 
@@ -55,7 +55,7 @@ class _AsyncExit(_Exit):
 
 
 class Block(_native.Block):
-    """Gives `with` to a class that has its leases in `_natives`."""
+    """Context manager mixin for a class that keeps its leases in `_natives`."""
 
     if TYPE_CHECKING:
         def __exit__(self, *error: object) -> None: ...
@@ -64,7 +64,7 @@ class Block(_native.Block):
 
 
 class AsyncBlock:
-    """Gives the end of `async with` to a class that has its leases in `_natives`."""
+    """Provides `__aexit__` for a class that keeps its leases in `_natives`."""
 
     if TYPE_CHECKING:
         async def __aexit__(self, *error: object) -> None: ...

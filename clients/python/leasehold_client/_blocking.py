@@ -30,7 +30,7 @@ class Client(BaseClient):
     """A client of one Leasehold cluster.
 
     One client is enough for a program. All threads can share it, and it renews all its leases over one connection.
-    It also works in a forked child, with a connection of its own and without the leases of the parent.
+    It also works in a forked child, with its own connection and without the leases of the parent.
 
     Leaving `with` closes the client. A program that releases its leases need not close it.
     """
@@ -44,37 +44,37 @@ class Client(BaseClient):
         Durations are seconds or a timedelta, of at most 24 hours. An exception during the wait, such as
         KeyboardInterrupt, cancels the claim. For an election, pass `wait=math.inf` and the address as `note`.
 
-        If no node serves, a wait that outlasts the client's `timeout` logs the cause to "leasehold_client", as a
+        During an outage, a wait that outlasts the client's `timeout` logs the cause to "leasehold_client", as a
         warning and at most once a minute.
 
         Args:
             resource: The name to lock, such as "jobs/report".
             ttl: How long the lease lasts without a renewal, so how long others wait for a dead holder. It does not
                 limit the work. Default: 30 s, or the cluster's `ttl_max` if that is less.
-            wait: How long to wait in the queue, which is first come, first served. The default, 0, fails at once if
-                the resource is held. `math.inf` waits for ever, also while the cluster cannot be reached.
-            shared: Asks for a lease for reading. Any number of clients can hold one, but never beside a writer.
-            slots: Asks for one of this many slots, as of a semaphore. All clients should name the same count.
+            wait: How long to wait in the queue, which is first come, first served. The default, 0, fails immediately if
+                the resource is held. `math.inf` waits forever, even while the cluster cannot be reached.
+            shared: Requests a read lock. Any number of clients can hold one, but never together with a writer.
+            slots: Requests one slot of a semaphore of this size. All clients should use the same count.
             lock_delay: How long the resource stays closed after the lease has ended in any way but a release. This
-                gives late writes time to arrive at data that cannot check tokens.
+                gives late writes time to reach storage that cannot check tokens.
             hold_at_least: Keeps the resource closed until this long after the grant, even after a release. Then a
                 short job runs on only one of the hosts that start it. Not allowed with `wait` or `shared`.
             notice: The holder gets notice when only this much of the validity is left: see `Lease.should_stop`.
                 Default: a tenth of the ttl. At most a third.
-            max_hold: A limit for work that hangs. This long after the call returns, the holder gets notice and the
+            max_hold: A time limit for hung work. This long after the call returns, the holder gets notice and the
                 renewals stop. The lease stays valid for the rest of its ttl. Default: no limit.
-            note: A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
+            note: Text for other clients, such as this holder's address: one line of at most 1,024 bytes.
 
         Raises:
             Held: The resource did not become free within `wait`.
-            Refused: The cluster refused for another reason, such as a missing right.
-            Unavailable: The cluster gave no definite answer in time.
+            Refused: The cluster refused for another reason, such as a missing permission.
+            Unavailable: The cluster gave no definite response in time.
             ValueError: An argument is not allowed.
         """
         return _take(self._acquire(resource, options), Lease)
 
     def acquire_all(self, resources: Iterable[str], **options: Unpack[Options]) -> LeaseSet:
-        """Acquires all resources or none, with the options and errors of `acquire`. `wait` counts for all together.
+        """Acquires all resources or none, with the options and errors of `acquire`. `wait` is the total limit.
 
         Each client takes the resources in byte order of their names, so two such calls cannot deadlock.
         """
@@ -96,12 +96,12 @@ class Client(BaseClient):
 
         def decorate(function: Callable[P, T]) -> Callable[P, T]:
             _decorator.check_function(function, is_async=False)
-            name = _decorator.naming(resource, function)
+            name = _decorator.resource_namer(resource, function)
 
             def run(*args: P.args, **kwargs: P.kwargs) -> T:
                 call = self._native.acquire(name(*args, **kwargs), request)
                 with _take(call, Lease) as lease, _decorator.setting(_current, lease):
-                    return _decorator.finished(function(*args, **kwargs))
+                    return _decorator.reject_coroutine(function(*args, **kwargs))
 
             return _decorator.wrap(function, run)
 
@@ -138,22 +138,22 @@ class Client(BaseClient):
         raises, or returns without notice, that is logged to "leasehold_client". The shard then starts again after a
         backoff of 1 to 30 s. Outages are logged there too, and do not end this call.
 
-        The worker leaves when `stop` is set, and before any exception passes on, such as KeyboardInterrupt or
+        The worker leaves when `stop` is set, and before any exception propagates, such as KeyboardInterrupt or
         SystemExit. It gives notice to all work, waits for it, and releases the shards. A second interrupt ends this
         wait, and releases no shard whose work still runs. The threads are daemons, so the program can then exit.
 
         Args:
             group: The name of the group. Shard 3 of "orders" is the slot "orders#3".
-            count: The number of shards. All workers must name the same count.
+            count: The number of shards. All workers must use the same count.
             work: A function that takes a `Shard`.
             worker: This worker's name. It must be unique in the group, and should stay the same after a restart.
             ttl, notice, lock_delay, note: As for `acquire`, for the lease of each shard.
-            at_most: The most shards that this worker takes. With too few workers, shards then stay idle.
+            at_most: The maximum number of shards for this worker. With too few workers, shards then stay idle.
             stop: An event that makes the worker leave. A signal handler may set it.
 
         Raises:
             Refused: The cluster refused, for example because of a missing permission.
-            Error: The client was closed. That abandons the shards at once, so set `stop` and wait first.
+            Error: The client was closed. That abandons the shards immediately, so set `stop` and wait first.
             RuntimeError: A thread could not start. Raise the system's limit, or pass `at_most`.
             ValueError: An argument is not allowed, or the group runs with another `count`.
         """
@@ -169,7 +169,7 @@ class Client(BaseClient):
 
         Raises:
             Refused: This client may not inspect the resource.
-            Unavailable: The cluster gave no answer in time.
+            Unavailable: The cluster gave no response in time.
         """
         return [Holder(*holder) for holder in block_on(self._native.get(text("resource", resource)))]
 
@@ -183,8 +183,8 @@ class Client(BaseClient):
         The endless iterator first yields the current holder, or None if there is none. Then it waits for each change:
         another holder, another note, or None. After a long outage it skips to the current holder.
 
-        The iterator raises the errors of `get`. `Unavailable` means that it could not follow for the client's
-        `timeout`, so the last holder may be out of date. Go on with the same iterator: it raises again after each
+        The iterator raises the errors of `get`. `Unavailable` means that it was disconnected for the client's
+        `timeout`, so the last holder may be out of date. Keep using the same iterator: it raises again after each
         further `timeout`, and yields the current holder after the outage.
         """
         return _Observer(self._native.observe(text("resource", resource)))
@@ -192,10 +192,10 @@ class Client(BaseClient):
     def close(self) -> None:
         """Abandons all leases of this client, and makes its waiting and later acquires fail with the reason "CLOSED".
 
-        `get` and `observe` go on.
+        `get` and `observe` keep working.
 
         Raises:
-            Unavailable: The cluster gave no answer in time. The leases are lost anyway. `with` only logs this.
+            Unavailable: The cluster gave no response in time. The leases are lost anyway. `with` only logs this.
         """
         block_on(self._native.close())
 
@@ -241,18 +241,18 @@ class _BlockingOwner(Owner, Block):
         return block_on(_native.wait_lost(self._natives, time_limit(timeout)))
 
     def release(self) -> None:
-        """Ends the lease, and says that its work has stopped. So the next holder need not wait for the lock-delay.
+        """Ends the lease, and asserts that its work has stopped. So the next holder need not wait for the lock-delay.
 
         The lease is lost from the start of this call. A repeated release reports a loss only if the first one did.
 
         Raises:
             LeaseLost: The lease had ended in another way, so a part of the work may have run without it.
-            Unavailable: The cluster gave no answer in time. The client keeps trying until the lease has expired.
+            Unavailable: The cluster gave no response in time. The client keeps trying until the lease has expired.
         """
         block_on(_native.end(self._natives, work_stopped=True))
 
     def abandon(self) -> None:
-        """Like `release`, but the lock-delay applies. Use it if a request of the work may still be under way."""
+        """Like `release`, but the lock-delay applies. Use it if a write to the storage may still be in flight."""
         block_on(_native.end(self._natives, work_stopped=False))
 
 
@@ -263,19 +263,19 @@ class Lease(BaseLease, _BlockingOwner):
 
     * Normally, it releases the lease. If the cluster does not answer, that is only logged, to "leasehold_client".
     * If the lease was lost meanwhile, it raises `LeaseLost`, because a part of the block ran without the lease.
-    * After an exception, it abandons the lease and lets the exception pass.
+    * After an exception, it abandons the lease and lets the exception propagate.
 
     Keep this object while the work runs. After its garbage collection, the client logs a warning and stops renewing.
     The lease then expires after its ttl, as it does after the exit of the program. It is not released, because the
-    work may go on. In a forked child, the lease is lost, and ending it there sends nothing.
+    work may continue. In a forked child, the lease is lost, and ending it there sends nothing.
     """
 
     def set_note(self, note: str) -> None:
-        """Replaces the note that other clients see. An empty text removes it.
+        """Replaces the note that other clients see. An empty string removes it.
 
         Raises:
             LeaseLost: The lease is over.
-            Unavailable: The cluster gave no answer in time. The note may still be set.
+            Unavailable: The cluster gave no response in time. The note may still be set.
         """
         block_on(self._native.set_note(text("note", note)))
 
@@ -290,7 +290,7 @@ class LeaseSet(BaseLeaseSet[Lease], _BlockingOwner):
 
 
 class Shard(_shards.BaseShard[Lease]):
-    """The argument of the work in `Client.run_shards`.
+    """A shard, as passed to the `work` function of `Client.run_shards`.
 
     Attributes:
         number: The number of the shard, from 0.
@@ -305,13 +305,13 @@ class Shard(_shards.BaseShard[Lease]):
 
 
 class Store(BaseStore):
-    """A client of the Leasehold store: keys and values that refuse the writes of a late holder.
+    """A client of the Leasehold store: a key-value store that refuses stale fencing tokens.
 
     Threads and forked children can share it, like a `Client`.
     """
 
     def fenced(self, lease: Lease | Grant) -> FencedStore:
-        """Returns the keys of the lease's resource or slot. Each request for them carries the lease's token."""
+        """Returns a handle for the keys of the lease's resource or slot. Each request carries the lease's token."""
         return FencedStore(self, lease)
 
     def get(self, resource: str, key: str) -> bytes | None:
@@ -339,7 +339,7 @@ class FencedStore(BaseFencedStore):
         StaleToken: The store has seen a newer lease. Nothing was written.
         VersionMismatch: A key does not have its `expected_version`. Nothing was written.
         LeaseLost: The client already knows that the lease is over. Nothing was written.
-        Unavailable: No answer came in time. A write may still be applied, but never after a later one. Under a
+        Unavailable: No response came in time. A write may still be applied, but never after a later one. Under a
             `Grant` it can also be applied after a later one, unless it has an `expected_version`.
     """
 
@@ -380,6 +380,6 @@ class FencedStore(BaseFencedStore):
         raises, or the process dies before the record is written, the next holder does the work again.
         """
         if record := block_on(self._native.once(text("run", run))):
-            _decorator.finished(work())
+            _decorator.reject_coroutine(work())
             block_on(record)
         return record is not None

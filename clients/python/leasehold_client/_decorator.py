@@ -28,7 +28,7 @@ def check_function(function: Callable[..., object], *, is_async: bool) -> None:
         raise TypeError(f"locked: {name} is {kind}: use {client}.locked")
 
 
-def finished(result: T) -> T:
+def reject_coroutine(result: T) -> T:
     """Refuses the result of blocking work if it is a coroutine, because that work has not run yet."""
     if inspect.iscoroutine(result):
         result.close()
@@ -36,8 +36,8 @@ def finished(result: T) -> T:
     return result
 
 
-def naming(resource: str | Callable[..., str], function: Callable[..., object]) -> Callable[..., str]:
-    """Returns a function from the arguments of a call to the name of its resource."""
+def resource_namer(resource: str | Callable[..., str], function: Callable[..., object]) -> Callable[..., str]:
+    """Returns a function that maps a call's arguments to its resource name."""
     if callable(resource):
         return lambda *args, **kwargs: text("resource", resource(*args, **kwargs))
     signature = inspect.signature(function)

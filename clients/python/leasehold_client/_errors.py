@@ -6,7 +6,7 @@ import logging
 
 
 def warn(message: str, *values: object) -> None:
-    # No logger is created at the import, because `logging.config` disables the loggers that exist already.
+    # No logger is created at import time, because `logging.config` disables the loggers that exist already.
     logging.getLogger("leasehold_client").warning(message, *values)
 
 
@@ -28,7 +28,7 @@ class Error(Exception):
     Attributes:
         reason: The stable name of the error, such as "HELD". The proto files list those of the servers. The client
             adds "LEASE_LOST", "CLOSED" after `close`, and "FORKED" for a call that a forked child has inherited.
-        metadata: The values in the message by their names, such as {"resource": "jobs/report"}.
+        metadata: Machine-readable details, such as {"resource": "jobs/report"}.
     """
 
     def __init__(self, message: str, reason: str = "", metadata: dict[str, str] | None = None) -> None:
@@ -38,7 +38,7 @@ class Error(Exception):
 
 
 class Refused(Error):
-    """A definite no from the cluster or the store. No attempt of the request can take effect later."""
+    """A definite rejection by the cluster or the store. No attempt of the request can take effect later."""
 
 
 class Held(Refused):
@@ -58,8 +58,8 @@ class VersionMismatch(Refused):
 
 
 class Unavailable(Error):
-    """No definite answer came in time. A write may still be applied. An acquire is cancelled in the background."""
+    """No definite response came in time. A write may still be applied. An acquire is cancelled in the background."""
 
 
 class LeaseLost(Error):
-    """The lease is over for good, and another client may hold the resource. Stop the work."""
+    """The lease is permanently lost, and another client may hold the resource. Stop the work."""

@@ -78,7 +78,7 @@ def run_threads(
             shard, lease = taken
             with _reporting(shard, lease):
                 threading.current_thread().name = lease.fenced_as
-                _decorator.finished(work(wrap(shard.number, lease)))
+                _decorator.reject_coroutine(work(wrap(shard.number, lease)))
 
     try:
         while not (stop and stop.is_set()):
@@ -100,7 +100,7 @@ async def run_tasks(
     work: Callable[[T], Awaitable[object]],
     stop: asyncio.Event | None,
 ) -> None:
-    # Not at the top, because asyncio imports ssl, which gevent must patch first.
+    # Imported lazily, because asyncio imports ssl, which gevent must patch first.
     import asyncio
 
     async def run() -> None:

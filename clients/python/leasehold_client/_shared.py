@@ -1,4 +1,4 @@
-"""What the blocking classes and those for asyncio have in common: everything that does not wait."""
+"""Base classes of the blocking and asyncio APIs: everything that does not wait."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ._values import Grant, Holder, Mutation, ResourceStatus, checked_grant
 
 @contextmanager
 def logging_failure(ended: str, passing: type[BaseException] | None) -> Iterator[None]:
-    """For the end of `with`. Raises only a loss, and only if that hides no exception of the block."""
+    """Logs release errors at the end of `with`. Re-raises `LeaseLost`, unless the block has already raised."""
     try:
         yield
     except LeaseLost:
@@ -60,10 +60,10 @@ class BaseClient:
             endpoints: All nodes, as "host:port,host:port" or as a list. Default: LEASEHOLD_ENDPOINTS.
             cluster_id: The only cluster to use, as `leasehold status` shows it. Default: LEASEHOLD_CLUSTER_ID, or else
                 the cluster that answers.
-            holder: This holder's name, for people to read. Default: "host/pid/python".
+            holder: A human-readable holder name. Default: "host/pid/python".
             timeout: The limit for a request with its retries, in seconds or as a timedelta. The wait of an acquire
                 does not count. After it, the client takes up to 2 s more to find the cause for the error.
-            ca: The PEM file with the CA of the nodes' certificates. It switches TLS on. Default: LEASEHOLD_CA.
+            ca: The PEM file with the CA of the nodes' certificates. It enables TLS. Default: LEASEHOLD_CA.
             cert: The PEM file with this client's certificate. Default: LEASEHOLD_CERT.
             key: The PEM file with the key of that certificate. Default: LEASEHOLD_KEY.
             bearer_file: A file with a bearer token. Default: LEASEHOLD_BEARER_FILE.
@@ -101,7 +101,7 @@ class Owner:
         """Returns whether the holder has notice. If so, save the state of the work, and release.
 
         Notice comes when at most `notice` of the validity is left, after `max_hold`, and with a loss or a release. It
-        is final. `check` and fenced writes work until the real end. This call reads the clock, and sends nothing.
+        is final. `check` and fenced writes work until the lease is lost. This call reads the clock, and sends nothing.
         """
         return any(native.should_stop() for native in self._natives)
 
@@ -141,9 +141,9 @@ class BaseLease(Owner):
 
     @property
     def proof(self) -> bytes | None:
-        """The proof of the grant, for stores that check it. None if the cluster makes none.
+        """The proof of the grant, for stores that check it. None if the cluster issues none.
 
-        `Store` sends it by itself. HTTP/JSON needs `base64.b64encode(proof)`, and LEASEHOLD_PROOF needs `proof.hex()`.
+        `Store` sends it for you. HTTP/JSON needs `base64.b64encode(proof)`, and LEASEHOLD_PROOF needs `proof.hex()`.
         """
         return self._native.proof
 
@@ -154,7 +154,7 @@ class BaseLease(Owner):
         "held": The lease is valid, and the cluster answers renewals.
         "uncertain": The lease is valid, but a renewal is unanswered. Finish current work, and start nothing new.
         "stopping": The lease is valid, but the holder has notice. See `should_stop`.
-        "lost": The lease is over for good. That includes a release.
+        "lost": The lease is permanently lost. That includes a release.
         """
         return self._native.state()[0]
 
@@ -166,7 +166,7 @@ class BaseLease(Owner):
     def check(self) -> int:
         """Returns the token if the lease is valid now. Call it before each step that needs the lease.
 
-        It reads the clock and sends nothing, so it is cheap, and right even after a pause of the process.
+        It reads the clock and sends nothing, so it is cheap, and correct even after a pause of the process.
 
         Raises:
             LeaseLost: The lease has expired, has been released, or belongs to the parent of this process.
@@ -174,7 +174,7 @@ class BaseLease(Owner):
         return self._native.check()
 
     def grant(self) -> Grant:
-        """Returns the token as a dict, with which another process can write. Keep the lease until that one is done."""
+        """Returns a dict that lets another process write with this token. Keep the lease until that process is done."""
         return self._native.grant()
 
     def __repr__(self) -> str:

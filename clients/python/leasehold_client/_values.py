@@ -11,12 +11,12 @@ from ._arguments import flag, integer, known_keys, text, wrong_type
 
 @dataclass(frozen=True)
 class Holder:
-    """A holder of a resource, when it was read. It may have lost its lease since.
+    """A snapshot of a resource's holder. The holder may have lost its lease since.
 
     Attributes:
-        name: The name that the holder gave itself, for people to read.
+        name: The holder's human-readable name.
         token: The fencing token of its lease.
-        note: Its text for other clients, such as its address. Empty if there is none.
+        note: The holder's note, such as its address. Empty if there is none.
         slot: The number of its slot, or None for other kinds of leases.
     """
 
@@ -104,7 +104,7 @@ class _RequiredOfGrant(TypedDict):
 
 
 class Grant(_RequiredOfGrant, total=False):
-    """A token that was passed on, for `Store.fenced`. It is a plain dict, so it can be sent as JSON.
+    """A token from another process, for `Store.fenced`. It is a plain dict, so it can be sent as JSON.
 
     It comes from `Lease.grant`, from `grant_from_environment`, or by hand: `Grant(fenced_as="jobs/a", token=7)`.
     `proof` is in hex. A grant does not renew its lease, and does not know whether the lease has ended.

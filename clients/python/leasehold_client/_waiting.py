@@ -1,4 +1,4 @@
-"""Waits for the calls of the native module. No call has a thread or a file of its own.
+"""Waits for the calls of the native module. No call has a thread or a file descriptor of its own.
 
 A call is a Rust future, which Python polls. Between two polls, a thread sleeps on a condition variable. The tasks or
 greenlets of one event loop share a pipe instead, which Rust writes to. An exception during the wait drops the future,
@@ -27,7 +27,7 @@ _OTHER_THREAD_SLEEP = 3600
 
 
 def _poll(call: Call[T], inbox: Inbox | None) -> bool:
-    """Returns whether the call is over. Logs its warnings, because Rust's threads must not call Python."""
+    """Returns whether the call has completed. Logs its warnings, because Rust's threads must not call Python."""
     try:
         return call.poll(inbox, id(call))
     finally:
@@ -109,14 +109,14 @@ def _block_greenlet(call: Call[T], loop: _Gevent | _Eventlet) -> None:
             woken.acquire()
     finally:
         waiters.wakers.pop(id(call), None)
-        # A watched file would keep `gevent.wait()` from returning.
+        # A watched file descriptor would keep `gevent.wait()` from returning.
         if not waiters.wakers and (unwatch := waiters.unwatch) is not None:
             waiters.unwatch = None
             unwatch()
 
 
 def block_on(call: Call[T]) -> T:
-    """Blocks this thread or greenlet until the call is over."""
+    """Blocks this thread or greenlet until the call has completed."""
     try:
         if loop := _greenlet_loop():
             _block_greenlet(call, loop)
@@ -130,8 +130,8 @@ def block_on(call: Call[T]) -> T:
 
 
 async def complete(call: Call[T]) -> T:
-    """Suspends this task until the call is over."""
-    # Not at the top, because asyncio imports ssl, which gevent must patch first.
+    """Suspends this task until the call has completed."""
+    # Imported lazily, because asyncio imports ssl, which gevent must patch first.
     import asyncio
 
     loop, woken = asyncio.get_running_loop(), asyncio.Event()
@@ -153,6 +153,6 @@ async def complete(call: Call[T]) -> T:
 
 @atexit.register
 def flush() -> None:
-    """Completes the releases and cancellations that are under way. Ends no lease, because daemon threads may work."""
+    """Waits for pending releases and cancellations. Keeps other leases, because daemon threads may still use them."""
     if call := finish():
         block_on(call)

@@ -62,7 +62,7 @@ impl Call {
         }
     }
 
-    /// For a future that uses the network itself. See [`as_task`].
+    /// Runs the future as a task. Use it for futures that do network IO. See [`as_task`].
     pub(crate) fn spawn<T>(
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Self
@@ -105,8 +105,8 @@ pub(crate) async fn join<T: 'static>(task: &mut JoinSet<T>) -> T {
 
 #[pymethods]
 impl Call {
-    /// Returns whether the result is there. If not, `key` later arrives in the inbox. Without an
-    /// inbox, [`Self::sleep`] returns then.
+    /// Returns whether the result is ready. If not, the waker later posts `key` to the inbox, or
+    /// wakes [`Self::sleep`] if there is no inbox.
     fn poll(&self, py: Python<'_>, inbox: Option<&Inbox>, key: u64) -> PyResult<bool> {
         let convert = {
             let mut running = self.running.get()?.lock();
@@ -130,7 +130,7 @@ impl Call {
         Ok(self.result.set(convert(py)?).is_ok())
     }
 
-    /// Blocks this thread until the call should be polled again, or the time is over.
+    /// Blocks this thread until the call should be polled again, or the timeout expires.
     fn sleep(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
         self.running.get()?;
         py.detach(|| self.thread.sleep(Duration::from_secs_f64(seconds)));
@@ -142,12 +142,12 @@ impl Call {
         self.result.get()
     }
 
-    /// The problems that the last poll has found.
+    /// Takes the warnings from the last poll.
     fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut self.warnings.lock())
     }
 
-    /// Drops the future, unless it is over or inherited.
+    /// Drops the future, unless it has completed or was inherited across a fork.
     fn cancel(&self) {
         if let Some(running) = self.running.own() {
             running.lock().take();
@@ -180,7 +180,8 @@ impl Wake for ThreadWaker {
     }
 }
 
-/// The keys of the calls that should be polled again. Its file is readable while there are any.
+/// The keys of the calls that should be polled again. Its file descriptor is readable while there
+/// are any.
 #[pyclass(frozen)]
 pub(crate) struct Inbox(Local<Arc<Queue>>);
 

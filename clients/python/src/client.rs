@@ -190,13 +190,13 @@ impl Client {
     }
 }
 
-/// Adds to `HELD` that the client holds the resource itself. The library does so for `WAIT_OVER`.
+/// Adds a hint to `HELD` if this client is the holder. The library already does so for `WAIT_OVER`.
 async fn mention_own_lease(client: &library::Client, mut failure: Failure) -> Failure {
     if matches!(failure.error, Error::Refused(Refusal::Held { .. }))
         && let Some(resource) = failure.metadata.get("resource")
         && client.holds(resource).await
     {
-        failure.message += "; this client holds it itself, and leases are not reentrant";
+        failure.message += "; this client already holds it, and leases are not reentrant";
         failure.metadata.insert("same_client".into(), "true".into());
     }
     failure
@@ -235,7 +235,7 @@ pub(crate) fn suspend(milliseconds: u32) {
     SUSPENDED_MS.fetch_add(milliseconds.into(), Ordering::SeqCst);
 }
 
-/// The machine's clocks, and the time of [`suspend`].
+/// The machine's clocks, plus the time added by [`suspend`].
 #[derive(Debug)]
 struct SuspendableClock;
 

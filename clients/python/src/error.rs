@@ -61,7 +61,7 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
     create((message, error.reason(), metadata))
 }
 
-/// The exception for a call that was under way during a fork, in the child.
+/// The exception for a call that was in flight during a fork, in the child.
 pub(crate) fn inherited() -> PyErr {
     let message = "this call began before a fork, and belongs to the parent process; call again";
     python::Error::new_err((message, "FORKED"))

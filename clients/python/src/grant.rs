@@ -1,4 +1,4 @@
-//! A token that was passed on, as a Python dict.
+//! A token from another process, as a Python dict.
 
 use leasehold_client as library;
 use leasehold_client::types::{BadField, FencingToken};

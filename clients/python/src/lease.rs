@@ -18,7 +18,7 @@ use crate::servers::Servers;
 pub(crate) struct Shared {
     pub(crate) client: leasehold_client::Client,
     pub(crate) servers: Arc<Servers>,
-    /// Completes the releases and cancellations that are under way at the exit.
+    /// Flushes pending releases and cancellations at exit.
     pub(crate) flush: OnceLock<Deferred>,
 }
 
@@ -35,23 +35,23 @@ pub(crate) struct Lease {
     slot: Option<u32>,
     #[pyo3(get)]
     cluster_id: String,
-    /// The worker renews the lease of a shard, also without this object.
+    /// If true, the worker keeps renewing the lease even after this object is dropped.
     is_shard: bool,
-    held: Local<Arc<Held>>,
+    held: Local<Arc<SharedGuard>>,
 }
 
-/// A guard whose drop only stops the renewals, because the work may go on without the object.
-pub(crate) struct Held {
+/// A guard whose drop only stops the renewals, because the work may continue without the object.
+pub(crate) struct SharedGuard {
     guard: Option<Arc<LeaseGuard>>,
     shared: Arc<Shared>,
 }
 
-impl Held {
+impl SharedGuard {
     pub(crate) fn guard(&self) -> &LeaseGuard {
         self.guard.as_ref().expect("only the drop takes the guard")
     }
 
-    /// Ends the lease now. The future only waits for the answer.
+    /// Ends the lease now. The future only waits for the response.
     fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Failure>> + use<> {
         let (answer, servers) = (self.guard().end(work_stopped), Arc::clone(&self.shared.servers));
         let limit = servers.timeout;
@@ -62,7 +62,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for SharedGuard {
     fn drop(&mut self) {
         if let Some(guard) = self.guard.take().and_then(Arc::into_inner)
             && guard.check().is_ok()
@@ -89,7 +89,7 @@ impl Lease {
             slot: guard.slot(),
             cluster_id: guard.cluster_id().to_owned(),
             is_shard,
-            held: Local::new(Arc::new(Held { guard: Some(guard), shared })),
+            held: Local::new(Arc::new(SharedGuard { guard: Some(guard), shared })),
         }
     }
 
@@ -99,21 +99,21 @@ impl Lease {
     }
 
     /// Raises `LeaseLost` in a forked child.
-    fn own(&self) -> PyResult<&Arc<Held>> {
+    fn own(&self) -> PyResult<&Arc<SharedGuard>> {
         let why = "it belongs to the process from which this one was forked";
         self.held.own().ok_or_else(|| lost(&self.resource, self.token, why))
     }
 
     /// Raises `LeaseLost` unless the lease is valid now.
-    pub(crate) fn valid(&self) -> PyResult<&Arc<Held>> {
+    pub(crate) fn valid(&self) -> PyResult<&Arc<SharedGuard>> {
         let held = self.own()?;
         held.guard().check().map_err(|why| lost(&self.resource, self.token, why))?;
         Ok(held)
     }
 }
 
-/// Warns of a valid lease, except during the exit of the interpreter. A `__del__` would run Python
-/// code for every lease, and Python ignores what a signal handler raises there.
+/// Warns if the lease is still valid, except during interpreter shutdown. A `__del__` would run
+/// Python code for every lease, and Python ignores what a signal handler raises there.
 impl Drop for Lease {
     fn drop(&mut self) {
         if self.is_shard || self.valid().is_err() || is_exiting() {
@@ -171,7 +171,7 @@ impl Lease {
 
 pub(crate) type Leases<'py> = Vec<PyRef<'py, Lease>>;
 
-fn own_all(leases: &Leases<'_>) -> PyResult<Vec<Arc<Held>>> {
+fn own_all(leases: &Leases<'_>) -> PyResult<Vec<Arc<SharedGuard>>> {
     leases.iter().map(|lease| lease.own().cloned()).collect()
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn wait_lost(leases: Leases<'_>, seconds: f64) -> Call {
     wait_for_any(&leases, seconds, |state| matches!(state, LeaseState::Lost { .. }))
 }
 
-/// Needs no timer for each lease, because the client's task reads the clock for all of them.
+/// Waits until any lease is in a `wanted` state. The client's background task polls the clock.
 fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bool) -> Call {
     let leases = own_all(leases).ok();
     Call::new(async move {
@@ -201,7 +201,8 @@ fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bo
     })
 }
 
-/// Ends the leases now. The call waits for the answers, and reports a loss before any other error.
+/// Ends the leases now. The call waits for the responses, and reports a loss before any other
+/// error.
 #[pyfunction]
 pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
     let names: Vec<_> = leases.iter().map(|lease| (lease.resource.clone(), lease.token)).collect();
@@ -217,7 +218,7 @@ pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
     })
 }
 
-/// Ends leases that the application never got.
+/// Ends leases that the application never received.
 #[pyfunction]
 pub(crate) fn discard(leases: Leases<'_>) {
     leases.iter().filter_map(|lease| lease.guard()).for_each(|it| drop(internal::discard(it)));

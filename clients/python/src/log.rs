@@ -14,7 +14,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// The texts that the future of a call leaves for Python's log. Only threads with the GIL lock it.
+/// A call's pending warnings for Python's log. Only threads with the GIL lock it.
 pub(crate) type Warnings = Arc<Mutex<Vec<String>>>;
 
 /// Further warnings are dropped until Python has read the queue.
@@ -59,7 +59,7 @@ impl Log {
     }
 }
 
-/// Affects no other extension module, because each one has its own copy of `tracing`.
+/// Installs the global subscriber. Other extension modules have their own copies of `tracing`.
 pub(crate) fn subscribe() {
     // This fails only at a second import, which can use the first subscriber.
     _ = tracing::subscriber::set_global_default(Collector);

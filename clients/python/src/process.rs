@@ -16,7 +16,7 @@ use crate::log::Log;
 static FORKS: AtomicU32 = AtomicU32::new(0);
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
-/// Python calls this before it takes the interpreter apart.
+/// Python calls this before interpreter shutdown.
 #[pyfunction]
 pub(crate) fn begin_exit() {
     IS_EXITING.store(true, Ordering::Relaxed);
@@ -32,8 +32,8 @@ pub(crate) fn count_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// The id alone is not enough, because a child can get the id of an ancestor. The count alone is
-/// not enough, because C code can fork without telling Python.
+/// Identifies this process by pid and fork count. The pid alone is not enough, because pids are
+/// reused. The count alone is not enough, because C code can fork without telling Python.
 #[pyfunction]
 pub(crate) fn this_process() -> (u32, u32) {
     (process::id(), FORKS.load(Ordering::Relaxed))
@@ -73,12 +73,12 @@ impl<T> Drop for Local<T> {
 /// Never locked during a fork, because only threads with the GIL lock it.
 static PROCESS: Mutex<Option<Local<Process>>> = Mutex::new(None);
 
-/// What all clients of one process share.
+/// State shared by all clients of one process.
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) runtime: Handle,
     pub(crate) log: Log,
-    /// Announces the exit. Each receiver delays it.
+    /// Signals interpreter exit, which waits until all receivers are dropped.
     exit: watch::Sender<()>,
 }
 
@@ -89,8 +89,8 @@ impl Process {
         if let Some(process) = current.as_ref().and_then(Local::own) {
             return Ok(process.clone());
         }
-        // Without workers, because idle ones wait in a global table of `parking_lot`. A child would
-        // inherit their entries.
+        // No worker threads, because idle ones wait in a global table of `parking_lot`. A child
+        // would inherit their entries.
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (log, exit) = (Log::default(), watch::Sender::new(()));
         let process = Self { runtime: runtime.handle().clone(), log: log.clone(), exit };

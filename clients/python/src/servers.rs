@@ -1,4 +1,4 @@
-//! Explains why the nodes or the stores give no answer, with the checks of `leasehold status`.
+//! Explains why the nodes or the stores give no response, with the checks of `leasehold status`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::log::Warnings;
 /// The longest wait for a status. It is short, because it delays an error.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The calls that fail within this time share one diagnosis.
-const REUSE: Duration = Duration::from_secs(1);
-/// The time between two diagnoses for the calls that wait.
-const CHECK_GAP: Duration = Duration::from_secs(60);
+const DIAGNOSIS_TTL: Duration = Duration::from_secs(1);
+/// The interval between outage checks while calls are waiting.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The servers of one client.
 pub(crate) struct Servers {
@@ -45,7 +45,7 @@ impl Servers {
         })
     }
 
-    /// Runs a request. If it gets no answer, the error has the addresses and the cause.
+    /// Runs a request. If it gets no response, the error has the addresses and the cause.
     pub(crate) async fn explain<T>(
         self: Arc<Self>,
         request: impl Future<Output = Result<T, Error>>,
@@ -65,7 +65,7 @@ impl Servers {
         Err(Failure { message, ..fault.into() })
     }
 
-    /// A call that may outlast an outage. After the timeout, it warns of one.
+    /// A call that keeps waiting during an outage. It logs a warning after the request timeout.
     pub(crate) fn long_call<T>(
         self: Arc<Self>,
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
@@ -83,10 +83,10 @@ impl Servers {
         })
     }
 
-    /// Warns of each outage, from the timeout on.
+    /// Periodically warns about an outage, starting after the request timeout.
     pub(crate) async fn check(self: Arc<Self>, warn: impl Fn(String)) -> std::convert::Infallible {
         loop {
-            sleep(self.timeout.max(REUSE)).await;
+            sleep(self.timeout.max(DIAGNOSIS_TTL)).await;
             if self.begin_check()
                 && let Some(problem) = self.diagnose().await
             {
@@ -100,17 +100,17 @@ impl Servers {
         let (mut next, now) = (self.next_check.lock(), Instant::now());
         let is_due = *next <= now;
         if is_due {
-            *next = now + CHECK_GAP;
+            *next = now + CHECK_INTERVAL;
         }
         is_due
     }
 
-    /// What is wrong and what to do, or `None` if a server works.
+    /// Describes the outage and its remedy. `None` if a server is healthy.
     async fn diagnose(self: &Arc<Self>) -> Option<String> {
         let servers = Arc::clone(self);
         as_task(async move {
             let mut latest = servers.latest.lock().await;
-            if latest.as_ref().is_none_or(|(ended, _)| ended.elapsed() > REUSE) {
+            if latest.as_ref().is_none_or(|(ended, _)| ended.elapsed() > DIAGNOSIS_TTL) {
                 let problem = servers.find_outage().await;
                 *latest = Some((Instant::now(), problem));
             }
@@ -121,7 +121,7 @@ impl Servers {
 
     async fn find_outage(&self) -> Option<String> {
         let text = self.inspector.outage().await?.to_string();
-        // The findings name the options of the CLI.
+        // Replace CLI flags in the diagnosis with the Python parameter names.
         let text = text.replace("check --endpoints", "check `endpoints`");
         let text = text.replace("correct --endpoints", "correct `endpoints`");
         let text = text.replace("--store", "`addresses`").replace("--ca", "`ca`");

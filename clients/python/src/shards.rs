@@ -82,7 +82,7 @@ impl Shards {
         })
     }
 
-    /// `None` if the worker has begun to leave.
+    /// Takes a granted shard. `None` if the worker is leaving.
     fn take(&self) -> Option<(Shard, Lease)> {
         let worker = self.0.own()?;
         let shard = worker.granted.lock().pop()?;
@@ -95,7 +95,7 @@ impl Shards {
         let worker = Arc::clone(self.0.get()?);
         drop(worker.shards.leave());
         for unused in worker.granted.lock().drain(..) {
-            // An end before the notice would count as a failure.
+            // Wait for notice, because finishing earlier would count as a failure.
             Process::current()?.runtime.spawn(async move {
                 unused.notice().await;
                 unused.finish();

@@ -53,7 +53,7 @@ impl Store {
     fn new(settings: Settings) -> PyResult<Self> {
         let config = settings.into_config()?;
         let servers = Servers::new(ServerKind::Store, &config);
-        let store = StoreClient::with(config).map_err(|mut bad| {
+        let store = StoreClient::with_config(config).map_err(|mut bad| {
             bad.field = bad.field.replace("endpoints", "addresses").into();
             to_python(bad)
         })?;

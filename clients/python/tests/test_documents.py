@@ -18,7 +18,7 @@ def python_blocks(*documents):
 
 
 def copy_recipe(directory, file):
-    [recipe] = [block for block in python_blocks("recipes.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
+    [recipe] = [block for block in python_blocks("recipes.md", "postgresql.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
     (directory / file).write_text(recipe)
 
 

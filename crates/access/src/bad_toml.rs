@@ -3,8 +3,8 @@
 
 use serde::de::DeserializeOwned;
 
-/// A text is not TOML, or has a wrong key or type. The error names the place and the key, but no
-/// value.
+/// TOML with a syntax error, or a wrong key or type. The error includes the position and the key,
+/// but never a value.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadToml(String);
@@ -12,7 +12,7 @@ pub struct BadToml(String);
 /// Parses a TOML file.
 pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
     toml::from_str(text).map_err(|error| {
-        let message = without_value(error.message());
+        let message = redact_value(error.message());
         let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
             return BadToml(message);
         };
@@ -24,15 +24,14 @@ pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
     })
 }
 
-/// Converts a table that has no text, and so no line numbers.
+/// Deserializes a table that was not parsed from a file, so errors have no line numbers.
 pub fn from_table<T: DeserializeOwned>(table: toml::Table) -> Result<T, BadToml> {
-    table.try_into().map_err(|error: toml::de::Error| BadToml(without_value(error.message())))
+    table.try_into().map_err(|error: toml::de::Error| BadToml(redact_value(error.message())))
 }
 
-/// Removes the quoted value from a message of serde, such as
-/// `invalid type: string "x", expected a table`. A misspelt name stays. Names types in the words
-/// of an operator.
-fn without_value(message: &str) -> String {
+/// Removes the quoted value from a message of serde, such as `invalid type: string "x", expected a
+/// table`. Keeps misspelt keys, and replaces Rust type names with plain descriptions.
+fn redact_value(message: &str) -> String {
     let (got, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
     let expected = match expected.trim_start_matches(", expected ") {
         "usize" | "u64" => ", expected a whole number, 0 or more",
@@ -49,7 +48,7 @@ fn without_value(message: &str) -> String {
     }
 }
 
-/// Whether a text looks like the name of a setting, and not like a URL or a random key.
+/// Whether `text` looks like the name of a setting, and not like a URL or a random key.
 fn is_name(text: &str) -> bool {
     text.len() < 32
         && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'.'))

@@ -1,13 +1,13 @@
-//! The fields of an X.509 certificate that rustls does not show.
+//! The fields of an X.509 certificate that rustls does not expose.
 
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
-/// Fields of a certificate of any version. Nothing is verified.
+/// Fields of an X.509 certificate of any version. The certificate is not verified.
 #[derive(Debug)]
 pub struct CertificateFields<'a> {
-    /// The start of its validity, as unix time.
+    /// The start of the certificate's validity period, as Unix time.
     pub begin_ms: u64,
-    /// The end of its validity, as unix time.
+    /// The end of the certificate's validity period, as Unix time.
     pub end_ms: u64,
     /// The common name, if the certificate has no URI and no DNS name.
     pub common_name: Option<String>,
@@ -16,7 +16,7 @@ pub struct CertificateFields<'a> {
 }
 
 impl<'a> CertificateFields<'a> {
-    /// Reads a certificate in DER. `None` if it is damaged.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn read(der: &'a [u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let unix_ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1_000;
@@ -29,7 +29,7 @@ impl<'a> CertificateFields<'a> {
     }
 }
 
-/// The common name does not replace an alternative name that is not valid, because many CAs check
+/// Does not fall back to the common name if an alternative name is invalid, because many CAs check
 /// only the alternative names.
 fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
     use GeneralName::{DNSName, Invalid, URI};

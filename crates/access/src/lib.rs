@@ -1,23 +1,22 @@
-//! Access control: the name that a client has proven ([`Principal`]), the rules that say what it
+//! Access control: a client's authenticated identity ([`Principal`]), the rules that say what it
 //! may do ([`Rules`]), and proofs that a grant is real ([`GrantKeys`]).
 //!
-//! The table [`rpcs::ALL`] maps each call to the right that it needs. Servers check the rights with
-//! it, and a test compares it with the proto files.
+//! The table [`rpcs::ALL`] maps each call to the permission that it needs. Servers check the
+//! permissions with it, and a test compares it with the proto files.
 //!
-//! Deliberately absent: files, clocks and connections. This crate only reads bytes and answers
-//! questions.
+//! This crate does no I/O and reads no clocks.
 
 mod bad_toml;
 mod certificate;
+mod permission;
 mod principal;
 mod proof;
-mod right;
 pub mod rpcs;
 mod rules;
 
 pub use bad_toml::{BadToml, from_table, from_toml};
 pub use certificate::CertificateFields;
+pub use permission::{Permission, Scope};
 pub use principal::{BadCertificate, Pattern, Principal};
 pub use proof::{BadGrantKeys, Grant, GrantKeys};
-pub use right::{Right, Scope};
 pub use rules::{BadRules, BearerHash, Rule, Rules};

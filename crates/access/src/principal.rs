@@ -1,4 +1,4 @@
-//! The name that a client has proven.
+//! The authenticated identity of a client.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use webpki::EndEntityCert;
 
 use crate::certificate::CertificateFields;
 
-/// The name that a client has proven, with its source: `uri:spiffe://corp/billing/w7`,
+/// A client's authenticated identity, prefixed with its source: `uri:spiffe://corp/billing/w7`,
 /// `dns:worker-7` or `cn:worker` from a certificate, `bearer:ci` from a bearer token, or
 /// `anonymous`.
 ///
 /// The source is part of the name. So a certificate with the common name `bearer:ci` is
 /// `cn:bearer:ci`, and not the owner of a bearer token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal(Option<Arc<ProvenName>>);
+pub struct Principal(Option<Arc<Identity>>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct ProvenName {
+struct Identity {
     name: PrincipalName,
     caller: Caller,
 }
@@ -30,27 +30,27 @@ const SOURCES: [&str; 4] = ["uri:", "dns:", "cn:", "bearer:"];
 const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \
                        \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
 
-/// A certificate that names nobody.
+/// Why a certificate yields no principal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCertificate {
     /// The certificate cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
-    /// There is no valid URI, DNS name or common name in it.
+    /// The certificate has no valid URI, DNS name or common name.
     #[error("the certificate has no valid URI, DNS name or common name")]
     Nameless,
-    /// The name has characters that cannot be seen, or is too long.
+    /// The name has invisible characters, or is too long.
     #[error("the name in the certificate is not allowed")]
     Name(#[from] BadField),
 }
 
 impl Principal {
-    /// A client that has proven no name.
+    /// An unauthenticated client.
     pub const ANONYMOUS: Self = Self(None);
 
     /// The owner of a certificate: the first URI in it, else the first DNS name, else the common
     /// name. This function does not verify the certificate.
-    pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, BadCertificate> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, BadCertificate> {
         let read = EndEntityCert::try_from(certificate)
             .map_err(|error| BadCertificate::Unreadable(error.to_string()))?;
         let uri = read.valid_uri_names().next().map(|name| format!("uri:{name}"));
@@ -61,11 +61,10 @@ impl Principal {
         Ok(Self::new(&name)?)
     }
 
-    /// Reads a name as in the access file.
+    /// Parses a name in the syntax of the access file.
     ///
     /// # Errors
-    /// [`BadField`] if the name has no known source, is too long, or has characters that cannot be
-    /// seen.
+    /// [`BadField`] if the name has no known source, is too long, or has invisible characters.
     pub fn new(name: &str) -> Result<Self, BadField> {
         if name == ANONYMOUS {
             return Ok(Self::ANONYMOUS);
@@ -74,20 +73,20 @@ impl Principal {
         let hash = digest(&SHA256, name.as_bytes());
         let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
         let caller = Caller::principal(u64::from_be_bytes(*first));
-        Ok(Self(Some(Arc::new(ProvenName { name: PrincipalName::new(name)?, caller }))))
+        Ok(Self(Some(Arc::new(Identity { name: PrincipalName::new(name)?, caller }))))
     }
 
-    /// The name with its source.
+    /// The full name, including a source prefix such as `dns:`.
     pub fn as_str(&self) -> &str {
         self.0.as_ref().map_or(ANONYMOUS, |named| named.name.as_str())
     }
 
-    /// The name for the replicated state.
+    /// The name as stored in the replicated state.
     pub fn name(&self) -> PrincipalName {
         self.0.as_ref().map(|named| named.name.clone()).unwrap_or_default()
     }
 
-    /// The number of this principal, for limits and for the ownership of leases. `None` for
+    /// The numeric id of this principal, for limits and for the ownership of leases. `None` for
     /// anonymous clients.
     pub fn caller(&self) -> Option<Caller> {
         self.0.as_ref().map(|named| named.caller)
@@ -109,13 +108,13 @@ fn check_source(name: &str) -> Result<(), BadField> {
     }
 }
 
-/// Stands for one principal, or for all whose names begin with a text.
+/// Matches one principal, or all principals with a given prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern(String);
 
 impl Pattern {
-    /// Reads a pattern: a name with its source, which may end with `*`. `*` alone matches all
-    /// clients that have proven a name, and no anonymous ones.
+    /// Parses a pattern: a name with its source, which may end with `*`. `*` alone matches all
+    /// authenticated clients.
     pub fn new(text: &str) -> Result<Self, BadField> {
         if text != "*" && text != ANONYMOUS {
             check_source(text)?;
@@ -131,7 +130,7 @@ impl Pattern {
         &self.0
     }
 
-    /// Whether the pattern stands for this principal.
+    /// Whether the pattern matches this principal.
     pub fn matches(&self, principal: &Principal) -> bool {
         match self.0.strip_suffix('*') {
             Some(start) => principal.0.is_some() && principal.as_str().starts_with(start),
@@ -146,7 +145,10 @@ mod tests {
 
     use super::*;
 
-    fn named(common_name: Option<&str>, others: Vec<SanType>) -> Result<Principal, BadCertificate> {
+    fn principal_from_names(
+        common_name: Option<&str>,
+        others: Vec<SanType>,
+    ) -> Result<Principal, BadCertificate> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "corp");
@@ -155,7 +157,7 @@ mod tests {
         }
         params.subject_alt_names = others;
         let key = KeyPair::generate().expect("a key");
-        Principal::of_certificate(params.self_signed(&key).expect("a certificate").der())
+        Principal::from_certificate(params.self_signed(&key).expect("a certificate").der())
     }
 
     fn uri(text: &str) -> SanType {
@@ -170,33 +172,40 @@ mod tests {
     fn a_certificate_names_its_uri_before_its_dns_name_before_its_common_name() {
         let name = |found: Result<Principal, _>| found.expect("named").to_string();
         let all = vec![dns("w7.corp"), uri("spiffe://corp/w7"), uri("spiffe://corp/w8")];
-        assert_eq!(name(named(Some("w"), all)), "uri:spiffe://corp/w7");
-        assert_eq!(name(named(Some("w"), vec![dns("w7.corp")])), "dns:w7.corp");
-        assert_eq!(name(named(Some("w"), Vec::new())), "cn:w");
-        assert_eq!(named(None, Vec::new()), Err(BadCertificate::Nameless));
+        assert_eq!(name(principal_from_names(Some("w"), all)), "uri:spiffe://corp/w7");
+        assert_eq!(name(principal_from_names(Some("w"), vec![dns("w7.corp")])), "dns:w7.corp");
+        assert_eq!(name(principal_from_names(Some("w"), Vec::new())), "cn:w");
+        assert_eq!(principal_from_names(None, Vec::new()), Err(BadCertificate::Nameless));
         let address = SanType::IpAddress("10.0.0.7".parse().expect("an address"));
-        assert_eq!(name(named(Some("w"), vec![address.clone()])), "cn:w");
+        assert_eq!(name(principal_from_names(Some("w"), vec![address.clone()])), "cn:w");
         for wrong in ["bad name!", "*.corp"] {
             let names = vec![address.clone(), dns(wrong)];
-            assert_eq!(named(Some("operator"), names), Err(BadCertificate::Nameless), "{wrong}");
+            assert_eq!(
+                principal_from_names(Some("operator"), names),
+                Err(BadCertificate::Nameless),
+                "{wrong}"
+            );
         }
     }
 
     #[test]
     fn a_common_name_cannot_pretend_to_come_from_another_source() {
-        let forged = named(Some("bearer:ci"), Vec::new()).expect("a name");
+        let forged = principal_from_names(Some("bearer:ci"), Vec::new()).expect("a name");
         assert_eq!(forged.as_str(), "cn:bearer:ci");
         let real = Principal::new("bearer:ci").expect("a name");
         assert_ne!(forged, real);
         assert_ne!(forged.caller(), real.caller());
         assert!(!Pattern::new("bearer:*").expect("a pattern").matches(&forged));
-        assert_ne!(named(Some("anonymous"), Vec::new()).expect("a name"), Principal::ANONYMOUS);
+        assert_ne!(
+            principal_from_names(Some("anonymous"), Vec::new()).expect("a name"),
+            Principal::ANONYMOUS
+        );
     }
 
     #[test]
-    fn a_name_that_cannot_be_read_by_people_is_refused() {
+    fn an_unprintable_name_is_refused() {
         for name in ["a\nb", "a\u{202E}b", &"x".repeat(600)] {
-            let refused = named(Some(name), Vec::new());
+            let refused = principal_from_names(Some(name), Vec::new());
             assert!(matches!(refused, Err(BadCertificate::Name(_))), "{refused:?}");
         }
     }
@@ -214,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_everybody_who_has_a_name() {
+    fn a_star_matches_every_authenticated_client() {
         let pattern = |text| Pattern::new(text).expect("a pattern");
         let principal = |text| Principal::new(text).expect("a name");
         assert!(pattern("*").matches(&principal("cn:w")));
@@ -226,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn damaged_der_is_no_name_and_no_panic() {
+    fn malformed_der_fails_without_a_panic() {
         let key = KeyPair::generate().expect("a key");
         let whole = CertificateParams::default().self_signed(&key).expect("a certificate");
-        assert!(Principal::of_certificate(whole.der()).is_ok());
+        assert!(Principal::from_certificate(whole.der()).is_ok());
         for end in 0..whole.der().len() {
             let part = CertificateDer::from(&whole.der()[..end]);
-            assert!(Principal::of_certificate(&part).is_err(), "{end}");
+            assert!(Principal::from_certificate(&part).is_err(), "{end}");
             assert!(CertificateFields::read(&part).is_none(), "{end}");
         }
     }
@@ -240,7 +249,7 @@ mod tests {
     #[test]
     fn an_alternative_name_that_cannot_be_read_blocks_the_common_name() {
         let key = KeyPair::generate().expect("a key");
-        // A DNS name and a URI that are not UTF-8, and a DNS name that is cut short.
+        // A DNS name and a URI that are not UTF-8, and a DNS name that is truncated.
         for name in [[0x82, 1, 0xFF], [0x86, 1, 0xFF], [0x82, 9, b'w']] {
             let names = [&[0x30, 3], &name[..]].concat();
             let mut params = CertificateParams::default();
@@ -249,7 +258,7 @@ mod tests {
                 .push(rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 17], names));
             let certificate = params.self_signed(&key).expect("a certificate");
             assert_eq!(
-                Principal::of_certificate(certificate.der()),
+                Principal::from_certificate(certificate.der()),
                 Err(BadCertificate::Nameless),
                 "{name:?}"
             );

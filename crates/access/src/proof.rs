@@ -1,13 +1,13 @@
-//! Proofs that a grant is real. Fencing stops late clients, and not lying ones: a client with the
-//! right to write could present the token 2^64-1 and block every later holder. A store that has the
-//! keys accepts only tokens with a proof.
+//! Proofs that a grant is real. Fencing stops stale clients, but not malicious ones: a client with
+//! the permission to write could present the token 2^64-1 and block every later holder. A store
+//! that has the keys accepts only tokens with a proof.
 
 use leasehold_types::{BadField, GrantProof, from_hex};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-/// What a proof is about.
+/// The grant that a proof attests to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant<'a> {
     /// The cluster that granted the lease.
@@ -16,25 +16,25 @@ pub struct Grant<'a> {
     pub resource: &'a str,
     /// The token of the lease.
     pub token: u64,
-    /// Whether the lease is shared. Then it allows only reads.
+    /// Whether the lease is shared. A shared lease allows only reads.
     pub is_shared: bool,
 }
 
-/// The secret keys of a file. The first one makes the proofs, and all of them check proofs. So keys
-/// can be exchanged without a moment in which a valid proof is refused.
+/// The HMAC keys for proofs. The first key signs, and all keys verify. So keys can be rotated
+/// without refusing a valid proof.
 #[derive(Debug)]
 pub struct GrantKeys(Vec<(KeyId, hmac::Key)>);
 
 type KeyId = [u8; 4];
 
-/// The file with the keys is not valid.
+/// The key file is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum BadGrantKeys {
-    /// A line is no key.
+    /// A line is not a valid key.
     #[error(transparent)]
     Line(#[from] BadField),
     /// There is no key.
-    #[error("the file has no key; make one with `openssl rand -hex 32`")]
+    #[error("the file has no key; generate one with `openssl rand -hex 32`")]
     Empty,
 }
 
@@ -66,28 +66,27 @@ impl GrantKeys {
         self.0.iter().map(|(id, _)| format!("{:08x}", u32::from_be_bytes(*id))).collect()
     }
 
-    /// Proves a grant with the first key.
+    /// Signs a grant with the first key.
     pub fn prove(&self, grant: &Grant<'_>) -> GrantProof {
         let (id, key) = &self.0[0];
         proof(*id, key, grant)
     }
 
-    /// Whether one of the keys made this proof, for this grant.
+    /// Whether `presented` is a valid proof of this grant under any of the keys.
     pub fn confirm(&self, grant: &Grant<'_>, presented: &GrantProof) -> bool {
         let (id, _) = presented.as_bytes().split_at(size_of::<KeyId>());
         let mut known = self.0.iter().filter(|(own, _)| own == id);
-        // The comparison takes the same time for every wrong proof, so that nobody can guess a
-        // proof byte by byte.
+        // Compares in constant time, so that an attacker cannot guess a proof byte by byte.
         known.any(|(id, key)| proof(*id, key, grant).as_bytes().ct_eq(presented.as_bytes()).into())
     }
 }
 
-/// The key's id, and 16 bytes of the HMAC over the fields. Each text follows its length, so that no
-/// two grants have the same bytes.
+/// The key's id, and 16 bytes of the HMAC over the fields. Each string is length-prefixed, so the
+/// encoding is unambiguous.
 fn proof(id: KeyId, key: &hmac::Key, grant: &Grant<'_>) -> GrantProof {
     let Grant { cluster_id, resource, token, is_shared } = grant;
     let mut context = hmac::Context::with_key(key);
-    // Under its own name, a slot is exclusive too.
+    // A slot is fenced under its own name, so it counts as exclusive.
     let kind = if *is_shared { "shared" } else { "exclusive" };
     for text in ["leasehold grant 1", cluster_id, resource, kind] {
         context.update(&(text.len() as u64).to_be_bytes());
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_exchanged_without_a_moment_in_which_a_valid_proof_is_refused() {
+    fn keys_rotate_without_refusing_a_valid_proof() {
         let (old, both, swapped, new) =
             (keys(&["a"]), keys(&["a", "b"]), keys(&["b", "a"]), keys(&["b"]));
         let steps =

@@ -1,8 +1,8 @@
-//! Which right each call needs.
+//! Which permission each call needs.
 
-use crate::right::Right;
+use crate::permission::Permission;
 
-/// A call, and the right that it needs.
+/// A call, and the permission that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rpc {
     /// The service and the method, as in the path of a request.
@@ -16,18 +16,18 @@ pub struct Rpc {
 /// What the server checks before it serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// This right, for the resource in the request.
-    Resource(Right),
-    /// This right, for all resources whose names start with the prefix in the request.
-    Prefix(Right),
-    /// This right, for the resource of a claim. The request does not name the resource, so the
+    /// This permission, for the resource in the request.
+    Resource(Permission),
+    /// This permission, for all resources whose names start with the prefix in the request.
+    Prefix(Permission),
+    /// This permission, for the resource of a claim. The request does not name the resource, so the
     /// state machine completes the check.
-    OfClaim(Right),
-    /// This right, for the server as a whole.
-    Server(Right),
-    /// Any right, for at least one resource.
-    AnyRight,
-    /// No right, for the reason given here.
+    OfClaim(Permission),
+    /// This permission, for the server as a whole.
+    Server(Permission),
+    /// Any permission, for at least one resource.
+    AnyPermission,
+    /// No permission is required. The string explains why.
     Nothing(&'static str),
 }
 
@@ -50,8 +50,8 @@ macro_rules! rpcs {
     };
 }
 
-use Needs::{AnyRight, Nothing, OfClaim, Prefix, Resource, Server};
-use Right::{Admin, Force, Hold, Inspect, Read, Write};
+use Needs::{AnyPermission, Nothing, OfClaim, Prefix, Resource, Server};
+use Permission::{Admin, Force, Hold, Inspect, Read, Write};
 
 const OWNER: &str = "the request id or the owner's token is enough, so that new rules end no lease";
 
@@ -65,33 +65,33 @@ rpcs! {
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
         WATCH = "Watch" Prefix(Inspect);
-        SESSION = "Session" Nothing("each request is checked like the call of its own");
+        SESSION = "Session" Nothing("each request is checked like its unary call");
     }
     "leasehold.lease.v1.ClusterService": {
-        CLUSTER_STATUS = "Status" AnyRight;
+        CLUSTER_STATUS = "Status" AnyPermission;
     }
     "leasehold.admin.v1.AdminService": {
         NODE_INFO = "NodeInfo" Server(Admin);
         INIT = "Init" Server(Admin);
         CHANGE_MEMBERS = "ChangeMembers" Server(Admin);
         READDRESS = "Readdress" Server(Admin);
-        PING = "Ping" AnyRight;
+        PING = "Ping" AnyPermission;
         CONFIGURE = "Configure" Server(Admin);
         CLUSTER_BACKUP = "Backup" Server(Admin);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);
         FORCE_RELEASE = "ForceRelease" Resource(Force);
     }
     "leasehold.admin.v1.DiagnosticsService": {
-        DIAGNOSE = "Diagnose" AnyRight;
+        DIAGNOSE = "Diagnose" AnyPermission;
         HISTORY = "History" Prefix(Inspect);
         RECORD_BACKUP = "RecordBackup" Server(Admin);
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);
-        STORE_WRITE_STREAM = "WriteStream" AnyRight; // Each write is checked like a Write.
+        STORE_WRITE_STREAM = "WriteStream" AnyPermission; // Each write is checked like a Write.
         STORE_GET = "Get" Resource(Read);
         STORE_LIST = "List" Resource(Read);
-        STORE_STATUS = "Status" AnyRight;
+        STORE_STATUS = "Status" AnyPermission;
     }
     "leasehold.store.v1.StoreAdminService": {
         STORE_BACKUP = "Backup" Server(Admin);

@@ -5,10 +5,10 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use crate::bad_toml::{BadToml, from_toml};
+use crate::permission::{Permission, Scope};
 use crate::principal::{Pattern, Principal};
-use crate::right::{Right, Scope};
 
-/// The rules of an access file. They only allow: what no rule allows is refused.
+/// The rules of an access file. Access is denied unless a rule allows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     rules: Vec<Rule>,
@@ -27,29 +27,29 @@ impl BearerHash {
     }
 }
 
-/// One rule: these principals may do this with these resources.
+/// A rule that grants permissions on a set of resources to a set of principals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Its position in the file, from 1.
+    /// The rule's 1-based position in the file.
     pub number: usize,
     principals: Vec<Pattern>,
     resources: Vec<String>,
-    may: Vec<Right>,
+    may: Vec<Permission>,
 }
 
 /// The access file is not valid.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRules {
-    /// It is no text.
+    /// The file is not UTF-8.
     #[error("the file is not UTF-8")]
     Text(#[from] std::str::Utf8Error),
-    /// It is not TOML, or has an unknown or missing key.
+    /// The file is not TOML, or has an unknown or missing key.
     #[error("the file is not valid")]
     Form(#[from] BadToml),
     /// A value is not allowed.
     #[error(transparent)]
     Field(#[from] BadField),
-    /// There is no rule, so nobody could do anything. The file was probably not written to its end.
+    /// The file has no rule, so it would deny everything. It was probably truncated.
     #[error("the file has no rule")]
     Empty,
 }
@@ -68,7 +68,7 @@ struct RawFile {
 struct RawRule {
     principals: Vec<String>,
     resources: Vec<String>,
-    may: Vec<Right>,
+    may: Vec<Permission>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -85,7 +85,7 @@ impl Rules {
         let rules = rule.into_iter().zip(1..).map(|(raw, number)| {
             let RawRule { principals, resources, may } = raw;
             if principals.is_empty() || resources.is_empty() || may.is_empty() {
-                let allowed = "at least one principal, resource and right";
+                let allowed = "at least one principal, resource and permission";
                 return Err(BadField::new(format!("rule {number}"), "an empty list", allowed));
             }
             let principals =
@@ -114,39 +114,44 @@ impl Rules {
         Ok(Self { rules, bearers, digest })
     }
 
-    /// The first rule that lets `principal` do this.
-    pub fn deciding(&self, principal: &Principal, right: Right, scope: Scope<'_>) -> Option<&Rule> {
+    /// The first rule that grants `principal` this permission in `scope`.
+    pub fn matching_rule(
+        &self,
+        principal: &Principal,
+        permission: Permission,
+        scope: Scope<'_>,
+    ) -> Option<&Rule> {
         self.rules.iter().find(|rule| {
-            (scope == Scope::Anything || rule.may.contains(&right))
+            (scope == Scope::Anything || rule.may.contains(&permission))
                 && rule.resources.iter().any(|resources| scope.is_within(resources))
                 && rule.principals.iter().any(|pattern| pattern.matches(principal))
         })
     }
 
-    /// The resources of all rules that give `principal` this right.
-    pub fn resources_of(&self, principal: &Principal, right: Right) -> Vec<String> {
+    /// The resources of all rules that give `principal` this permission.
+    pub fn resources_of(&self, principal: &Principal, permission: Permission) -> Vec<String> {
         let rules = self.rules.iter().filter(|rule| {
-            rule.may.contains(&right) && rule.principals.iter().any(|it| it.matches(principal))
+            rule.may.contains(&permission) && rule.principals.iter().any(|it| it.matches(principal))
         });
         rules.flat_map(|rule| rule.resources.iter().cloned()).collect()
     }
 
     /// The owner of a bearer token.
     pub fn owner_of(&self, token: &BearerHash) -> Option<&Principal> {
-        // The comparison may take a different time for each hash. That helps nobody, because nobody
-        // can choose the hash of a token.
+        // The comparison need not be constant-time, because an attacker cannot choose the hash of a
+        // token.
         let found = self.bearers.iter().find(|(known, _)| known == token);
         found.map(|(_, principal)| principal)
     }
 
-    /// The beginning of the file's hash: 16 hexadecimal digits.
+    /// The first 16 hexadecimal digits of the file's hash.
     pub fn digest(&self) -> &str {
         &self.digest
     }
 }
 
-/// Checks the resources of a rule: nothing for all, or the name of one, or the beginning of several
-/// up to a `/`.
+/// Validates a rule's resource pattern: empty (all resources), a name, or a prefix that ends in
+/// `/`.
 fn check_resources(text: &str) -> Result<(), BadField> {
     if text.ends_with('*') {
         let allowed = "\"billing/\" for everything below it, without a `*`";
@@ -179,29 +184,51 @@ mod tests {
         sha256 = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
     "#;
 
-    fn decides(principal: &str, right: Right, scope: Scope<'_>) -> Option<usize> {
+    fn matching_rule_number(
+        principal: &str,
+        permission: Permission,
+        scope: Scope<'_>,
+    ) -> Option<usize> {
         let rules = Rules::read(FILE.as_bytes()).expect("valid");
         let principal = Principal::new(principal).expect("a name");
-        rules.deciding(&principal, right, scope).map(|rule| rule.number)
+        rules.matching_rule(&principal, permission, scope).map(|rule| rule.number)
     }
 
     #[test]
     fn only_what_a_rule_allows_is_allowed() {
         let bill = Scope::Resource("billing/x");
-        assert_eq!(decides("uri:spiffe://corp/billing/w7", Right::Hold, bill), Some(1));
-        assert_eq!(decides("bearer:ci", Right::Inspect, Scope::Prefix("billing/")), Some(1));
-        assert_eq!(decides("bearer:ci", Right::Inspect, Scope::Prefix("")), None);
-        assert_eq!(decides("bearer:ci", Right::Hold, Scope::Resource("reports")), Some(1));
-        assert_eq!(decides("cn:uri:spiffe://corp/billing/w7", Right::Hold, bill), None);
-        assert_eq!(decides("bearer:ci", Right::Write, bill), None);
-        assert_eq!(decides("bearer:ci", Right::Hold, Scope::Resource("jobs/x")), None);
-        assert_eq!(decides("cn:bearer:ci", Right::Hold, bill), None);
-        assert_eq!(decides("anonymous", Right::Hold, bill), None);
-        assert_eq!(decides("cn:operator", Right::Admin, Scope::Server), Some(2));
-        assert_eq!(decides("cn:operator", Right::Hold, bill), None);
-        assert_eq!(decides("bearer:ci", Right::Admin, Scope::Server), None);
-        assert_eq!(decides("cn:operator", Right::Inspect, Scope::Anything), Some(2));
-        assert_eq!(decides("cn:nobody", Right::Inspect, Scope::Anything), None);
+        assert_eq!(
+            matching_rule_number("uri:spiffe://corp/billing/w7", Permission::Hold, bill),
+            Some(1)
+        );
+        assert_eq!(
+            matching_rule_number("bearer:ci", Permission::Inspect, Scope::Prefix("billing/")),
+            Some(1)
+        );
+        assert_eq!(matching_rule_number("bearer:ci", Permission::Inspect, Scope::Prefix("")), None);
+        assert_eq!(
+            matching_rule_number("bearer:ci", Permission::Hold, Scope::Resource("reports")),
+            Some(1)
+        );
+        assert_eq!(
+            matching_rule_number("cn:uri:spiffe://corp/billing/w7", Permission::Hold, bill),
+            None
+        );
+        assert_eq!(matching_rule_number("bearer:ci", Permission::Write, bill), None);
+        assert_eq!(
+            matching_rule_number("bearer:ci", Permission::Hold, Scope::Resource("jobs/x")),
+            None
+        );
+        assert_eq!(matching_rule_number("cn:bearer:ci", Permission::Hold, bill), None);
+        assert_eq!(matching_rule_number("anonymous", Permission::Hold, bill), None);
+        assert_eq!(matching_rule_number("cn:operator", Permission::Admin, Scope::Server), Some(2));
+        assert_eq!(matching_rule_number("cn:operator", Permission::Hold, bill), None);
+        assert_eq!(matching_rule_number("bearer:ci", Permission::Admin, Scope::Server), None);
+        assert_eq!(
+            matching_rule_number("cn:operator", Permission::Inspect, Scope::Anything),
+            Some(2)
+        );
+        assert_eq!(matching_rule_number("cn:nobody", Permission::Inspect, Scope::Anything), None);
     }
 
     #[test]
@@ -215,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_refused_with_the_place() {
+    fn the_error_for_a_bad_file_gives_the_location() {
         let rule = |principal: &str, may: &str| {
             format!("[[rule]]\nprincipals = [{principal:?}]\nresources = ['']\nmay = [{may:?}]")
         };
@@ -240,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn two_files_have_two_digests() {
+    fn different_files_have_different_digests() {
         let digest = |file: &str| Rules::read(file.as_bytes()).expect("valid").digest().to_owned();
         assert_eq!(digest(FILE), digest(FILE));
         assert_ne!(digest(FILE), digest(&format!("{FILE}\n")));

@@ -23,24 +23,26 @@ use crate::error::Error;
 use crate::handle::{Admin, AdminService};
 use crate::store::unsupported;
 
-/// A part of a backup may have several values of a megabyte.
+/// One backup message may contain several values of 1 MiB.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Shorter than the interval of the store's keepalive pings.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
 impl Admin {
-    /// What a new cluster must know of this one, should all its disks be lost.
+    /// Fetches the state that is needed to restore the cluster if all its disks are lost.
     pub async fn backup(&self) -> Result<pb::BackupResponse, Error> {
         let request = pb::BackupRequest { local: false };
-        self.ask(request, |mut to, it| async move { to.backup(it).await }).await
+        self.call_any_member(request, |mut to, it| async move { to.backup(it).await }).await
     }
 
-    /// A backup from the most advanced member among the endpoints. It needs no quorum, so it can
-    /// be out of date.
+    /// A backup from the most up-to-date member among the endpoints. It needs no quorum, so it can
+    /// be stale.
     pub async fn local_backup(&self) -> Result<pb::BackupResponse, Error> {
-        let addresses = self.config.endpoints.iter().map(|it| self.in_time(self.addresses_of(it)));
+        let addresses =
+            self.config.endpoints.iter().map(|it| self.with_timeout(self.addresses_of(it)));
         let addresses: Vec<_> = join_all(addresses).await.into_iter().flatten().flatten().collect();
-        let answers = join_all(addresses.iter().map(|it| self.in_time(self.contact(it)))).await;
+        let answers =
+            join_all(addresses.iter().map(|it| self.with_timeout(self.contact(it)))).await;
         let (mut members, mut others, wanted) = (Vec::new(), String::new(), self.cluster_id()?);
         for (address, answer) in addresses.iter().zip(answers) {
             let why = match answer {
@@ -71,10 +73,10 @@ impl Admin {
             )));
         }
         let mut node = AdminService::new(for_cluster(best.channel.clone(), wanted.as_ref()));
-        self.answer(node.backup(pb::BackupRequest { local: true })).await
+        self.await_response(node.backup(pb::BackupRequest { local: true })).await
     }
 
-    /// Sets the metric for the last backup on the store. Without a store, sets it on one node.
+    /// Updates the last-backup metric of `store`, or of one node if `store` is `None`.
     pub async fn record_backup(&self, store: Option<&StoreClient>) -> Result<(), Error> {
         let attempt = |channel: Channel| async {
             let mut server = DiagnosticsServiceClient::new(channel);
@@ -89,22 +91,24 @@ impl Admin {
     /// Passes all values of the store at `address` to `write`, in parts. Returns the state of the
     /// store at the moment of the backup.
     ///
-    /// The timeout limits only a silence of the store. A part and `write` may take any time.
+    /// The request timeout acts as an idle timeout. It does not limit the time for a part or for
+    /// `write`.
     pub async fn back_up_store<E: From<Error>>(
         &self,
         address: &str,
         mut write: impl AsyncFnMut(&store::BackupResponse) -> Result<(), E>,
     ) -> Result<StoreStatus, E> {
         let (channel, arrived) = (self.channel(address).map_err(Error::from)?, Arc::default());
-        let mut store = StoreAdminServiceClient::new(notify_of_data(channel.clone(), &arrived))
+        let mut store = StoreAdminServiceClient::new(notify_on_frames(channel.clone(), &arrived))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let early = || Error::Failed("the store ended the backup too early; try again".into());
+        let early = || Error::Failed("the store ended the backup too early; retry".into());
         let transfer = async {
-            let call = self.unless_silent(&arrived, store.backup(store::BackupRequest {})).await?;
+            let call =
+                self.with_idle_timeout(&arrived, store.backup(store::BackupRequest {})).await?;
             let (mut parts, mut progress, mut keys) = (call.into_inner(), self.progress(), 0);
             loop {
                 let part =
-                    self.unless_silent(&arrived, parts.message()).await?.ok_or_else(early)?;
+                    self.with_idle_timeout(&arrived, parts.message()).await?.ok_or_else(early)?;
                 write(&part).await?;
                 if let Some(end) = part.end {
                     return Ok(end.into());
@@ -120,18 +124,18 @@ impl Admin {
         }
     }
 
-    /// Waits for an answer. The timeout begins again whenever some of its bytes have `arrived`.
-    async fn unless_silent<T>(
+    /// Waits for a response, with an idle timeout that restarts whenever `arrived` is notified.
+    async fn with_idle_timeout<T>(
         &self,
         arrived: &Notify,
         answer: impl Future<Output = Result<T, tonic::Status>>,
     ) -> Result<T, Error> {
-        let silence = async { while self.in_time(arrived.notified()).await.is_some() {} };
+        let silence = async { while self.with_timeout(arrived.notified()).await.is_some() {} };
         tokio::select! {
             biased;
             answer = answer => answer.map_err(|it| unsupported(&it).unwrap_or_else(|| it.into())),
             () = silence => Err(Error::NoAnswer(format!(
-                "the store sent nothing for {:?}; try again, or raise --timeout",
+                "the store sent nothing for {:?}; retry, or raise --timeout",
                 self.timeout()
             ))),
         }
@@ -156,8 +160,8 @@ impl Admin {
     }
 }
 
-/// Notifies `arrived` of each HTTP/2 frame of an answer.
-fn notify_of_data(channel: Channel, arrived: &Arc<Notify>) -> Channel {
+/// Notifies `arrived` of each HTTP/2 frame of a response.
+fn notify_on_frames(channel: Channel, arrived: &Arc<Notify>) -> Channel {
     let arrived = arrived.clone();
     Channel::new(channel.map_response(move |response: Response<Body>| {
         let notify = move |frame| {

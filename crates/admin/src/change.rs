@@ -1,41 +1,41 @@
-//! Adds, removes and replaces members, and hands over the leadership. A `member` is the name, the
-//! address or the id of one.
+//! Adds, removes and replaces members, and hands over the leadership. A `member` argument is a
+//! member's name, address or id.
 
 use leasehold_api::pb::admin::v1::TransferLeaderRequest;
 use serde::Serialize;
 
 use crate::error::Error;
-use crate::handle::{Admin, AdminService, bare};
-use crate::membership::{ClusterMembers, Membership, listing};
-use crate::node::{Contact, Member, NodeReport, straggler_wait};
+use crate::handle::{Admin, AdminService, strip_scheme};
+use crate::membership::{ClusterMembers, Membership, format_members};
+use crate::node::{Member, NodeConnection, NodeReport, straggler_wait};
 use crate::node_infos::NodeInfo;
-use crate::progress::{Progress, passing};
+use crate::progress::{Progress, transient_message};
 
 /// The result of [`Admin::transfer_leader`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Transfer {
     /// The name of the leader.
     pub leader: String,
-    /// False if this member led already.
+    /// False if this member was already the leader.
     pub changed: bool,
 }
 
 impl Admin {
-    /// Adds the nodes at these addresses, and waits until they vote.
+    /// Adds the nodes at these addresses, and waits until they are voters.
     pub async fn add_members(&self, addresses: &[String]) -> Result<ClusterMembers, Error> {
-        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let (admin, progress) = (self.pinned_to_cluster().await?, &mut self.progress());
         let list = admin.membership(progress).await?;
-        let add = admin.new_nodes(addresses, progress).await?;
-        admin.change(list, &add, &[], progress).await
+        let add = admin.wait_for_new_nodes(addresses, progress).await?;
+        admin.commit_if_needed(list, &add, &[], progress).await
     }
 
     /// Removes a member, dead or alive, given by its name, address or id.
     pub async fn remove_member(&self, member: &str) -> Result<ClusterMembers, Error> {
-        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let (admin, progress) = (self.pinned_to_cluster().await?, &mut self.progress());
         let list = admin.membership(progress).await?;
-        let (members, _) = admin.named(&list, member).await?;
-        let remove = at_most_one(member, &members)?.map(|member| member.node_id);
-        admin.change(list, &[], remove.as_slice(), progress).await
+        let (members, _) = admin.matching_nodes(&list, member).await?;
+        let remove = unique_member(member, &members)?.map(|member| member.node_id);
+        admin.commit_if_needed(list, &[], remove.as_slice(), progress).await
     }
 
     /// Replaces a member by the node at `address`, or else by a new node with the member's name or
@@ -45,34 +45,35 @@ impl Admin {
         member: &str,
         address: Option<&str>,
     ) -> Result<ClusterMembers, Error> {
-        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let (admin, progress) = (self.pinned_to_cluster().await?, &mut self.progress());
         let list = admin.membership(progress).await?;
-        let (members, removed) = admin.named(&list, member).await?;
+        let (members, removed) = admin.matching_nodes(&list, member).await?;
         let old = members.iter().find(|member| member.is_voter).or(members.first());
         let old = old.or(removed.first()).expect("`named` finds at least one node");
         let address = match address {
             Some(address) => address.to_owned(),
             None => admin.address_of_successor(old).await,
         };
-        let add = admin.new_nodes(&[address], progress).await?;
+        let add = admin.wait_for_new_nodes(&[address], progress).await?;
         // Another command may have replaced the member while this one waited for the new node.
         let list = admin.membership(progress).await?;
-        let (members, removed) = admin.named(&list, member).await?;
-        let remove = replaced(&list, member, &members, !removed.is_empty(), &add[0])?;
+        let (members, removed) = admin.matching_nodes(&list, member).await?;
+        let remove = replaced_ids(&list, member, &members, !removed.is_empty(), &add[0])?;
         let voters = list.members.iter().filter(|member| member.is_voter);
         let expected: Vec<_> = voters.map(|it| it.node_id).chain([add[0].1.node_id]).collect();
-        let after = admin.change(list, &add, &remove, progress).await?;
+        let after = admin.commit_if_needed(list, &add, &remove, progress).await?;
         if after.members.iter().any(|it| it.is_voter && !expected.contains(&it.node_id)) {
             return Err(Error::Failed(format!(
                 "another command has added a member at the same time, so the cluster may have one \
                  too many: {}; remove it with `leasehold cluster remove`",
-                listing(&after.members)
+                format_members(&after.members)
             )));
         }
         Ok(after)
     }
 
-    /// Also tries the endpoints, because the announced address may not work from this machine.
+    /// Finds the address of the node that replaces `old`. Also tries the endpoints, because the
+    /// advertised address may be unreachable from this machine.
     async fn address_of_successor(&self, old: &Member) -> String {
         let wait = straggler_wait(self.timeout() / 10);
         for address in [&old.client_address].into_iter().chain(&self.config.endpoints) {
@@ -86,14 +87,14 @@ impl Admin {
 
     /// Makes the member `to`, or any other one, the leader.
     pub async fn transfer_leader(&self, to: Option<&str>) -> Result<Transfer, Error> {
-        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let (admin, progress) = (self.pinned_to_cluster().await?, &mut self.progress());
         let mut list = admin.membership(progress).await?;
         let first = list.leader.report.node_id;
         let to_node_id = match to {
             None => 0,
             Some(text) => {
-                let member = at_most_one(text, &admin.named(&list, text).await?.0)?;
-                member.ok_or_else(|| list.no_member(text))?.node_id
+                let member = unique_member(text, &admin.matching_nodes(&list, text).await?.0)?;
+                member.ok_or_else(|| list.unknown_member_error(text))?.node_id
             }
         };
         let is_wanted = |id: u64| if to.is_some() { id == to_node_id } else { id != first };
@@ -103,10 +104,10 @@ impl Admin {
             return Err(Error::Usage(format!("{why}; only a member that votes can lead")));
         }
         let (began, timeout) = (self.now(), self.timeout());
-        // Another member than the wanted one can win the election, so only the next confirmed
-        // leader counts.
+        // A member other than the target can win the election, so only the next confirmed leader
+        // counts.
         loop {
-            let Contact { report: NodeReport { name, node_id, .. }, channel } = list.leader;
+            let NodeConnection { report: NodeReport { name, node_id, .. }, channel } = list.leader;
             if is_wanted(node_id) {
                 return Ok(Transfer { leader: name, changed: node_id != first });
             } else if self.now() > began + timeout {
@@ -115,22 +116,22 @@ impl Admin {
             }
             let (mut leader, request) =
                 (AdminService::new(channel), TransferLeaderRequest { to_node_id });
-            if let Err(error) = self.answer(leader.transfer_leader(request)).await {
-                progress.wait(passing(error)?, self.now()).await?;
+            if let Err(error) = self.await_response(leader.transfer_leader(request)).await {
+                progress.wait(transient_message(error)?, self.now()).await?;
             }
             list = admin.membership(progress).await?;
         }
     }
 
     /// Commits a change, unless `list` shows that it is done.
-    async fn change(
+    async fn commit_if_needed(
         &self,
         list: Membership,
         add: &[NodeInfo],
         remove: &[u64],
         progress: &mut Progress,
     ) -> Result<ClusterMembers, Error> {
-        if remove.is_empty() && add.iter().all(|(_, node)| list.votes(node.node_id)) {
+        if remove.is_empty() && add.iter().all(|(_, node)| list.is_voter(node.node_id)) {
             return Ok(list.into_members(false));
         }
         Ok(self.commit(add, remove, progress).await?.into_members(true))
@@ -138,7 +139,7 @@ impl Admin {
 
     /// The nodes that have `text` as their name, id or address: first the members, then the removed
     /// nodes. Fails if there is none.
-    async fn named<'a>(
+    async fn matching_nodes<'a>(
         &self,
         list: &'a Membership,
         text: &str,
@@ -146,9 +147,9 @@ impl Admin {
         let is_named = |node: &Member| {
             node.name == text
                 || node.node_id.to_string() == text
-                || node.client_address == bare(text)
+                || node.client_address == strip_scheme(text)
         };
-        // The operator may reach a node at another address than the one that it announces.
+        // The operator may reach a node at an address other than its advertised one.
         let mut reached = Vec::new();
         if text.contains(':') && !list.members.iter().any(is_named) {
             reached = self.node_infos(&[text.to_owned()]).await?.answering;
@@ -159,13 +160,13 @@ impl Admin {
         let removed = list.leavers.iter().rev().filter(|node| list.member(node.node_id).is_none());
         let removed: Vec<_> = removed.filter(matches).collect();
         match members.is_empty() && removed.is_empty() {
-            true => Err(list.no_member(text)),
+            true => Err(list.unknown_member_error(text)),
             false => Ok((members, removed)),
         }
     }
 
     /// Waits until the nodes that are to become members answer. Refuses a node of another cluster.
-    async fn new_nodes(
+    async fn wait_for_new_nodes(
         &self,
         addresses: &[String],
         progress: &mut Progress,
@@ -193,37 +194,40 @@ impl Admin {
                     )));
                 }
             }
-            let Some(missing) = nodes.missing(&[]) else { return Ok(nodes.answering) };
+            let Some(missing) = nodes.describe_unresponsive(&[]) else {
+                return Ok(nodes.answering);
+            };
             progress.wait(format!("waiting for {missing}"), since).await?;
         }
     }
 }
 
-/// Refuses a text that names more than one member.
-fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Member>, Error> {
+/// Fails if `text` matches more than one member.
+fn unique_member<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Member>, Error> {
     match members {
         [] | [_] => Ok(members.first().copied()),
         _ => Err(Error::Usage(format!(
             "{text:?} names several members; give the id of one of these: {}",
-            listing(members.iter().copied())
+            format_members(members.iter().copied())
         ))),
     }
 }
 
-/// The ids of the members whose place the node `new` takes. Empty if it has taken the place
-/// already. `text` has named `members`, and also a removed node if `was_removed`.
-fn replaced(
+/// The ids of the members that `new` replaces. Empty if the replacement is already done. `members`
+/// are the members that match `text`, and `was_removed` is true if a removed node matches too.
+fn replaced_ids(
     list: &Membership,
     text: &str,
     members: &[&Member],
     was_removed: bool,
     (address, new): &NodeInfo,
 ) -> Result<Vec<u64>, Error> {
-    // The new node often has the old name. So has a learner that an interrupted command has left.
+    // The new node often has the old name. A learner left by an interrupted command can have it
+    // too.
     let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
-    at_most_one(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
+    unique_member(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
     let is_leaving = |member: &Member| list.leavers.iter().any(|one| one.node_id == member.node_id);
-    let why = match (old().next(), list.votes(new.node_id)) {
+    let why = match (old().next(), list.is_voter(new.node_id)) {
         (None, _) if !was_removed => format!(
             "{address} is {text} itself, on its old disk; name another node, or stop this one, \
              empty its data directory and start it"

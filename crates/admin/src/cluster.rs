@@ -1,4 +1,4 @@
-//! The calls for operators that any member serves.
+//! Admin calls that any member can serve.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,14 @@ impl Admin {
     /// Changes one setting of the cluster. Returns all settings.
     pub async fn set(&self, setting: &str, value: &str) -> Result<BTreeMap<String, String>, Error> {
         let request = pb::ConfigureRequest { setting: setting.to_owned(), value: value.to_owned() };
-        let call = self.ask(request, |mut to, it| async move { to.configure(it).await });
+        let call =
+            self.call_any_member(request, |mut to, it| async move { to.configure(it).await });
         Ok(call.await?.settings.into_iter().collect())
     }
 
-    /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` there
-    /// is no lock-delay, and one that has begun ends. That needs the right `inspect`, too.
+    /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` the
+    /// lock-delay is skipped, or ended if it has begun. That option also needs the `inspect`
+    /// permission.
     pub async fn force_release(
         &self,
         resource: &str,
@@ -43,12 +45,13 @@ impl Admin {
         let (resource, reason) = (resource.to_owned(), reason.to_owned());
         let request =
             pb::ForceReleaseRequest { resource, token: token.get(), reason, work_stopped };
-        let call = self.ask(request, |mut to, it| async move { to.force_release(it).await });
+        let call =
+            self.call_any_member(request, |mut to, it| async move { to.force_release(it).await });
         Ok(Revision(call.await?.revision))
     }
 
-    /// The lock-delay of a dead reader has the token of the live readers. They would end, too, and
-    /// without their lock-delays.
+    /// Fails if `token` belongs both to a dead reader's lock-delay and to live readers. A forced
+    /// release would also end the live leases, and skip their lock-delays.
     async fn refuse_if_readers_hold(&self, name: &str, token: FencingToken) -> Result<(), Error> {
         let status = self.client()?.get(name).await?;
         let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
@@ -65,9 +68,13 @@ impl Admin {
     /// Sends a request to any member, with retries.
     ///
     /// Only one attempt at a time carries the request, because the second of two forced releases
-    /// would be refused. An attempt first asks for the status, so a node that hangs holds up no
-    /// other.
-    pub(crate) async fn ask<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+    /// would be refused. An attempt first asks for the status, so a hung node does not block other
+    /// attempts.
+    pub(crate) async fn call_any_member<
+        R: Clone,
+        T,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    >(
         &self,
         request: R,
         send: impl Fn(AdminService, R) -> Fut,

@@ -6,10 +6,10 @@ use leasehold_types::exit_code;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A request was refused, or got no definite answer.
+    /// A request was refused, or got no definite response.
     #[error(transparent)]
     Request(leasehold_client::Error),
-    /// One server gave no useful answer. The text says why.
+    /// A server did not respond, or its response was unusable. The text says why.
     #[error("{0}")]
     NoAnswer(String),
     /// The TLS handshake with one server failed.
@@ -23,7 +23,7 @@ pub enum Error {
     /// The server is not a lease node, but for example a store.
     #[error("not a lease node")]
     WrongService,
-    /// An operation stood still for the request timeout. Repeating it completes what is left.
+    /// An operation made no progress within the request timeout. A retry resumes it.
     #[error("{0}")]
     NoProgress(String),
     /// The arguments do not fit the state of the servers. The text says what to do.
@@ -35,7 +35,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The stable name of the error, and the status with which a command exits after it.
+    /// The stable name of the error, and the CLI's exit code for it.
     pub fn reason_and_exit_code(&self) -> (&'static str, u8) {
         match self {
             Self::Request(error) => (error.reason(), error.exit_code()),

@@ -16,15 +16,15 @@ use tonic::{Response, Status};
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// After this time without an answer, a second attempt starts beside the first.
+/// The delay before a hedged attempt starts.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 pub(crate) type AdminService = AdminServiceClient<Channel>;
 
-/// The calls for the operators of a cluster and its stores. Use it inside a tokio runtime.
+/// An admin client for a cluster and its stores. Use it inside a tokio runtime.
 ///
-/// An operation fails when it has made no progress for the request timeout. Addresses are those
-/// for clients, as `host:port` with or without a scheme.
+/// An operation fails when it has made no progress for the request timeout. Addresses are client
+/// addresses, as `host:port` with or without a scheme.
 #[derive(Clone, Debug)]
 pub struct Admin {
     pub(crate) config: ClientConfig,
@@ -32,13 +32,13 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Only the operations that use the endpoints check them. So there may be none, as for
+    /// Creates an admin client. Endpoints are validated on use, and may be empty, as for
     /// [`init`](Self::init).
     pub fn new(config: ClientConfig) -> Self {
         Self { config, report: |text| tracing::debug!("{text}") }
     }
 
-    /// Calls `report` with a text for people, whenever a long operation has another state.
+    /// Calls `report` with a progress message whenever a long operation changes state.
     #[must_use]
     pub fn on_progress(self, report: fn(&str)) -> Self {
         Self { report, ..self }
@@ -52,19 +52,19 @@ impl Admin {
         Client::new(self.config.clone())
     }
 
-    /// The same handle, for the nodes of this cluster at these addresses.
-    pub(crate) fn at(&self, endpoints: &[String], cluster_id: &str) -> Self {
+    /// Returns a copy of this client with other endpoints and another cluster id.
+    pub(crate) fn with_endpoints(&self, endpoints: &[String], cluster_id: &str) -> Self {
         let (endpoints, cluster_id) = (endpoints.to_vec(), cluster_id.to_owned());
         Self { config: ClientConfig { endpoints, cluster_id, ..self.config.clone() }, ..*self }
     }
 
-    /// The same handle, bound to the cluster that answers at the endpoints.
-    pub(crate) async fn identified(&self) -> Result<Self, Error> {
-        Ok(self.at(&self.config.endpoints, self.client()?.cluster_id().await?.as_str()))
+    /// Returns a copy of this client that is pinned to the id of the cluster at the endpoints.
+    pub(crate) async fn pinned_to_cluster(&self) -> Result<Self, Error> {
+        Ok(self.with_endpoints(&self.config.endpoints, self.client()?.cluster_id().await?.as_str()))
     }
 
     pub(crate) fn cluster_id(&self) -> Result<Option<ClusterId>, BadField> {
-        ClusterId::if_told(&self.config.cluster_id)
+        ClusterId::parse_optional(&self.config.cluster_id)
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -75,37 +75,37 @@ impl Admin {
         self.config.runtime.now()
     }
 
-    pub(crate) async fn in_time<F: Future>(&self, future: F) -> Option<F::Output> {
+    pub(crate) async fn with_timeout<F: Future>(&self, future: F) -> Option<F::Output> {
         self.config.runtime.timeout(self.timeout(), future).await
     }
 
-    /// A new connection, which is made at its first call.
+    /// Creates a channel that connects on first use.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, BadField> {
         let bad = |_| BadField::new("address", format!("{address:?}"), "host:port");
-        let endpoint = Endpoint::from_shared(format!("http://{}", bare(address))).map_err(bad)?;
+        let endpoint =
+            Endpoint::from_shared(format!("http://{}", strip_scheme(address))).map_err(bad)?;
         Ok(self.config.connector.connect_lazily(endpoint))
     }
 
-    /// The addresses that an endpoint stands for: one for each node behind a name.
+    /// Resolves an endpoint to one address for each node behind its DNS name.
     pub(crate) async fn addresses_of(&self, endpoint: &str) -> Vec<String> {
-        let Ok(name) = Address::new("endpoint", bare(endpoint)) else {
+        let Ok(name) = Address::new("endpoint", strip_scheme(endpoint)) else {
             return vec![endpoint.to_owned()];
         };
         self.config.connector.addresses(&name).await.iter().map(Address::to_string).collect()
     }
 
-    /// Waits for the answer to one call.
-    pub(crate) async fn answer<T>(
+    /// Waits for the response to one call.
+    pub(crate) async fn await_response<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Error> {
-        let why = || format!("the node did not answer within {}", human(self.timeout()));
-        Ok(self.in_time(call).await.ok_or_else(|| outcome_unknown(why()))??.into_inner())
+        let why = || format!("the node did not answer within {}", format_duration(self.timeout()));
+        Ok(self.with_timeout(call).await.ok_or_else(|| outcome_unknown(why()))??.into_inner())
     }
 
     /// A hedged request: starts further attempts at growing intervals, and returns the first
-    /// result. Unlike a retry, it also returns a failure, because that is what an operator asks
-    /// for.
+    /// result. Unlike a retry, it also returns a failure, because an operator needs to see it.
     pub(crate) async fn hedged<F: Future>(&self, attempt: impl Fn() -> F) -> F::Output {
         let (mut attempts, mut interval) = (FuturesUnordered::new(), HEDGE_AFTER);
         loop {
@@ -120,12 +120,12 @@ impl Admin {
 }
 
 /// Removes the scheme from an address.
-pub(crate) fn bare(address: &str) -> &str {
+pub(crate) fn strip_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, bare)| bare)
 }
 
-/// Formats a duration for people, rounded down to milliseconds.
-pub(crate) fn human(duration: Duration) -> String {
+/// Formats a duration for display, rounded down to milliseconds.
+pub(crate) fn format_duration(duration: Duration) -> String {
     let below_ms = Duration::from_nanos((duration.subsec_nanos() % 1_000_000).into());
     humantime::format_duration(duration - below_ms).to_string()
 }

@@ -1,4 +1,4 @@
-//! Checks whether one server takes requests.
+//! Checks whether one server is ready to serve requests.
 
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
@@ -6,8 +6,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::error::Error;
-use crate::handle::{Admin, human};
-use crate::unreachable::silence;
+use crate::handle::{Admin, format_duration};
+use crate::unreachable::timeout_error;
 
 /// The kind of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,11 +19,13 @@ pub enum ServerKind {
 }
 
 impl Admin {
-    /// Checks that the server at `address` takes requests. For a node, this commits an entry that
-    /// changes nothing.
+    /// Checks that the server at `address` is ready. For a node, this commits a no-op entry.
     pub async fn health(&self, address: &str) -> Result<ServerKind, Error> {
-        let late = || format!("{} (within {})", silence(address), human(self.timeout()));
-        self.in_time(self.check_server(address)).await.ok_or_else(|| Error::NoAnswer(late()))?
+        let late =
+            || format!("{} (within {})", timeout_error(address), format_duration(self.timeout()));
+        self.with_timeout(self.check_server(address))
+            .await
+            .ok_or_else(|| Error::NoAnswer(late()))?
     }
 
     async fn check_server(&self, address: &str) -> Result<ServerKind, Error> {
@@ -46,7 +48,7 @@ impl Admin {
             if kind == ServerKind::Node {
                 match self.contact_on(channel.clone()).await {
                     Ok(mut node) => _ = self.test_node(&mut node).await?,
-                    // A client without any right cannot read the node's status.
+                    // A client without any permission cannot read the node's status.
                     Err(_) => _ = self.test_commit(channel).await?,
                 }
             }

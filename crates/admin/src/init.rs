@@ -9,17 +9,17 @@ use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_types::MembersRefusal;
 
 use crate::error::Error;
-use crate::handle::{Admin, AdminService, human};
-use crate::membership::{ClusterMembers, listing};
-use crate::node::{Contact, Member, NodeReport, straggler_wait};
+use crate::handle::{Admin, AdminService, format_duration};
+use crate::membership::{ClusterMembers, format_members};
+use crate::node::{Member, NodeConnection, NodeReport, straggler_wait};
 use crate::node_infos::{NodeInfo, NodeInfos};
-use crate::progress::passing;
+use crate::progress::transient_message;
 
 /// How many tokens an earlier cluster may have issued after the operator wrote down its last one.
 /// At 100,000 leases a second, this is enough for four months.
 const TOKENS_SKIPPED: u64 = 1 << 40;
 
-/// With what a new cluster begins.
+/// The initial state of a new cluster.
 #[derive(Clone, Debug, Default)]
 pub struct InitOptions {
     /// Every token is larger than this.
@@ -31,15 +31,15 @@ pub struct InitOptions {
     pub grace_period: Duration,
     /// Settings that replace those of the nodes' configs.
     pub settings: BTreeMap<String, String>,
-    /// The id of the cluster whose place the new one takes.
+    /// The id of the cluster that the new one replaces.
     pub lost_cluster: Option<String>,
-    /// A sign that an earlier cluster has granted leases, as a sentence for the error. With it,
-    /// [`Admin::init`] accepts a cluster that exists, but makes no new one.
+    /// Evidence that an earlier cluster has granted leases, worded for an error message. If set,
+    /// [`Admin::init`] accepts an existing cluster, but does not create one.
     pub earlier_leases: Option<String>,
 }
 
 impl InitOptions {
-    /// Fails unless the cluster of this node began as requested.
+    /// Fails unless the cluster of this node was initialised as requested.
     fn check_initialised(&self, address: &str, node: &NodeInfoResponse) -> Result<(), Error> {
         let grace_period = Duration::from_millis(node.grace_period_ms);
         let differs =
@@ -49,7 +49,7 @@ impl InitOptions {
         } else if node.first_token <= self.above {
             format!("whose tokens begin with {}", node.first_token)
         } else if grace_period < self.grace_period {
-            format!("which had a grace period of {}", human(grace_period))
+            format!("which had a grace period of {}", format_duration(grace_period))
         } else if let Some((name, value)) = self.settings.iter().find(differs) {
             format!("which did not begin with {name} = {value}")
         } else {
@@ -62,8 +62,8 @@ impl InitOptions {
         )))
     }
 
-    /// The token of the first grant. It follows from the latest of all clocks, and the clocks must
-    /// agree.
+    /// The token of the first grant. It is derived from the latest of all clocks, and the clocks
+    /// must agree.
     fn first_token(&self, nodes: &[NodeInfo]) -> Result<u64, Error> {
         let after = self.above.saturating_add(1);
         if self.ignores_clock {
@@ -74,8 +74,8 @@ impl InitOptions {
         if let Some((wrong, _)) = clocks.iter().find(|(_, token)| *token == 0) {
             return Err(Error::Usage(format!(
                 "the clock of {wrong} shows a time before this version was built; tokens must be \
-                 larger than those of every earlier cluster, and the first one follows from the \
-                 time: set the clock and try again"
+                 larger than those of every earlier cluster, and the first one is derived from the \
+                 time: set the clock and retry"
             )));
         }
         clocks.sort_unstable_by_key(|(_, token)| *token);
@@ -86,22 +86,22 @@ impl InitOptions {
                 format!("{address} shows {time}")
             };
             return Err(Error::Usage(format!(
-                "the clocks differ by more than a minute: {}, {}; the first token follows from the \
-                 time: set the clocks and try again",
+                "the clocks differ by more than a minute: {}, {}; the first token is derived from \
+                 the time: set the clocks and retry",
                 show(early),
                 show(late)
             )));
         }
-        // Otherwise the tokens of an earlier cluster were ahead of the time, and it may have issued
-        // more of them.
+        // If the earlier cluster's tokens were ahead of the clock, skip a range, because it may
+        // have issued more since.
         Ok(if late.1 > self.above { late.1 } else { after.saturating_add(TOKENS_SKIPPED) })
     }
 }
 
 impl Admin {
     /// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If
-    /// they are the members of a cluster already, this changes nothing. The endpoints may lead to
-    /// a cluster that exists.
+    /// they are the members of a cluster already, this changes nothing. The endpoints may point to
+    /// an existing cluster.
     pub async fn init(
         &self,
         addresses: &[String],
@@ -111,26 +111,26 @@ impl Admin {
         let (leader, nodes) =
             futures_util::future::join(self.leader(None), self.node_infos(addresses)).await;
         let mut nodes = nodes?;
-        // Only once, because later the endpoints may lead to the new cluster.
+        // Check only once, because later the endpoints may point to the new cluster.
         let wait = straggler_wait(self.now() - since);
         self.refuse_emptied_members(leader, &nodes, options, wait).await?;
         let mut earlier_leases = options.earlier_leases.clone();
         loop {
-            refuse_mixed(&nodes)?;
+            check_compatible(&nodes)?;
             let initialised = nodes.answering.iter().find(|(_, node)| !node.cluster_id.is_empty());
             let state = if let Some((address, node)) = initialised {
                 options.check_initialised(address, node)?;
                 let cluster_id = &node.cluster_id;
                 earlier_leases = Some(format!("{address} belonged to cluster {cluster_id}"));
-                // The node's own list comes first, because a cluster that has lost its majority
-                // confirms nothing.
+                // Check the node's own member list first, because a cluster that has lost its
+                // majority confirms nothing.
                 let report = self.node_status(address).await.ok();
                 let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
                 let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
                     since = self.now();
                     Some(format!("cluster {cluster_id} is initialised and elects its leader"))
-                } else if let Some(missing) = unlisted(cluster_id, &listed, &nodes)? {
+                } else if let Some(missing) = check_for_non_members(cluster_id, &listed, &nodes)? {
                     Some(format!("waiting for {missing}"))
                 } else if is_cut_off {
                     Some(format!(
@@ -139,19 +139,26 @@ impl Admin {
                         addresses.join(" ")
                     ))
                 } else {
-                    let list = self.at(addresses, cluster_id).membership(&mut progress).await?;
-                    match unlisted(cluster_id, &list.members, &nodes)? {
+                    let list = self
+                        .with_endpoints(addresses, cluster_id)
+                        .membership(&mut progress)
+                        .await?;
+                    match check_for_non_members(cluster_id, &list.members, &nodes)? {
                         None => return Ok(list.into_members(changed)),
                         Some(missing) => Some(format!("waiting for {missing}")),
                     }
                 }
-            } else if let Some(missing) = nodes.missing(&[]) {
+            } else if let Some(missing) = nodes.describe_unresponsive(&[]) {
                 Some(format!("waiting for {missing}"))
             } else if let Some(sign) = &earlier_leases {
-                return Err(needs_grace_period(sign));
+                return Err(grace_period_required_error(sign));
             } else {
                 (changed, since) = (true, self.now());
-                self.start_init(nodes.answering, options).await.err().map(passing).transpose()?
+                self.start_init(nodes.answering, options)
+                    .await
+                    .err()
+                    .map(transient_message)
+                    .transpose()?
             };
             if let Some(state) = state {
                 progress.wait(state, since).await?;
@@ -162,17 +169,17 @@ impl Admin {
     }
 
     /// Fails if one of these nodes has taken over the address of a member of the cluster at the
-    /// endpoints. A new cluster at that address would serve the same clients. It may succeed a
-    /// cluster without a majority, but only after a grace period or a restore.
+    /// endpoints. A new cluster at that address would serve the same clients. A cluster that has
+    /// lost its majority may be replaced, but only after a grace period or a restore.
     async fn refuse_emptied_members(
         &self,
-        leader: Option<Contact>,
+        leader: Option<NodeConnection>,
         nodes: &NodeInfos,
         options: &InitOptions,
         wait: Duration,
     ) -> Result<(), Error> {
         let leader = leader.map(|leader| leader.report);
-        if leader.as_ref().is_some_and(|it| nodes.strangers(&it.members).next().is_none()) {
+        if leader.as_ref().is_some_and(|it| nodes.non_members(&it.members).next().is_none()) {
             return Ok(());
         }
         let alive = self.answering_nodes(wait).await;
@@ -186,23 +193,25 @@ impl Admin {
         let Some(NodeReport { cluster_id, members, .. }) = living.or(survivor) else {
             return Ok(());
         };
-        for (address, node) in nodes.strangers(members) {
-            // A member that answers has not lost its disk. Its address only leads elsewhere from
-            // this machine.
+        for (address, node) in nodes.non_members(members) {
+            // A member that answers has not lost its disk. From this machine, its address merely
+            // reaches a different node.
             let mut lost = members.iter().filter(|member| !answers(member));
             let own = node.node.as_ref().map(|node| &node.client_address);
             if lost.any(|member| Some(&member.client_address) == own) {
                 return Err(match living {
-                    Some(_) => initialised_without(cluster_id, members, address),
-                    None => needs_grace_period(&format!("cluster {cluster_id} lists {address}")),
+                    Some(_) => not_a_member_error(cluster_id, members, address),
+                    None => grace_period_required_error(&format!(
+                        "cluster {cluster_id} lists {address}"
+                    )),
                 });
             }
         }
         Ok(())
     }
 
-    /// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the
-    /// same time ask the same node.
+    /// Asks the nodes to initialise the cluster, in the order of their ids. So two concurrent
+    /// commands ask the same node.
     async fn start_init(
         &self,
         mut nodes: Vec<NodeInfo>,
@@ -217,7 +226,7 @@ impl Admin {
         };
         for (address, _) in &nodes {
             let mut node = AdminService::new(self.channel(address)?);
-            match self.answer(node.init(request.clone())).await {
+            match self.await_response(node.init(request.clone())).await {
                 Err(Error::Request(Members(MembersRefusal::HasVoted))) => {}
                 answer => return answer.map(drop),
             }
@@ -226,15 +235,16 @@ impl Admin {
     }
 }
 
-/// Whether a node has no leader, and calls one of `nodes` at an old address.
+/// Whether a node has no leader, and has a stale address for one of `nodes`.
 fn is_cut_off(report: &NodeReport, nodes: &NodeInfos) -> bool {
     let mut nodes =
         nodes.answering.iter().filter_map(|(_, it)| Some((it.node_id, it.node.as_ref()?)));
-    report.leader_id.is_none() && nodes.any(|(id, node)| report.misses(id, &node.peer_address))
+    report.leader_id.is_none()
+        && nodes.any(|(id, node)| report.has_stale_address(id, &node.peer_address))
 }
 
 /// Fails if the nodes cannot form one cluster.
-fn refuse_mixed(NodeInfos { answering, .. }: &NodeInfos) -> Result<(), Error> {
+fn check_compatible(NodeInfos { answering, .. }: &NodeInfos) -> Result<(), Error> {
     let agree = |what: &str, value: fn(&NodeInfoResponse) -> &str| {
         let values = answering.iter().map(|(_, node)| value(node)).filter(|it| !it.is_empty());
         if values.collect::<BTreeSet<_>>().len() <= 1 {
@@ -248,31 +258,31 @@ fn refuse_mixed(NodeInfos { answering, .. }: &NodeInfos) -> Result<(), Error> {
     agree("the configs of the nodes name different clusters", |node| &node.cluster_name)
 }
 
-/// Fails if a node answers that is not among `members`. Returns the silent addresses that no member
-/// has.
-fn unlisted(
+/// Fails if a node answers that is not among `members`. Returns the unresponsive addresses that
+/// belong to no member.
+fn check_for_non_members(
     cluster_id: &str,
     members: &[Member],
     nodes: &NodeInfos,
 ) -> Result<Option<String>, Error> {
-    match nodes.strangers(members).next() {
-        Some((address, _)) => Err(initialised_without(cluster_id, members, address)),
-        None => Ok(nodes.missing(members)),
+    match nodes.non_members(members).next() {
+        Some((address, _)) => Err(not_a_member_error(cluster_id, members, address)),
+        None => Ok(nodes.describe_unresponsive(members)),
     }
 }
 
-fn needs_grace_period(sign: &str) -> Error {
+fn grace_period_required_error(sign: &str) -> Error {
     Error::Usage(format!(
         "{sign}, so clients may still hold leases that a new cluster would grant again. A new \
          cluster needs --grace-period. Run `leasehold status`, which says what to do"
     ))
 }
 
-fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> Error {
+fn not_a_member_error(cluster_id: &str, members: &[Member], address: &str) -> Error {
     Error::Usage(format!(
         "cluster {cluster_id} is initialised already, without {address}; its members are {}. Run \
          `leasehold status` with all nodes in --endpoints, which says what to do",
-        listing(members)
+        format_members(members)
     ))
 }
 

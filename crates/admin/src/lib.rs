@@ -1,8 +1,8 @@
-//! The calls for operators, as methods of [`Admin`]. The [`Inspector`] shows the health and the
-//! history of a cluster.
+//! Admin operations, as methods of [`Admin`]. The [`Inspector`] shows the health and the history of
+//! a cluster.
 //!
-//! Each operation can be interrupted and repeated: it completes what is left. A change of members
-//! succeeds only when a leader has confirmed it as committed.
+//! Each operation can be interrupted and retried: it completes the remaining steps. A membership
+//! change succeeds only when a leader has confirmed it as committed.
 
 mod backup;
 mod change;

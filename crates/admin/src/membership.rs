@@ -11,9 +11,9 @@ use serde::Serialize;
 
 use crate::error::Error;
 use crate::handle::{Admin, AdminService};
-use crate::node::{Contact, Member, NodeReport};
+use crate::node::{Member, NodeConnection, NodeReport};
 use crate::node_infos::NodeInfo;
-use crate::progress::{Progress, passing};
+use crate::progress::{Progress, transient_message};
 
 /// A cluster and its members after an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -22,15 +22,15 @@ pub struct ClusterMembers {
     pub cluster_id: String,
     /// The members, in the order of their names.
     pub members: Vec<Member>,
-    /// False if the operation has found its work done.
+    /// False if there was nothing to do.
     pub changed: bool,
 }
 
 /// The committed members of a cluster, as its leader has confirmed them.
 pub(crate) struct Membership {
-    pub(crate) leader: Contact,
+    pub(crate) leader: NodeConnection,
     pub(crate) members: Vec<Member>,
-    /// The last nodes whose removal was begun, the oldest first.
+    /// The nodes whose removal was started most recently, oldest first.
     pub(crate) leavers: Vec<Member>,
 }
 
@@ -39,16 +39,16 @@ impl Membership {
         self.members.iter().find(|member| member.node_id == node_id)
     }
 
-    pub(crate) fn votes(&self, node_id: u64) -> bool {
+    pub(crate) fn is_voter(&self, node_id: u64) -> bool {
         self.member(node_id).is_some_and(|member| member.is_voter)
     }
 
-    pub(crate) fn no_member(&self, text: &str) -> Error {
+    pub(crate) fn unknown_member_error(&self, text: &str) -> Error {
         Error::Usage(format!(
             "{text:?} is not a member of cluster {}; give the name, address or id of one of these: \
              {}",
             self.leader.report.cluster_id,
-            listing(&self.members)
+            format_members(&self.members)
         ))
     }
 
@@ -62,8 +62,8 @@ impl Admin {
         self.commit(&[], &[], progress).await
     }
 
-    /// Repeats a change until the leader confirms that it is committed. The change names nodes by
-    /// their ids, so that a retry cannot hit another node with the same name.
+    /// Retries a membership change until the leader confirms that it is committed. The change names
+    /// nodes by their ids, so that a retry cannot hit another node with the same name.
     pub(crate) async fn commit(
         &self,
         add: &[NodeInfo],
@@ -83,16 +83,17 @@ impl Admin {
                 continue;
             };
             let mut service = AdminService::new(leader.channel.clone());
-            let answer = self.answer(service.change_members(request.clone())).await;
-            // If this leader hangs, the next one gets its own time.
+            let answer = self.await_response(service.change_members(request.clone())).await;
+            // Restart the timer, so that a hung leader does not use up the next leader's time.
             let since = self.now();
             let state = match answer {
                 Ok(answer) if answer.done => {
-                    let (mut members, leavers) = (listed(answer.members), listed(answer.leavers));
+                    let (mut members, leavers) =
+                        (to_members(answer.members), to_members(answer.leavers));
                     members.sort_by(|one, other| one.name.cmp(&other.name));
                     return Ok(Membership { leader, members, leavers });
                 }
-                Ok(answer) => match self.first_missing(add).await {
+                Ok(answer) => match self.first_unresponsive(add).await {
                     Some(missing) => missing,
                     None => {
                         let behind = answer.catching_up.iter().map(|it| it.entries_behind).sum();
@@ -100,8 +101,8 @@ impl Admin {
                         continue;
                     }
                 },
-                // A new leader has not heard from all members yet. An addition is half done by
-                // now, so it is not refused.
+                // Retry, because a new leader may not have heard from all members yet. Always retry
+                // when adding members, because that change is already partly applied.
                 Err(
                     error @ Error::Request(Members(MembersRefusal::MajorityWouldBeLost { .. })),
                 ) if refused_before.is_none_or(|at| since < at + self.timeout() / 2)
@@ -110,14 +111,14 @@ impl Admin {
                     refused_since = refused_before.or(Some(since));
                     error.to_string()
                 }
-                Err(error) => passing(error)?,
+                Err(error) => transient_message(error)?,
             };
             progress.wait(state, since).await?;
         }
     }
 
     /// Names a new member that no longer answers.
-    async fn first_missing(&self, new: &[NodeInfo]) -> Option<String> {
+    async fn first_unresponsive(&self, new: &[NodeInfo]) -> Option<String> {
         for (address, node) in new {
             match self.node_info(address).await {
                 Ok(now) if now.node_id == node.node_id => {}
@@ -128,23 +129,23 @@ impl Admin {
         None
     }
 
-    /// The first node that says that it leads. With a `cluster_id`, ignores other clusters.
-    pub(crate) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<Contact> {
-        let through = |endpoint| self.leader_through(endpoint, cluster_id);
+    /// The first node that claims leadership. With a `cluster_id`, ignores other clusters.
+    pub(crate) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<NodeConnection> {
+        let through = |endpoint| self.find_leader_via(endpoint, cluster_id);
         // Hedged, because the nodes may still name a leader that hangs.
         let endpoints = || self.config.endpoints.iter().map(String::as_str);
         let search = self.hedged(|| first_found(endpoints().map(through).collect()));
-        let Contact { report, channel } = self.in_time(search).await??;
-        Some(Contact { report, channel: for_cluster(channel, cluster_id) })
+        let NodeConnection { report, channel } = self.with_timeout(search).await??;
+        Some(NodeConnection { report, channel: for_cluster(channel, cluster_id) })
     }
 
     /// Asks an endpoint, and then the leader that it names. If it names none, asks the members that
     /// it lists, because all endpoints may have been removed.
-    async fn leader_through(
+    async fn find_leader_via(
         &self,
         endpoint: &str,
         cluster_id: Option<&ClusterId>,
-    ) -> Option<Contact> {
+    ) -> Option<NodeConnection> {
         let first = self.contact(endpoint).await.ok()?;
         let NodeReport { cluster_id: found, leader_id, members, .. } = &first.report;
         if cluster_id.is_some_and(|id| id.as_str() != found) {
@@ -169,14 +170,14 @@ async fn first_found<T>(searches: FuturesUnordered<impl Future<Output = Option<T
     searches.filter_map(ready).next().await
 }
 
-pub(crate) fn listing<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+pub(crate) fn format_members<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     let each = members.into_iter().map(|Member { name, client_address, node_id, .. }| {
         format!("{name} ({client_address}, id {node_id})")
     });
     each.collect::<Vec<_>>().join(", ")
 }
 
-fn listed(nodes: Vec<ListedNode>) -> Vec<Member> {
+fn to_members(nodes: Vec<ListedNode>) -> Vec<Member> {
     let member = |ListedNode { node_id, name, client_address, is_voter }| Member {
         node_id,
         name,

@@ -1,4 +1,4 @@
-//! Asks one lease node for its status. The answer is only a hint, because the node may be out of
+//! Asks one lease node for its status. The response is only a hint, because the node may be out of
 //! date.
 
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use tonic::Code;
 
 use crate::error::Error;
 use crate::handle::Admin;
-use crate::unreachable::silence;
+use crate::unreachable::timeout_error;
 
-/// A node whose sync takes this long counts as failed.
-pub(crate) const HANGS_US: u64 = 5_000_000;
+/// A node whose fsync takes this long counts as failed.
+pub(crate) const FSYNC_HANG_US: u64 = 5_000_000;
 
-/// What a node does in its cluster. Shown in lower case.
+/// A node's role in its cluster. Displayed in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Role(pub(crate) NodeRole);
 
@@ -70,12 +70,12 @@ pub struct NodeReport {
     /// The addresses at which this node calls the members, by their ids. They include its own.
     #[serde(skip)]
     pub peer_addresses: BTreeMap<u64, String>,
-    /// How long its last writes to the log took.
+    /// How long the node's last writes to the log took.
     pub sync_us: u64,
-    /// The round trips to the members that answer it, by their ids.
+    /// Round-trip times to the members that respond, by node id.
     pub round_trips_us: BTreeMap<u64, u64>,
     pub version: String,
-    /// A hash of the access file. Empty if the node checks no rights.
+    /// A hash of the access file. Empty if the node checks no permissions.
     pub access_digest: String,
     /// Whether the node accepts connections without TLS.
     pub accepts_plain_text: bool,
@@ -90,7 +90,7 @@ pub struct Member {
     pub node_id: u64,
     pub name: String,
     pub client_address: String,
-    /// False for a new member that does not have the whole log yet.
+    /// False for a learner that is still catching up.
     pub is_voter: bool,
 }
 
@@ -137,7 +137,7 @@ impl From<StatusResponse> for NodeReport {
 }
 
 impl NodeReport {
-    /// Whether the node says that it leads.
+    /// Whether the node claims leadership.
     pub fn leads(&self) -> bool {
         self.leader_id == Some(self.node_id)
     }
@@ -150,21 +150,21 @@ impl NodeReport {
         self.members.iter().filter(|member| member.is_voter)
     }
 
-    /// Whether this node calls a member at another address than the member has now.
-    pub(crate) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
+    /// Whether this node has a stale peer address for the member `node_id`.
+    pub(crate) fn has_stale_address(&self, node_id: u64, peer_address: &str) -> bool {
         self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)
     }
 }
 
 /// A node's status, and the connection on which it came. Further calls use this connection, because
-/// a new one needs another look-up, and a balancer may lead it to another node.
+/// a new one needs another DNS lookup, and a load balancer may route it to another node.
 #[derive(Clone, Debug)]
-pub(crate) struct Contact {
+pub(crate) struct NodeConnection {
     pub(crate) report: NodeReport,
     pub(crate) channel: Channel,
 }
 
-/// A commit through a node.
+/// The result of a test commit through a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Commit {
     pub(crate) took: Duration,
@@ -178,8 +178,8 @@ impl Admin {
     /// # Errors
     /// [`Error::NoAnswer`] with the reason, or [`Error::WrongService`].
     pub async fn node_status(&self, address: &str) -> Result<NodeReport, Error> {
-        let contact = self.in_time(self.hedged(|| self.contact(address))).await;
-        Ok(contact.ok_or_else(|| silence(address))??.report)
+        let contact = self.with_timeout(self.hedged(|| self.contact(address))).await;
+        Ok(contact.ok_or_else(|| timeout_error(address))??.report)
     }
 
     /// The status of each endpoint that answers within `limit`.
@@ -190,13 +190,13 @@ impl Admin {
     }
 
     /// Asks the node at `address`, without a time limit.
-    pub(crate) async fn contact(&self, address: &str) -> Result<Contact, Error> {
+    pub(crate) async fn contact(&self, address: &str) -> Result<NodeConnection, Error> {
         self.contact_on(self.channel(address)?).await
     }
 
-    pub(crate) async fn contact_on(&self, channel: Channel) -> Result<Contact, Error> {
+    pub(crate) async fn contact_on(&self, channel: Channel) -> Result<NodeConnection, Error> {
         match ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await {
-            Ok(answer) => Ok(Contact { report: answer.into_inner().into(), channel }),
+            Ok(answer) => Ok(NodeConnection { report: answer.into_inner().into(), channel }),
             Err(status) if status.code() == Code::Unimplemented => Err(Error::WrongService),
             Err(status) => Err(self.explain(&status)),
         }
@@ -204,16 +204,17 @@ impl Admin {
 
     /// Commits an entry through a node, and checks that the node stores and applies entries itself.
     /// Updates the report.
-    pub(crate) async fn test_node(&self, node: &mut Contact) -> Result<Commit, Error> {
+    pub(crate) async fn test_node(&self, node: &mut NodeConnection) -> Result<Commit, Error> {
         let before = node.report.applied_index;
         let committed = self.test_commit(node.channel.clone()).await;
         // A follower may first have to finish a slow fsync.
-        let until = self.now() + Duration::from_micros(HANGS_US);
+        let until = self.now() + Duration::from_micros(FSYNC_HANG_US);
         let why = loop {
-            // Also after a failure, because the commit may have waited for an election.
+            // Refresh the status even after a failure, because the commit may have waited for an
+            // election.
             *node = self.contact_on(node.channel.clone()).await?;
             let ((took, revision), report) = (committed.clone()?, &node.report);
-            if report.sync_us >= HANGS_US {
+            if report.sync_us >= FSYNC_HANG_US {
                 break format!("its disk has not synced for {}s", report.sync_us / 1_000_000);
             } else if report.applied_index > before {
                 let last_token = (report.revision >= revision).then_some(report.last_token);
@@ -228,7 +229,7 @@ impl Admin {
 
     /// Commits a log entry through the node on `channel`, and returns how long that took and the
     /// revision. The entry renews a request id that no claim has, because that changes nothing and
-    /// needs no right.
+    /// needs no permission.
     pub(crate) async fn test_commit(&self, channel: Channel) -> Result<(Duration, u64), Error> {
         let id = self.config.random.draw().to_vec();
         let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
@@ -239,8 +240,7 @@ impl Admin {
     }
 }
 
-/// How much longer to wait for stragglers, when the answers that decide a question have taken
-/// `measured`.
+/// How much longer to wait for stragglers, after the decisive responses took `measured`.
 pub(crate) fn straggler_wait(measured: Duration) -> Duration {
     Duration::from_secs(1) + measured * 2
 }

@@ -1,4 +1,4 @@
-//! Asks nodes about themselves, before they become members.
+//! Fetches the identity and state of nodes that are about to become members.
 
 use std::collections::BTreeMap;
 
@@ -7,32 +7,32 @@ use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use tonic::Code;
 
 use crate::error::Error;
-use crate::handle::{Admin, AdminService, bare};
+use crate::handle::{Admin, AdminService, strip_scheme};
 use crate::node::Member;
-use crate::unreachable::silence;
+use crate::unreachable::timeout_error;
 
-/// A node's answer, and the address at which it gave it.
+/// A node's address and its response.
 pub(crate) type NodeInfo = (String, NodeInfoResponse);
 
-/// The answers of several nodes.
+/// The responses of several nodes.
 #[derive(Default)]
 pub(crate) struct NodeInfos {
     pub(crate) answering: Vec<NodeInfo>,
-    /// The other addresses, each with the reason.
+    /// The addresses that did not respond, each with its error.
     silent: Vec<(String, Error)>,
 }
 
 impl NodeInfos {
     /// Lists the addresses that do not answer, apart from those of `members`.
-    pub(crate) fn missing(&self, members: &[Member]) -> Option<String> {
-        let is_member = |at| members.iter().any(|member| member.client_address == bare(at));
+    pub(crate) fn describe_unresponsive(&self, members: &[Member]) -> Option<String> {
+        let is_member = |at| members.iter().any(|member| member.client_address == strip_scheme(at));
         let missing = self.silent.iter().filter(|(address, _)| !is_member(address));
         let each: Vec<_> = missing.map(|(address, why)| format!("{address} ({why})")).collect();
         (!each.is_empty()).then(|| each.join(", "))
     }
 
     /// The nodes that answer and are not among `members`.
-    pub(crate) fn strangers(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
+    pub(crate) fn non_members(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
         let is_member = |id| members.iter().any(|member| member.node_id == id);
         self.answering.iter().filter(move |(_, node)| !is_member(node.node_id))
     }
@@ -76,6 +76,6 @@ impl Admin {
                 _ => self.explain(&status),
             })
         };
-        self.in_time(self.hedged(ask)).await.ok_or_else(|| silence(address))?
+        self.with_timeout(self.hedged(ask)).await.ok_or_else(|| timeout_error(address))?
     }
 }

@@ -1,8 +1,8 @@
-//! Waits for a state of the servers, and reports how far they are.
+//! Polls for a state of the servers, and reports progress.
 //!
-//! Every wait has an exit: an operation may spend the timeout in each state, in total. Texts that
-//! differ only in their numbers are one state. So a count that grows is no progress, and neither
-//! are two errors that alternate.
+//! Every wait is bounded: an operation may spend at most the timeout in each state, in total.
+//! Messages that differ only in their numbers count as one state. So neither a growing count nor
+//! two alternating errors count as progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +15,24 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 
-/// How often a text is reported in which only the numbers have changed.
+/// The minimum interval between messages that differ only in their numbers.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// New members get this many timeouts, because a large snapshot shows no progress until its end.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// New members may take this multiple of the timeout to catch up, because a large snapshot shows no
+/// progress until its end.
 const CATCH_UP_TIMEOUTS: u32 = 3;
 
-/// The state of one operation, as a text for people.
+/// Tracks and reports the progress of one operation.
 pub(crate) struct Progress {
     listener: fn(&str),
     runtime: Arc<dyn Runtime>,
     timeout: Duration,
-    /// The time that was spent in each state, and until when it is counted.
+    /// The total time spent in each state, up to `counted_until`.
     spent: BTreeMap<String, Duration>,
     counted_until: Instant,
-    /// The fewest log entries that new members have lacked.
+    /// The smallest replication lag of the new members so far, in log entries.
     least_behind: u64,
-    /// The last state that the listener got, and when.
+    /// The last state reported to the listener, and the time of that report.
     reported: (String, Instant),
 }
 
@@ -44,20 +45,22 @@ impl Progress {
 
     pub(crate) fn report(&mut self, state: String) {
         let (now, (reported, at)) = (self.runtime.now(), &self.reported);
-        if words(reported) != words(&state) || *reported != state && now >= *at + REPORT_EVERY {
+        if without_digits(reported) != without_digits(&state)
+            || *reported != state && now >= *at + REPORT_EVERY
+        {
             (self.listener)(&state);
             self.reported = (state, now);
         }
     }
 
-    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has
-    /// lasted for the timeout.
+    /// Reports a state that began at `since`, and sleeps for one poll interval. Fails if the state
+    /// has lasted for the timeout.
     pub(crate) async fn wait(&mut self, state: String, since: Instant) -> Result<(), Error> {
         let advice = "the outcome is unknown, so run the command again";
         self.wait_up_to(self.timeout, state, since, advice).await
     }
 
-    /// Like [`Self::wait`], while a change of members is under way. `behind` is the number of log
+    /// Like [`Self::wait`], while a membership change is in progress. `behind` is the number of log
     /// entries that new members lack. Each new minimum is progress.
     pub(crate) async fn wait_for_change(
         &mut self,
@@ -69,7 +72,7 @@ impl Progress {
             self.spent.clear();
         }
         let advice = "check the disks and links with `leasehold doctor`, and run the command again \
-                      to go on waiting; `leasehold cluster remove` takes a new member out";
+                      to keep waiting; `leasehold cluster remove` takes a new member out";
         let limit = self.timeout.saturating_mul(CATCH_UP_TIMEOUTS);
         self.wait_up_to(limit, state, self.runtime.now(), advice).await
     }
@@ -84,22 +87,22 @@ impl Progress {
         self.report(state.clone());
         let now = self.runtime.now();
         let step = now - std::mem::replace(&mut self.counted_until, now);
-        let spent = self.spent.entry(words(&state)).and_modify(|spent| *spent += step);
+        let spent = self.spent.entry(without_digits(&state)).and_modify(|spent| *spent += step);
         if *spent.or_insert(now - since) > limit {
             let why = format!("no progress within {limit:?}: {state}; {advice}");
             return Err(Error::NoProgress(why));
         }
-        self.runtime.sleep(LOOK_EVERY).await;
+        self.runtime.sleep(POLL_INTERVAL).await;
         Ok(())
     }
 }
 
-fn words(state: &str) -> String {
+fn without_digits(state: &str) -> String {
     state.replace(|c: char| c.is_ascii_digit(), "")
 }
 
-/// The text of an error that may pass without a change by the operator. Other errors are returned.
-pub(crate) fn passing(error: Error) -> Result<String, Error> {
+/// Returns the message of a transient error, and propagates any other error.
+pub(crate) fn transient_message(error: Error) -> Result<String, Error> {
     match error {
         Error::Request(Fault(_) | Members(AlreadyInitialised { .. } | CannotJoin { .. })) => {
             Ok(error.to_string())
@@ -112,13 +115,14 @@ pub(crate) fn passing(error: Error) -> Result<String, Error> {
 mod tests {
     use super::*;
 
-    /// As many looks as fit into ten timeouts.
-    const LOOKS: u64 = 100;
+    /// The number of polls in ten timeouts.
+    const POLLS: u64 = 100;
 
-    async fn gives_up(look: impl AsyncFn(&mut Progress, u64) -> Result<(), Error>) -> bool {
-        let mut progress = Progress::new(|_| {}, Arc::new(leasehold_net::Tokio), 10 * LOOK_EVERY);
-        for number in 1..LOOKS {
-            if look(&mut progress, number).await.is_err() {
+    async fn gives_up(poll: impl AsyncFn(&mut Progress, u64) -> Result<(), Error>) -> bool {
+        let mut progress =
+            Progress::new(|_| {}, Arc::new(leasehold_net::Tokio), 10 * POLL_INTERVAL);
+        for number in 1..POLLS {
+            if poll(&mut progress, number).await.is_err() {
                 return true;
             }
         }
@@ -132,9 +136,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_member_is_awaited_only_while_it_comes_closer() {
+    async fn a_new_member_is_awaited_only_while_its_lag_shrinks() {
         let lacks = async |it: &mut Progress, n| it.wait_for_change(format!("lacks {n}"), n).await;
         assert!(gives_up(lacks).await);
-        assert!(!gives_up(async |it, n| lacks(it, LOOKS - n).await).await);
+        assert!(!gives_up(async |it, n| lacks(it, POLLS - n).await).await);
     }
 }

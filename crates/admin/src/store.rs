@@ -1,10 +1,9 @@
-//! What operators do with a store: bind, prune and back it up, and repair it after a loss or a
-//! forged token.
+//! Admin operations on a store: binding, pruning, and repair after data loss or a forged token.
 
 use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
-use leasehold_client::internal::{call_store, next_page, store_of_cluster};
+use leasehold_client::internal::{call_store, next_page, store_with_cluster_id};
 use leasehold_client::{Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
 use leasehold_types::{ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot};
@@ -22,7 +21,7 @@ pub struct MarkReset {
     pub resource: String,
     /// The smallest token that can write now.
     pub token: u64,
-    /// False if the high-water mark locked nobody out.
+    /// False if the old high-water mark was not blocking valid tokens.
     pub was_needed: bool,
 }
 
@@ -41,24 +40,25 @@ pub struct Adoption {
 /// The result of [`Admin::prune`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PruneResult {
-    /// The start of the names that were pruned.
+    /// The prefix that was pruned.
     pub prefix: String,
-    /// The store refuses smaller tokens for these names.
+    /// The smallest token that the store now accepts under the prefix.
     pub floor: u64,
     /// The number of deleted marks.
     pub deleted: u64,
     /// The number of marks that stay, because they are not below the floor or guard data.
     pub kept: u64,
-    /// The lease that holds the floor back. `None` if no lease under the prefix does.
+    /// The lease that keeps the floor from rising further. `None` if no lease under the prefix
+    /// does.
     pub oldest_lease: Option<OldestLease>,
 }
 
 /// The live lease with the smallest token under a prefix. That token is the floor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct OldestLease {
-    /// Its resource.
+    /// The lease's resource.
     pub resource: String,
-    /// Its holder.
+    /// The lease's holder.
     pub holder: String,
 }
 
@@ -75,8 +75,8 @@ impl Admin {
         }
     }
 
-    /// Binds an unbound store to the cluster that [`init`](Self::init) has just returned, if the
-    /// store cannot have lost a mark of that cluster. Returns false if it can.
+    /// Binds an unbound store to the cluster that [`init`](Self::init) has just returned. Returns
+    /// false without binding if the store may have lost high-water marks of that cluster.
     ///
     /// `before` is the store's status from before that call.
     pub async fn bind_new_store(
@@ -85,7 +85,7 @@ impl Admin {
         before: &StoreStatus,
         (addresses, cluster): (&[String], &ClusterMembers),
     ) -> Result<bool, Error> {
-        let admin = self.at(addresses, &cluster.cluster_id);
+        let admin = self.with_endpoints(addresses, &cluster.cluster_id);
         let NodeInfoResponse { first_token, grace_period_ms, .. } = admin.any_node_info().await?;
         // A grace period shows that an earlier cluster was lost, whose store may have a backup.
         if !cluster.changed
@@ -97,21 +97,23 @@ impl Admin {
     }
 
     async fn any_node_info(&self) -> Result<NodeInfoResponse, Error> {
-        self.ask(NodeInfoRequest {}, |mut to, it| async move { to.node_info(it).await }).await
+        self.call_any_member(NodeInfoRequest {}, |mut to, it| async move { to.node_info(it).await })
+            .await
     }
 
     /// Binds the store to the cluster at the endpoints, which must have this id.
     pub async fn adopt(&self, store: &StoreClient, cluster_id: &str) -> Result<Adoption, Error> {
         // The configured id may still be that of the lost cluster.
-        let admin = self.at(&self.config.endpoints, "").identified().await?;
+        let admin = self.with_endpoints(&self.config.endpoints, "").pinned_to_cluster().await?;
         let found = &admin.config.cluster_id;
         if found != cluster_id {
             return Err(Error::Usage(format!(
                 "the nodes in --endpoints belong to cluster {found}, not to {cluster_id}; name the \
-                 cluster that the store should follow, and its nodes"
+                 cluster that the store should be bound to, and its nodes"
             )));
         }
-        // The store comes first, so that the next token is above all that it has seen or lost.
+        // Read the store first, so that the next token is above every token that the store has seen
+        // or lost.
         let status = store.status().await?;
         let next_token = admin.backup().await?.next_token;
         let (first_token, highest) =
@@ -119,9 +121,9 @@ impl Admin {
         if highest >= next_token {
             return Err(Error::Usage(format!(
                 "the store has seen token {highest}, but the next one of cluster {cluster_id} is \
-                 {next_token}, so the store would refuse it; make a new cluster with `--above \
+                 {next_token}, so the store would refuse it; create a new cluster with `--above \
                  {highest}`, by `leasehold cluster restore` if this one went back to a snapshot. \
-                 If no lease had that token, set its mark back with `leasehold data reset-mark`"
+                 If no lease had that token, reset its mark with `leasehold data reset-mark`"
             )));
         }
         // An empty store may take the place of a lost one, whose marks nobody knows.
@@ -139,11 +141,10 @@ impl Admin {
     }
 
     /// Raises the floor of a prefix as far as the live leases allow, and deletes the marks below it
-    /// that guard no data. The store accepts no token afterwards that it has refused before, and
-    /// refuses no live lease.
+    /// that guard no data. Stale tokens stay refused, and live leases stay accepted.
     pub async fn prune(&self, store: &StoreClient, prefix: &str) -> Result<PruneResult, Error> {
         check_prune_prefix(prefix)?;
-        let admin = self.identified().await?;
+        let admin = self.pinned_to_cluster().await?;
         let Listing { resources, next_token, .. } = admin.client()?.list(prefix).await?;
         // The first lease of a resource is its oldest, and has its smallest token.
         let leases = resources.into_iter().filter_map(|it| match it.lease {
@@ -165,7 +166,11 @@ impl Admin {
         let mut progress = self.progress();
         loop {
             let call =
-                ask_store(store, request.clone(), |mut to, it| async move { to.prune(it).await });
+                call_any_store(
+                    store,
+                    request.clone(),
+                    |mut to, it| async move { to.prune(it).await },
+                );
             let step = call.await?;
             result.deleted += step.deleted;
             result.kept += step.kept;
@@ -176,8 +181,8 @@ impl Admin {
         }
     }
 
-    /// Sets a high-water mark back that no lease has set, to the token of a lease that is acquired
-    /// for this.
+    /// Resets a high-water mark that a forged token has raised. Acquires a lease, and uses its
+    /// token as the new mark.
     pub async fn reset_mark(
         &self,
         store: &StoreClient,
@@ -186,10 +191,10 @@ impl Admin {
         // The store refuses to show the mark if it belongs to another cluster, whose tokens say
         // nothing about it.
         let client = self.client()?;
-        let store = store_of_cluster(store, client.cluster_id().await?);
-        // Both are read before the lease is acquired. If they are still the same when the store
-        // gets the call, it has accepted no token of a later lease. Otherwise it refuses the call.
-        // Every key gives the mark.
+        let store = store_with_cluster_id(store, client.cluster_id().await?);
+        // Read the reset count and the mark before acquiring the lease. The store refuses the reset
+        // if either has changed, because it may have accepted a later lease's token. A read of any
+        // key returns the mark.
         let StoreStatus { mark_resets, floor, .. } = store.status().await?;
         let mark = store.get(resource, "mark", None).await?.mark;
         // No client can choose its slot, but an exclusive lease keeps all slots empty.
@@ -198,12 +203,13 @@ impl Admin {
         let (resource, token) = (resource.to_owned(), lease.token().get());
         let from = Some(pb::Mark { token: mark.token, sequence: mark.sequence });
         let request = pb::ResetMarkRequest { resource: resource.clone(), from, token, mark_resets };
-        let reset = ask_store(&store, request, |mut to, it| async move { to.reset_mark(it).await });
-        // No reset lowers a floor, so the store then answers with the reason.
+        let reset =
+            call_any_store(&store, request, |mut to, it| async move { to.reset_mark(it).await });
+        // A reset cannot lower the floor. Send it anyway, so that the store reports the reason.
         let was_needed = mark.token.max(floor) > token;
         let done = if was_needed { reset.await.map(drop) } else { Ok(()) };
         // If the release fails, the lease expires.
-        let _ = self.in_time(lease.release()).await;
+        let _ = self.with_timeout(lease.release()).await;
         done.map(|()| MarkReset { resource, token, was_needed })
     }
 }
@@ -217,17 +223,17 @@ async fn send_adopt(
 ) -> Result<(), Error> {
     let (cluster_id, database_id) = (cluster_id.to_owned(), status.database_id);
     let request = pb::AdoptRequest { cluster_id, first_token: floor, database_id };
-    ask_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
+    call_any_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
 }
 
-/// The store's explanation, if its engine does not have a call.
+/// The store's explanation, if its engine does not support a call.
 pub(crate) fn unsupported(status: &Status) -> Option<Error> {
     (status.code() == Code::Unimplemented && !status.message().is_empty())
         .then(|| Error::Failed(status.message().to_owned()))
 }
 
 /// Sends a request to any one of the stores.
-async fn ask_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+async fn call_any_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
     store: &StoreClient,
     request: R,
     send: impl Fn(StoreAdminServiceClient<Channel>, R) -> Fut,

@@ -1,15 +1,15 @@
-//! Explains to an operator why a server gives no answer.
+//! Explains to an operator why a server gives no response.
 
 use std::io;
 
 use leasehold_api::{could_not_connect, status_text};
-use leasehold_net::slow_look_up;
+use leasehold_net::describe_slow_lookup;
 use leasehold_types::Address;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 use tonic::Status;
 
 use crate::error::Error;
-use crate::handle::{Admin, bare};
+use crate::handle::{Admin, strip_scheme};
 
 type Cause<'a> = &'a (dyn std::error::Error + 'static);
 
@@ -22,11 +22,11 @@ pub(crate) const EXPIRED: Error =
 
 /// Describes the DNS lookup of this address, if it is slow.
 pub(crate) fn slow_lookup(address: &str) -> Option<String> {
-    slow_look_up(&Address::new("address", bare(address)).ok()?)
+    describe_slow_lookup(&Address::new("address", strip_scheme(address)).ok()?)
 }
 
-/// The error for an address that has not answered in time. Names a slow look-up.
-pub(crate) fn silence(address: &str) -> Error {
+/// The error for an address that has not answered in time. Mentions a slow DNS lookup.
+pub(crate) fn timeout_error(address: &str) -> Error {
     let slowness = slow_lookup(address);
     Error::NoAnswer(slowness.map_or_else(|| NO_ANSWER.into(), |it| format!("{NO_ANSWER}: {it}")))
 }
@@ -52,7 +52,7 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
     let found = |problem, remedy| Some(Error::Tls { problem, remedy });
     if !is_encrypted {
-        // HTTP/2 reads the server's TLS alert as the head of a huge frame.
+        // HTTP/2 reads the server's TLS alert as the header of a huge frame.
         let is_alert = cause.downcast_ref::<h2::Error>()?.reason()? == h2::Reason::FRAME_SIZE_ERROR;
         return found("the server seems to use TLS", "pass --ca").filter(|_| is_alert);
     }
@@ -79,7 +79,7 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
         // HTTP/2 keeps only the kind of an error, and the alert for a client's certificate comes
         // after the handshake.
         Some(AlertReceived(_)) | None if error.kind() == io::ErrorKind::InvalidData => {
-            found("the server asks for a certificate that it accepts", "pass --cert and --key")
+            found("the server requires a valid client certificate", "pass --cert and --key")
         }
         _ => None,
     }

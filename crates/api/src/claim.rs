@@ -9,7 +9,7 @@ use leasehold_types::{
 use crate::duration::{duration_from_ms, std_from_duration};
 use crate::pb::lease::v1 as pb;
 
-/// Converts a request id. A hidden one is empty.
+/// Converts a request id. A hidden id becomes empty bytes.
 pub fn id_to_wire(request: RequestId) -> Bytes {
     match request {
         RequestId::HIDDEN => Bytes::new(),
@@ -44,8 +44,8 @@ pub fn kind_to_wire(kind: LeaseKind) -> (i32, u32) {
 /// Converts the fields `kind` and `slots`.
 ///
 /// # Errors
-/// [`BadField`] for an unknown kind, for slots without a number, and for a number of slots without
-/// slots.
+/// [`BadField`] for an unknown kind, or if `slots` is missing for the kind SLOT or set for another
+/// kind.
 #[inline]
 pub fn kind_from_wire(kind: i32, slots: u32) -> Result<LeaseKind, BadField> {
     let without_slots = match pb::LeaseKind::try_from(kind) {
@@ -151,7 +151,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         slot: lease.slot,
         standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
-        proof: GrantProof::if_given(&lease.proof)?,
+        proof: GrantProof::from_optional(&lease.proof)?,
         is_foreign: false,
     })
 }
@@ -168,7 +168,8 @@ fn valid_for_from_wire(raw: Option<&prost_types::Duration>) -> Result<u64, BadFi
     Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Converts an event to its protobuf message, without the claim's request id and the time of day.
+/// Converts an event to its protobuf message, without the claim's request id and the wall-clock
+/// time.
 pub fn event_to_wire(event: &Event) -> pb::Event {
     let (kind, token, ttl) = match event.kind {
         EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),

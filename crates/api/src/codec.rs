@@ -3,7 +3,7 @@
 //! HTTP/2 and gRPC have no checksum, and the checksum of TCP has only 16 bits. A flipped bit in a
 //! batch could therefore reach a follower. Two nodes would then apply different commands under the
 //! same log index, and no later check would find this. So the receiver verifies the checksum before
-//! it decodes the message. If the checksum is wrong, the call fails and is repeated.
+//! it decodes the message. If the checksum is wrong, the call fails and is retried.
 
 use std::marker::PhantomData;
 
@@ -18,7 +18,7 @@ const CHECKSUM_BYTES: usize = 4;
 const FIRST_BUFFER_BYTES: usize = 512;
 /// A stream sends its ready messages together, up to this size. This is tonic's default.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The most bytes that a decoded message keeps for fields that are unknown or were sent twice.
+/// The maximum bytes that a decoded message retains for unknown or duplicate fields.
 const PADDING_MAX: usize = 1 << 10;
 
 /// Encodes a message and appends its checksum.
@@ -36,10 +36,10 @@ pub fn unseal<M: Message + Default>(mut sealed: Bytes) -> Option<M> {
     (crc32c::crc32c(&message) == sealed.get_u32_le()).then(|| M::decode(message).ok()).flatten()
 }
 
-/// Decodes a message so that it keeps no memory beyond its content. A field that is sent twice
-/// keeps the capacity of its longer copy, and a field of bytes keeps the whole encoded message.
-/// Limits see only the content.
-fn unpadded<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
+/// Decodes a message without retaining excess memory, which the limits would not count. Otherwise a
+/// duplicate field would keep the capacity of its longer copy, and a `bytes` field would pin the
+/// whole encoded message.
+fn decode_compact<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
     let length = bytes.len();
     let message = M::decode(bytes)?;
     if length > PADDING_MAX && length > message.encoded_len() + PADDING_MAX {
@@ -87,7 +87,7 @@ impl<E: Message, D, const IS_SEALED: bool> Encoder for MessageCodec<E, D, IS_SEA
     type Error = Status;
 
     fn encode(&mut self, message: E, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // Through a vector, because `EncodeBuf` calls `memcpy` for each byte of a number.
+        // Encodes into a `Vec` first, because `EncodeBuf` calls `memcpy` for each byte of a number.
         buffer.put_slice(&if IS_SEALED { seal(&message) } else { message.encode_to_vec() });
         Ok(())
     }
@@ -107,7 +107,9 @@ impl<E, D: Message + Default + 'static, const IS_SEALED: bool> Decoder
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         if !IS_SEALED {
             crate::store::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
-            return unpadded(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
+            return decode_compact(bytes)
+                .map(Some)
+                .map_err(|error| Status::internal(error.to_string()));
         }
         let why = "a message between nodes is damaged: its checksum is wrong";
         unseal(bytes).map(Some).ok_or_else(|| Status::data_loss(why))
@@ -135,7 +137,7 @@ mod tests {
         let list = |prefix| ListRequest { prefix, ..ListRequest::default() }.encode_to_vec();
         let twice = Bytes::from([list("a".repeat(100_000)), list("b".to_owned())].concat());
         assert!(ListRequest::decode(twice.clone()).unwrap().prefix.capacity() >= 100_000);
-        let ListRequest { prefix, .. } = unpadded(twice).unwrap();
+        let ListRequest { prefix, .. } = decode_compact(twice).unwrap();
         assert!(prefix == "b" && prefix.capacity() < 100);
     }
 
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_was_cut_short_is_noticed() {
+    fn a_truncated_message_is_detected() {
         let sealed = seal(&message());
         for length in 0..sealed.len() {
             let short = Bytes::copy_from_slice(&sealed[..length]);

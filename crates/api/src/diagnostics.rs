@@ -1,4 +1,4 @@
-//! Checks and rules for the messages of the diagnostics service, which both sides need.
+//! Validation and helpers for diagnostics messages, shared by clients and servers.
 
 use leasehold_types::{BadField, ResourceName, resource_of_slot};
 
@@ -6,7 +6,7 @@ use crate::lease::{PREFIX_BYTES_MAX, checked_prefix};
 use crate::pb::admin::v1::{Certificate, HistoryRequest};
 
 impl HistoryRequest {
-    /// The largest `limit`.
+    /// The maximum value of a request's `limit`.
     pub const LIMIT_MAX: u32 = 1_000;
 
     /// Checks the fields, and replaces an absent `to_ms` by the largest time.
@@ -31,8 +31,9 @@ impl HistoryRequest {
 }
 
 impl Certificate {
-    /// The part of its life that is left at this unix time. Negative after its end.
-    pub fn left_ratio(&self, now_ms: u64) -> f64 {
+    /// The fraction of the certificate's lifetime that remains at this Unix time. Negative after
+    /// expiry.
+    pub fn remaining_lifetime_ratio(&self, now_ms: u64) -> f64 {
         let life_ms = self.end_ms.saturating_sub(self.begin_ms).max(1);
         (self.end_ms as f64 - now_ms as f64) / life_ms as f64
     }

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_survives_its_message() {
+    fn a_duration_round_trips_through_protobuf() {
         for duration in [Duration::ZERO, Duration::new(7, 1), Duration::from_millis(86_400_001)] {
             assert_eq!(std_from_duration("ttl", &duration_from_std(duration)), Ok(duration));
         }

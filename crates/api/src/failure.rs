@@ -27,7 +27,7 @@ pub struct Failure {
     pub code: Code,
     /// The machine-readable reason, such as `HELD`.
     pub reason: String,
-    /// The error message for people.
+    /// The human-readable error message.
     pub message: String,
     /// The values that the error message contains, by name, so that programs need not parse the
     /// message.
@@ -58,7 +58,7 @@ impl Failure {
         Status::with_error_details(self.code, self.message, details)
     }
 
-    /// Reads a gRPC status. `None` when it was not made by a Leasehold server.
+    /// Reads a gRPC status. `None` when it did not come from a Leasehold server.
     pub fn from_status(status: &Status) -> Option<Self> {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == ERROR_DOMAIN)?;
@@ -92,7 +92,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
 }
 
 /// The message of a status, with the innermost cause of a broken connection, which the message
-/// itself leaves out.
+/// itself omits.
 pub fn status_text(status: &Status) -> String {
     match causes(status).last().map(ToString::to_string) {
         Some(cause) if !status.message().contains(&cause) => {
@@ -237,7 +237,7 @@ mod tests {
             MembersRefusal::MajorityWouldBeLost { voters: 4, needed: 3, answering: 2 }.into(),
             AccessRefusal::NotAllowed {
                 principal: "cn:a".into(),
-                right: "hold".into(),
+                permission: "hold".into(),
                 resource: "jobs/".into(),
             }
             .into(),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_reads_back_from_a_status_as_itself() {
+    fn every_problem_round_trips_through_a_status() {
         for problem in every_problem() {
             let status = Status::from(problem.clone());
             assert_ne!(status.code(), Code::Ok);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_reads_back_from_inside_a_stream_as_itself() {
+    fn every_problem_round_trips_through_a_stream_message() {
         for problem in every_problem() {
             let lease: pb::lease::v1::Failure = Failure::from(&problem).into();
             assert_eq!(Failure::from(lease).problem(), problem);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_that_no_server_of_ours_made_is_an_unknown_outcome() {
+    fn a_foreign_status_is_an_unknown_outcome() {
         for code in [Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded, Code::Aborted] {
             let problem = Problem::from(&Status::new(code, "from a proxy"));
             assert!(matches!(problem, Problem::Fault(Fault::OutcomeUnknown { .. })), "{code:?}");

@@ -1,16 +1,16 @@
-//! Checks requests to the lease server.
+//! Validates requests to the lease server.
 
 use leasehold_types::{
-    Acquire, BadField, Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LockDelay,
-    Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, SlotCount, SlotMap,
-    Terms, WaitLimit, resource_of_slot,
+    Acquire, BadField, Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime,
+    LockDelay, Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, SlotCount,
+    SlotMap, WaitLimit, resource_of_slot,
 };
 
 use crate::claim::{kind_from_wire, ttl_from_wire};
 use crate::duration::std_from_duration;
 use crate::pb::lease::v1 as pb;
 
-/// Maximum number of items in one renewal. With the longest names the answer has 3 MiB. This fits
+/// Maximum number of items in one renewal. With the longest names the response has 3 MiB. This fits
 /// into the limit of 4 MiB that gRPC libraries have by default.
 pub const RENEW_ITEMS_MAX: usize = 5_000;
 /// Maximum length of the prefix in a list or watch request, in bytes.
@@ -41,12 +41,12 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
     let hold = hold_at_least.map(|raw| std_from_duration("hold_at_least", &raw)).transpose()?;
     let kind = kind_from_wire(kind, slots)?;
     Ok(Acquire {
-        resource: claimable(&resource, kind)?,
+        resource: claimable_name(&resource, kind)?,
         holder: Holder::new(&holder)?,
         request: RequestId::from_slice(&request_id)?,
         ttl: ttl_from_wire(ttl.as_ref())?,
         wait,
-        terms: Terms {
+        terms: ClaimOptions {
             kind,
             lock_delay: lock_delay.map_or(Ok(LockDelay::NONE), LockDelay::from_duration)?,
             hold_at_least: hold.map_or(Ok(HoldTime::NONE), HoldTime::from_duration)?,
@@ -59,8 +59,8 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
 }
 
 /// Checks the name of a resource that a client wants to acquire. The names of slots cannot be
-/// acquired themselves, because stores would take two holders for one.
-pub fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
+/// acquired themselves, because stores would fence two different leases under one name.
+pub fn claimable_name(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
     let resource = ResourceName::new(name)?;
     if let Some(whole) = resource_of_slot(name) {
         let allowed = format!(
@@ -117,7 +117,7 @@ pub fn renew_from_wire(raw: pb::RenewRequest, caller: Caller) -> Result<Renew, B
     })
 }
 
-/// A checked request to release a lease.
+/// A validated request to release a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedRelease {
     /// The resource that the token belongs to, according to the client.
@@ -138,7 +138,7 @@ impl TryFrom<pb::ReleaseRequest> for CheckedRelease {
     }
 }
 
-/// A checked request to cancel a claim.
+/// A validated request to cancel a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedCancel {
     /// The claim's request id.
@@ -156,14 +156,14 @@ impl TryFrom<pb::CancelRequest> for CheckedCancel {
     }
 }
 
-/// A checked request to replace the note of a claim.
+/// A validated request to replace the note of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedSetNote {
     /// The claim's request id.
     pub request: RequestId,
     /// The new note.
     pub note: Note,
-    /// The number of the note, or 0.
+    /// The note's sequence number, or 0.
     pub sequence: u64,
 }
 
@@ -185,7 +185,7 @@ impl TryFrom<pb::GetRequest> for ResourceName {
     }
 }
 
-/// A checked request for one page of a list.
+/// A validated request for one page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedList {
     /// The prefix of the resource names.
@@ -194,7 +194,7 @@ pub struct CheckedList {
     pub page_size: usize,
     /// The last resource name of the previous page. `None` for the first page.
     pub after: Option<ResourceName>,
-    /// In a list of claims: the page begins at this position among the claims of `after`.
+    /// In a list of claims: the position within resource `after` at which the page begins.
     pub position: (LeaseTime, Revision),
 }
 
@@ -211,7 +211,7 @@ impl TryFrom<pb::ListRequest> for CheckedList {
     }
 }
 
-/// The page token of a list of claims. That of a later page is larger in byte order.
+/// The page token of a list of claims. Later pages have lexicographically larger tokens.
 pub fn claim_page_token((name, (time, age)): (ResourceName, (LeaseTime, Revision))) -> String {
     format!("{name}\t{:020}.{:020}", time.0, age.0)
 }
@@ -235,7 +235,7 @@ pub(crate) fn checked_page_token<T>(
     token: &str,
     check: impl FnOnce(&str) -> Result<T, BadField>,
 ) -> Result<Option<T>, BadField> {
-    let allowed = "an empty text, or the next_page_token of the previous page";
+    let allowed = "an empty string, or the next_page_token of the previous page";
     let after = (!token.is_empty()).then(|| check(token)).transpose();
     after.map_err(|bad| BadField::new("page_token", bad.got, allowed))
 }
@@ -248,14 +248,14 @@ pub(crate) fn checked_page_size(page_size: u32) -> Result<usize, BadField> {
     }
 }
 
-/// A checked request to watch events.
+/// A validated request to watch events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedWatch {
     /// The prefix of the resource names.
     pub prefix: String,
     /// Deliver only events after this revision. `None`: deliver events from now on.
     pub after: Option<Revision>,
-    /// Whether `prefix` is the whole name.
+    /// Whether to match `prefix` as an exact resource name.
     pub exact: bool,
 }
 

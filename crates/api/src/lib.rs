@@ -3,11 +3,11 @@
 //! `TryFrom` checks every field of a request once and names the first one that is not valid. All
 //! later code works with checked types.
 //!
-//! A [`Problem`] says why a request failed: a refusal (a definite no), a fault (no definite answer)
-//! or a bad field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format, in a
-//! status or inside a stream, and converts back into the same `Problem`.
+//! A [`Problem`] says why a request failed: a refusal (a definite rejection), a fault (no definite
+//! answer) or a bad field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format, in
+//! a status or inside a stream, and converts back into the same `Problem`.
 //!
-//! Deliberately absent: services, channels, retries.
+//! Out of scope: services, channels, retries.
 
 mod claim;
 mod codec;
@@ -29,7 +29,7 @@ pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
     CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch, PREFIX_BYTES_MAX,
-    RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable, renew_from_wire,
+    RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable_name, renew_from_wire,
 };
 pub use problem::Problem;
 

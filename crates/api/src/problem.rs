@@ -25,7 +25,7 @@ pub enum Problem {
     /// The watch cannot start or continue at this revision.
     #[error(transparent)]
     Watch(#[from] WatchRefusal),
-    /// The cluster was not initialised, or its members were not changed.
+    /// Cluster initialization or a membership change was refused.
     #[error(transparent)]
     Members(#[from] MembersRefusal),
     /// The server does not let this client make the request.

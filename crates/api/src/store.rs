@@ -1,4 +1,4 @@
-//! Checks requests to the store.
+//! Validates requests to the store.
 
 use std::any::TypeId;
 
@@ -48,7 +48,7 @@ impl TryFrom<pb::WriteRequest> for CheckedWrite {
     type Error = BadField;
 
     fn try_from(raw: pb::WriteRequest) -> Result<Self, BadField> {
-        // The store has checked the proof before.
+        // The store has already verified the proof.
         let pb::WriteRequest {
             resource,
             token,
@@ -80,7 +80,7 @@ impl TryFrom<pb::WriteRequest> for CheckedWrite {
             token: FencingToken::from_wire(token)?,
             sequence,
             mutations,
-            cluster_id: ClusterId::if_told(&cluster_id)?,
+            cluster_id: ClusterId::parse_optional(&cluster_id)?,
         })
     }
 }
@@ -129,7 +129,7 @@ impl TryFrom<pb::GetRequest> for CheckedStoreGet {
             resource: ResourceName::new(&resource)?,
             key: checked_key(key)?,
             token: token.map(FencingToken::from_wire).transpose()?,
-            cluster_id: ClusterId::if_told(&cluster_id)?,
+            cluster_id: ClusterId::parse_optional(&cluster_id)?,
         })
     }
 }
@@ -155,7 +155,7 @@ impl TryFrom<pb::ListRequest> for CheckedStoreList {
             page_size: checked_page_size(page_size)?,
             after,
             token: token.map(FencingToken::from_wire).transpose()?,
-            cluster_id: ClusterId::if_told(&cluster_id)?,
+            cluster_id: ClusterId::parse_optional(&cluster_id)?,
         })
     }
 }

@@ -33,7 +33,7 @@ fn no_message_carries_an_absolute_time() {
 }
 
 #[test]
-fn no_number_is_called_a_moment() {
+fn no_field_is_named_like_a_timestamp() {
     let set = FileDescriptorSet::decode(DESCRIPTORS).expect("written by our own build");
     let ours = set.file.iter().filter(|file| file.package().starts_with("leasehold."));
     let fields = ours.flat_map(|file| &file.message_type).flat_map(|message| &message.field);

@@ -1,6 +1,6 @@
-//! The error of a run.
+//! The error type of a benchmark run.
 
-/// The reason why a run has no report.
+/// Why a benchmark run failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The workload cannot run with these settings.

@@ -12,24 +12,24 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::figures::{Figures, OK};
+use crate::recorder::{OK, Recorder};
 use crate::report::Report;
 
 /// Size of each write and message, about that of a small command.
 const BYTES: usize = 64;
 /// Size of the file. It is filled with zeros first, so that no measured write changes its size.
 const FILE_BYTES: usize = 1 << 20;
-/// The longest measurement. It is enough, because the result varies little.
+/// The maximum measurement duration. It is short, because the result varies little.
 const LONGEST: Duration = Duration::from_secs(1);
 
 /// Measures the rows `fdatasync`, `round_trip` and their sum `commit`, for `duration` or a second,
-/// whichever is shorter. Uses an unnamed temporary file in `folder`. Blocks the thread.
-pub fn measure(folder: &Path, duration: Duration) -> io::Result<Report> {
-    let mut file = tempfile::tempfile_in(folder)?;
+/// whichever is shorter. Uses an unnamed temporary file in `directory`. Blocks the thread.
+pub fn measure(directory: &Path, duration: Duration) -> io::Result<Report> {
+    let mut file = tempfile::tempfile_in(directory)?;
     file.write_all(&vec![0; FILE_BYTES])?;
     file.sync_all()?;
-    let mut connection = echo()?;
-    let figures = Figures::default();
+    let mut connection = connect_to_echo_server()?;
+    let recorder = Recorder::default();
     let begun = Instant::now();
     for number in 0_u64.. {
         let at = begun.elapsed();
@@ -41,20 +41,20 @@ pub fn measure(folder: &Path, duration: Duration) -> io::Result<Report> {
         let once = begun.elapsed();
         round_trip(&mut connection)?;
         let twice = begun.elapsed();
-        figures.record("fdatasync", OK, at, synced - at);
-        figures.record("round_trip", OK, synced, once - synced);
-        figures.record("round_trip", OK, once, twice - once);
-        figures.record("commit", OK, at, twice - at);
+        recorder.record("fdatasync", OK, at, synced - at);
+        recorder.record("round_trip", OK, synced, once - synced);
+        recorder.record("round_trip", OK, once, twice - once);
+        recorder.record("commit", OK, at, twice - at);
         if twice >= duration.min(LONGEST) {
             break;
         }
     }
-    Ok(Report::of_floor(figures.read(), duration))
+    Ok(Report::for_floor(recorder.read(), duration))
 }
 
 /// Opens a connection to an echo server, which runs on its own thread until the connection is
 /// closed.
-fn echo() -> io::Result<TcpStream> {
+fn connect_to_echo_server() -> io::Result<TcpStream> {
     let listener = TcpListener::bind(("127.0.0.1", 0))?;
     let address = listener.local_addr()?;
     std::thread::spawn(move || -> io::Result<()> {

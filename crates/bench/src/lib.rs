@@ -2,21 +2,21 @@
 //!
 //! A run executes one [`Workload`] with its [`Settings`] against a [`Target`], and returns a
 //! [`Report`]. The target can be any cluster. Only `failover` needs a cluster whose nodes it may
-//! kill ([`Victim`]).
+//! kill ([`KillableCluster`]).
 //!
-//! Reading order: [`load`] schedules operations, [`figures`] counts them, [`floor`] measures the
+//! Reading order: [`load`] schedules operations, [`recorder`] counts them, [`floor`] measures the
 //! limit of the machine, and [`locks`] has the traits for measuring other systems. Then one file
 //! per workload, and [`mod@report`].
 //!
 //! A run never retries an operation. It counts a failure instead.
 
 mod error;
-pub mod figures;
 pub mod floor;
 mod link;
 pub mod load;
 pub mod locks;
 mod progress;
+pub mod recorder;
 pub mod report;
 mod run;
 mod settings;
@@ -27,6 +27,6 @@ pub use error::Error;
 pub use link::dial::Target;
 pub use locks::{Locks, Writes};
 pub use report::Report;
-pub use settings::{Over, Settings, Workload};
-pub use workload::failover::Victim;
+pub use settings::{Settings, Transport, Workload};
+pub use workload::failover::KillableCluster;
 pub use workload::{run, run_over, write_over};

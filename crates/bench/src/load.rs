@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::figures::{Figures, MISSED, UNFINISHED, Window};
+use crate::recorder::{MISSED, Recorder, UNFINISHED, Window};
 use crate::time::Clock;
 
 /// The schedule that all clients of a run share. Each client repeats [`Load::next`] and an
@@ -22,8 +22,8 @@ use crate::time::Clock;
 #[derive(Debug)]
 pub struct Load<C> {
     /// The clients record their operations here.
-    pub figures: Arc<Figures>,
-    /// The measure of missed and unfinished operations.
+    pub recorder: Arc<Recorder>,
+    /// The measure under which missed and unfinished operations are recorded.
     measure: &'static str,
     clock: C,
     /// Operations per second of all clients together. `None`: a closed loop.
@@ -36,8 +36,8 @@ pub struct Load<C> {
 impl<C: Clock> Load<C> {
     /// A load that starts now, and lasts until the end of `window`.
     pub fn new(measure: &'static str, clock: C, rate: Option<f64>, window: Window) -> Self {
-        let (start, end, figures) = (clock.now(), window.end, Arc::new(Figures::within(window)));
-        Self { figures, measure, clock, rate, start, end, taken: AtomicU64::new(0) }
+        let (start, end, recorder) = (clock.now(), window.end, Arc::new(Recorder::within(window)));
+        Self { recorder, measure, clock, rate, start, end, taken: AtomicU64::new(0) }
     }
 
     /// Waits until the next operation is due, and returns that instant. `None` at the end of the
@@ -56,12 +56,12 @@ impl<C: Clock> Load<C> {
                 self.clock.until(due).await;
                 return Some(due);
             }
-            self.figures.record_many(self.measure, MISSED, due, now - due, weight);
+            self.recorder.record_many(self.measure, MISSED, due, now - due, weight);
         }
     }
 
-    /// Runs each client as a task until the end of the run. Then waits for the last answers, but at
-    /// most for `timeout`.
+    /// Runs each client as a task until the end of the run. Then waits for the last responses, but
+    /// at most for `timeout`.
     pub async fn drive(
         &self,
         timeout: Duration,
@@ -77,7 +77,7 @@ impl<C: Clock> Load<C> {
             biased;
             () = all_end => {}
             () = self.clock.until(self.end.saturating_add(timeout)) => {
-                self.figures.count(self.measure, UNFINISHED, working.len() as u64);
+                self.recorder.count(self.measure, UNFINISHED, working.len() as u64);
             }
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// The reason why an operation failed, such as `HELD`. Reports show it as the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failed(pub &'static str);
+pub struct OpError(pub &'static str);
 
 /// A request for a lock.
 #[derive(Clone, Debug)]
@@ -21,13 +21,13 @@ pub struct LockRequest {
     pub request: Bytes,
     /// How long the lease lasts without renewal.
     pub ttl: Duration,
-    /// How long to wait for the lock. Zero: fail at once if it is held.
+    /// How long to wait for the lock. Zero: fail immediately if it is held.
     pub wait: Duration,
 }
 
 /// The result of one renewal message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Renewed {
+pub struct RenewSummary {
     /// Number of leases that were renewed.
     pub ok: u64,
     /// Number of leases whose renewal was refused.
@@ -43,17 +43,21 @@ pub trait Locks: Clone + Send + Sync + 'static {
     type Held: Clone + Send + Sync + 'static;
 
     /// Acquires a lock. Completes when the system has confirmed it.
-    fn acquire(&self, ask: LockRequest) -> impl Future<Output = Result<Self::Held, Failed>> + Send;
+    fn acquire(&self, ask: LockRequest)
+    -> impl Future<Output = Result<Self::Held, OpError>> + Send;
 
     /// Renews these locks in one message.
-    fn renew(&self, held: &[Self::Held]) -> impl Future<Output = Result<Renewed, Failed>> + Send;
+    fn renew(
+        &self,
+        held: &[Self::Held],
+    ) -> impl Future<Output = Result<RenewSummary, OpError>> + Send;
 
     /// Releases a lock. Completes when the system has confirmed it.
     fn release(
         &self,
         resource: &str,
         held: Self::Held,
-    ) -> impl Future<Output = Result<(), Failed>> + Send;
+    ) -> impl Future<Output = Result<(), OpError>> + Send;
 }
 
 /// A fenced write, which the system must refuse after a write with a larger token.
@@ -72,5 +76,5 @@ pub struct Write<'a> {
 /// A connection to a system that accepts fenced writes. Several clients may share it.
 pub trait Writes: Clone + Send + Sync + 'static {
     /// Writes a value. Completes when the write is durable.
-    fn write(&self, write: Write<'_>) -> impl Future<Output = Result<(), Failed>> + Send;
+    fn write(&self, write: Write<'_>) -> impl Future<Output = Result<(), OpError>> + Send;
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use crate::figures::{Figures, Window};
+use crate::recorder::{Recorder, Window};
 use crate::time::{Clock, MachineClock};
 
 const REDRAW_EVERY: Duration = Duration::from_millis(250);
 const WIDTH: usize = 30;
 /// Clears the current line.
-const ANEW: &str = "\r\x1b[K";
+const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// A progress bar, shown until it is dropped.
 #[derive(Debug)]
@@ -21,18 +21,18 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn show(title: String, clock: MachineClock, figures: &Arc<Figures>) -> Self {
+    pub(crate) fn show(title: String, clock: MachineClock, recorder: &Arc<Recorder>) -> Self {
         if !io::stderr().is_terminal() {
             say(&format!("{title} ...\n"));
             return Self { drawing: None };
         }
-        let (figures, begun) = (Arc::clone(figures), clock.now());
+        let (recorder, begun) = (Arc::clone(recorder), clock.now());
         let drawing = tokio::spawn(async move {
             loop {
                 let now = clock.now();
                 let bar =
-                    figures.window.as_ref().map_or_else(String::new, |it| bar(begun, now, it));
-                say(&format!("{ANEW}{title}  {bar}{} operations", figures.counted()));
+                    recorder.window.as_ref().map_or_else(String::new, |it| bar(begun, now, it));
+                say(&format!("{CLEAR_LINE}{title}  {bar}{} operations", recorder.recorded_count()));
                 tokio::time::sleep(REDRAW_EVERY).await;
             }
         });
@@ -44,7 +44,7 @@ impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(drawing) = &self.drawing {
             drawing.abort();
-            say(ANEW);
+            say(CLEAR_LINE);
         }
     }
 }
@@ -56,7 +56,7 @@ fn bar(begun: Duration, now: Duration, window: &Window) -> String {
     let full = (passed / whole * WIDTH as f64) as usize;
     let stage = match now {
         now if now < window.start => "warming up  ",
-        now if now >= window.end => "last answers  ",
+        now if now >= window.end => "last responses  ",
         _ => "",
     };
     format!("[{}{}] {passed:.0}/{whole:.0} s  {stage}", "=".repeat(full), " ".repeat(WIDTH - full))

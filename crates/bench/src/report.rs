@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::figures::{Percentiles, Row};
+use crate::recorder::{Percentiles, Row};
 use crate::settings::{Settings, Workload};
 
 /// The result of one run.
@@ -60,7 +60,7 @@ const HEADER: [&str; 9] =
 impl Report {
     pub(crate) fn new(
         workload: Workload,
-        way: &'static str,
+        transport: &'static str,
         settings: &Settings,
         rows: Vec<Row>,
     ) -> Self {
@@ -71,7 +71,7 @@ impl Report {
         };
         let setup = Setup {
             workload,
-            over: Some(way),
+            over: Some(transport),
             clients: settings.clients,
             connections: settings.connections.min(settings.clients),
             pace,
@@ -83,7 +83,7 @@ impl Report {
         Self { setup, rows }
     }
 
-    pub(crate) fn of_floor(rows: Vec<Row>, length: Duration) -> Self {
+    pub(crate) fn for_floor(rows: Vec<Row>, length: Duration) -> Self {
         let setup = Setup {
             workload: Workload::Floor,
             over: None,
@@ -98,7 +98,8 @@ impl Report {
         Self { setup, rows }
     }
 
-    /// The floor in microseconds, if this is its report: the median time of a `commit`.
+    /// The floor in microseconds, if this is the report of the `floor` workload: the median time of
+    /// a `commit`.
     pub fn floor_us(&self) -> Option<f64> {
         Some(self.rows.iter().find(|row| row.measure == "commit")?.latency?.p50)
     }
@@ -110,14 +111,14 @@ impl Report {
         }
     }
 
-    /// A title and a table, for people.
+    /// Formats the report as a title and a table.
     pub fn text(&self) -> String {
         let mut rows = vec![HEADER.map(str::to_owned)];
         for row in &self.rows {
             rows.push(line(row));
             rows.extend(row.floors.map(|floors| floor_line(&floors)));
         }
-        format!("{}\n{}", self.title(), aligned(&rows))
+        format!("{}\n{}", self.title(), align_columns(&rows))
     }
 
     fn title(&self) -> String {
@@ -141,7 +142,7 @@ impl Report {
         format!("{workload} over {over}: {pace}{clients}, {connections}{length}")
     }
 
-    /// Each row together with the settings of the run, for programs.
+    /// Each row together with the settings of the run, for JSON output.
     pub fn lines(&self) -> impl Iterator<Item = impl Serialize> {
         self.rows.iter().map(|row| Line { kind: "measure", setup: &self.setup, row })
     }
@@ -171,8 +172,9 @@ impl Report {
 
 fn line(row: &Row) -> [String; 9] {
     let none = || "-".to_owned();
-    let [p50, p90, p99, p999, max] =
-        row.latency.map_or_else(|| std::array::from_fn(|_| none()), |it| it.all().map(human));
+    let [p50, p90, p99, p999, max] = row
+        .latency
+        .map_or_else(|| std::array::from_fn(|_| none()), |it| it.all().map(format_latency));
     let (count, rate) = (row.count, row.per_second.map_or_else(none, |rate| format!("{rate:.1}")));
     [row.measure.into(), row.outcome.into(), count.to_string(), rate, p50, p90, p99, p999, max]
 }
@@ -184,7 +186,7 @@ fn floor_line(floors: &Percentiles) -> [String; 9] {
 }
 
 /// Formats microseconds with three significant digits.
-fn human(microseconds: f64) -> String {
+fn format_latency(microseconds: f64) -> String {
     match microseconds {
         us if us < 999.5 => format!("{us:.0} us"),
         us if us < 9_995.0 => format!("{:.2} ms", us / 1e3),
@@ -195,7 +197,7 @@ fn human(microseconds: f64) -> String {
 }
 
 /// Aligns the two columns of words to the left, and numbers to the right.
-fn aligned(rows: &[[String; 9]]) -> String {
+fn align_columns(rows: &[[String; 9]]) -> String {
     let widths: [usize; 9] = std::array::from_fn(|column| {
         rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
     });
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_digits_count_whatever_the_unit() {
+    fn latencies_have_three_significant_digits_in_every_unit() {
         let table = [
             (0.4, "0 us"),
             (999.4, "999 us"),
@@ -226,7 +228,7 @@ mod tests {
             (1_234_567.0, "1.23 s"),
         ];
         for (microseconds, said) in table {
-            assert_eq!(human(microseconds), said);
+            assert_eq!(format_latency(microseconds), said);
         }
     }
 
@@ -242,7 +244,7 @@ mod tests {
             floors: None,
         };
         let timed = Row { latency: Some(percentiles), ..row.clone() };
-        let mut report = Report::of_floor(vec![row, timed], Duration::from_secs(1));
+        let mut report = Report::for_floor(vec![row, timed], Duration::from_secs(1));
         report.compare_with_floor(2.0);
         let fields = CSV_HEADER.split(',').count();
         for line in report.csv().lines() {

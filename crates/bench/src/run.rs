@@ -9,13 +9,13 @@ use futures_util::future::join_all;
 use leasehold_client::ClientConfig;
 
 use crate::error::Error;
-use crate::figures::{Figures, OK, Row, Window, outcome};
 use crate::link::Link;
 use crate::link::dial::Target;
 use crate::link::wire::HOLDER;
 use crate::load::Load;
-use crate::locks::{Failed, LockRequest, Locks};
+use crate::locks::{LockRequest, Locks, OpError};
 use crate::progress::Progress;
+use crate::recorder::{OK, Recorder, Row, Window, outcome};
 use crate::report::Report;
 use crate::settings::{Settings, Workload};
 use crate::time::{Clock, MachineClock};
@@ -24,7 +24,7 @@ use crate::time::{Clock, MachineClock};
 pub(crate) struct Run {
     pub(crate) workload: Workload,
     /// Name of the connections in the report: a value of `--over`, or a name for another system.
-    pub(crate) way: &'static str,
+    pub(crate) transport: &'static str,
     pub(crate) settings: Settings,
     pub(crate) target: Target,
     pub(crate) clock: MachineClock,
@@ -36,7 +36,7 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn new(
         workload: Workload,
-        way: &'static str,
+        transport: &'static str,
         settings: &Settings,
         target: Target,
     ) -> Result<Self, Error> {
@@ -44,7 +44,7 @@ impl Run {
         let number = getrandom::u64().map_err(|error| Error::Other(error.to_string()))?;
         Ok(Self {
             workload,
-            way,
+            transport,
             settings: settings.clone(),
             target,
             clock: MachineClock::start().map_err(|error| Error::Other(error.to_string()))?,
@@ -66,7 +66,7 @@ impl Run {
     }
 
     /// The names of the resources that only this client uses.
-    pub(crate) fn share(&self, client: usize) -> Vec<String> {
+    pub(crate) fn resources_of_client(&self, client: usize) -> Vec<String> {
         let step = self.settings.clients;
         (client..self.resources()).step_by(step).map(|number| self.resource(number)).collect()
     }
@@ -81,7 +81,7 @@ impl Run {
     }
 
     /// Creates a client of the client library.
-    pub(crate) fn library(&self) -> Result<leasehold_client::Client, Error> {
+    pub(crate) fn library_client(&self) -> Result<leasehold_client::Client, Error> {
         let config = ClientConfig {
             endpoints: self.target.endpoints.clone(),
             cluster_id: String::new(),
@@ -114,9 +114,9 @@ impl Run {
     }
 
     /// Shows the progress of the run until the returned value is dropped.
-    pub(crate) fn show(&self, doing: &str, figures: &Arc<Figures>) -> Progress {
-        let title = format!("{} over {}{doing}", self.workload, self.way);
-        Progress::show(title, self.clock.clone(), figures)
+    pub(crate) fn show(&self, doing: &str, recorder: &Arc<Recorder>) -> Progress {
+        let title = format!("{} over {}{doing}", self.workload, self.transport);
+        Progress::show(title, self.clock.clone(), recorder)
     }
 
     /// Runs `clients` until the end of `load`, and shows the progress.
@@ -125,14 +125,14 @@ impl Run {
         load: &Load<MachineClock>,
         clients: impl IntoIterator<Item = impl Future<Output = ()> + Send + 'static>,
     ) {
-        let _shown = self.show("", &load.figures);
+        let _shown = self.show("", &load.recorder);
         load.drive(self.settings.timeout, clients).await;
     }
 
     /// The report of the run. Fails if no operation has succeeded.
     pub(crate) fn report(&self, rows: Vec<Row>) -> Result<Report, Error> {
         if rows.iter().any(|row| row.outcome == OK && row.count > 0) {
-            return Ok(Report::new(self.workload, self.way, &self.settings, rows));
+            return Ok(Report::new(self.workload, self.transport, &self.settings, rows));
         }
         let all = Vec::from_iter(rows.iter().map(|row| format!("{} x {}", row.outcome, row.count)));
         let (workload, all) = (self.workload, all.join(", "));
@@ -150,26 +150,26 @@ pub(crate) async fn in_parallel<T: Send + 'static>(
         .collect()
 }
 
-/// A resource that one client acquires and releases, again and again.
+/// A resource that one client repeatedly acquires and releases.
 ///
-/// After a failed request, the client may hold a lease without knowing it: a *ghost* lease. Until
-/// the ghost expires, the cluster refuses every new request for the resource, which would distort
-/// the figures. So the client goes on with a new resource name.
+/// After a failed request, the client may hold a lease without knowing it: an orphaned lease. Until
+/// it expires, the cluster refuses every new request for the resource, which would distort the
+/// figures. So the client continues with a new resource name.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnResource {
     base: String,
     pub(crate) name: String,
-    ghosts: u64,
+    generation: u64,
 }
 
 impl OwnResource {
     pub(crate) fn new(base: String) -> Self {
-        Self { name: base.clone(), base, ghosts: 0 }
+        Self { name: base.clone(), base, generation: 0 }
     }
 
-    pub(crate) fn leave_to_its_ghost(&mut self) {
-        self.ghosts += 1;
-        self.name = format!("{}.{}", self.base, self.ghosts);
+    pub(crate) fn abandon(&mut self) {
+        self.generation += 1;
+        self.name = format!("{}.{}", self.base, self.generation);
     }
 }
 
@@ -190,7 +190,7 @@ impl Requests {
     }
 }
 
-/// One of the clients that make the load.
+/// One of the clients that generate the load.
 #[derive(Clone, Debug)]
 pub(crate) struct Client<L = Link> {
     pub(crate) link: L,
@@ -199,20 +199,20 @@ pub(crate) struct Client<L = Link> {
 }
 
 impl<L: Locks> Client<L> {
-    pub(crate) async fn acquire(&self, resource: &str, wait: Duration) -> Result<L::Held, Failed> {
+    pub(crate) async fn acquire(&self, resource: &str, wait: Duration) -> Result<L::Held, OpError> {
         self.link.acquire(self.requests.next(resource, wait)).await
     }
 
-    /// Records an operation that has just ended with `result`. Returns the present time.
+    /// Records an operation that has just ended with `result`. Returns the current time.
     pub(crate) fn record<T>(
         &self,
-        figures: &Figures,
+        recorder: &Recorder,
         measure: &'static str,
         since: Duration,
-        result: &Result<T, Failed>,
+        result: &Result<T, OpError>,
     ) -> Duration {
         let now = self.clock.now();
-        figures.record(measure, outcome(result), since, now.saturating_sub(since));
+        recorder.record(measure, outcome(result), since, now.saturating_sub(since));
         now
     }
 }

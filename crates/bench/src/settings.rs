@@ -1,4 +1,4 @@
-//! The workloads and their settings. The comments of both are the help of `leasehold bench`.
+//! The workloads and their settings. Their doc comments are the help text of `leasehold bench`.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -20,17 +20,17 @@ pub enum Workload {
     Pair,
     /// Time from a release to the next grant, with many clients per resource
     Handover,
-    /// Renew leases as fast as answers come
+    /// Renew leases as fast as possible
     Renew,
     /// Hold many leases for --duration, and renew each every third of its ttl
     Hold,
-    /// Let many leases expire at once: the delay between a deadline and its expiry event
+    /// Let many leases expire at the same time: the delay between a deadline and its expiry event
     Expire,
     /// Like handover; use it with many --clients to measure a long queue
     Queue,
     /// Time from an acquire until each watch reports it; --clients is the number of watches
     Watch,
-    /// Fenced writes to the store; each is durable before its answer
+    /// Fenced writes to the store; each is durable before its response
     Store,
     /// Time from SIGKILL of the leader to the next grant; not possible with --endpoints
     Failover,
@@ -42,9 +42,9 @@ impl fmt::Display for Workload {
     }
 }
 
-/// The kind of calls that carry the requests.
+/// The transport that carries the requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Over {
+pub enum Transport {
     /// The client library, with one client object for each connection
     Library,
     /// Session streams to the cluster, and WriteStreams to the store
@@ -60,13 +60,13 @@ pub enum Over {
 #[derive(Clone, Debug, PartialEq, clap::Args)]
 pub struct Settings {
     /// Number of clients; each has at most one operation in flight
-    #[arg(long, default_value_t = 64, value_parser = within(1..=1_000_000))]
+    #[arg(long, default_value_t = 64, value_parser = range_parser(1..=1_000_000))]
     pub clients: usize,
     /// Number of connections that the clients share, each with one stream
-    #[arg(long, default_value_t = 8, value_parser = within(1..=10_000))]
+    #[arg(long, default_value_t = 8, value_parser = range_parser(1..=10_000))]
     pub connections: usize,
     /// Measurement duration
-    #[arg(long, default_value = "10s", value_parser = some_time, allow_hyphen_values = true)]
+    #[arg(long, default_value = "10s", value_parser = nonzero_duration, allow_hyphen_values = true)]
     pub duration: Duration,
     /// Warm-up before measuring
     #[arg(long, default_value = "2s", value_name = "DURATION")]
@@ -78,22 +78,23 @@ pub struct Settings {
     pub rate: Option<f64>,
     /// Number of resources [default: one per client; handover, queue: 1; hold, expire: 10000;
     /// failover: 10]
-    #[arg(long, value_parser = within(1..=10_000_000))]
+    #[arg(long, value_parser = range_parser(1..=10_000_000))]
     pub resources: Option<usize>,
     /// Ttl of every lease
     #[arg(long, default_value = "10s", value_name = "DURATION")]
-    #[arg(value_parser = some_time, allow_hyphen_values = true)]
+    #[arg(value_parser = nonzero_duration, allow_hyphen_values = true)]
     pub ttl: Duration,
     /// Size of each written value (workload store)
-    #[arg(long, default_value_t = 100, value_name = "BYTES", value_parser = within(0..=1 << 20))]
+    #[arg(long, default_value_t = 100, value_name = "BYTES")]
+    #[arg(value_parser = range_parser(0..=1 << 20))]
     pub value_bytes: usize,
     /// How many times the leader is killed (workload failover)
-    #[arg(long, default_value_t = 5, value_parser = within(1..=100_000))]
+    #[arg(long, default_value_t = 5, value_parser = range_parser(1..=100_000))]
     pub kills: usize,
-    /// The kind of calls. The command makes a run for each value of `--over`.
+    /// The transport. The CLI does one run for each value of `--over`.
     #[arg(skip)]
-    pub over: Over,
-    /// Time limit for the answer to an operation: the common option `--timeout`.
+    pub over: Transport,
+    /// Time limit for the response to an operation: the common option `--timeout`.
     #[arg(skip)]
     pub timeout: Duration,
 }
@@ -121,12 +122,12 @@ impl Settings {
             _ if self.rate.is_some() && !matches!(workload, Pair | Renew | Watch | Store) => {
                 ("--rate", "cannot run at a fixed rate; omit the flag".to_owned())
             }
-            _ if self.over == Over::Http
+            _ if self.over == Transport::Http
                 && !matches!(workload, Pair | Handover | Queue | Renew) =>
             {
                 ("--over", "cannot run over http; use session or unary".to_owned())
             }
-            _ if self.over == Over::Library
+            _ if self.over == Transport::Library
                 && !matches!(workload, Pair | Handover | Queue | Store) =>
             {
                 ("--over", "cannot run over library; use session or unary".to_owned())
@@ -146,7 +147,7 @@ impl Settings {
     }
 }
 
-fn within(range: RangeInclusive<i64>) -> RangedI64ValueParser<usize> {
+fn range_parser(range: RangeInclusive<i64>) -> RangedI64ValueParser<usize> {
     RangedI64ValueParser::new().range(range)
 }
 
@@ -155,7 +156,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         .map_err(|error| format!("{error}; use a duration such as 30s, 250ms or 1m30s"))
 }
 
-fn some_time(text: &str) -> Result<Duration, String> {
+fn nonzero_duration(text: &str) -> Result<Duration, String> {
     match duration(text)? {
         Duration::ZERO => Err("must be more than 0".to_owned()),
         some => Ok(some),

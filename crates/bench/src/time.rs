@@ -15,7 +15,7 @@ pub trait Clock: Clone + Send + Sync + 'static {
     /// The time since the start of the run.
     fn now(&self) -> Duration;
 
-    /// Completes when the run has lasted for `at`. Completes at once if it already has.
+    /// Completes when the run has lasted for `at`. Completes immediately if it already has.
     fn until(&self, at: Duration) -> impl Future<Output = ()> + Send;
 }
 
@@ -26,7 +26,7 @@ pub struct MachineClock {
     alarms: mpsc::Sender<Alarm>,
 }
 
-/// An instant, and the channel that wakes a client then.
+/// A wake-up time, and the channel that wakes the client.
 type Alarm = (Duration, oneshot::Sender<()>);
 
 impl MachineClock {
@@ -36,7 +36,7 @@ impl MachineClock {
         let (alarms, set) = mpsc::channel();
         std::thread::Builder::new()
             .name("alarms".into())
-            .spawn(move || ring_in_time(&set, started))?;
+            .spawn(move || run_timers(&set, started))?;
         Ok(Self { started, alarms })
     }
 }
@@ -58,13 +58,13 @@ impl Clock for MachineClock {
     }
 }
 
-fn ring_in_time(set: &Receiver<Alarm>, started: Instant) {
+fn run_timers(set: &Receiver<Alarm>, started: Instant) {
     // The number in the key separates alarms with the same instant.
     let mut waiting: BTreeMap<(Duration, u64), oneshot::Sender<()>> = BTreeMap::new();
     for number in 0.. {
         let now = started.elapsed();
         while let Some(first) = waiting.first_entry().filter(|first| first.key().0 <= now) {
-            // The send fails if the client does not wait any more.
+            // The send fails if the client is no longer waiting.
             let _ = first.remove().send(());
         }
         let next = match waiting.keys().next() {

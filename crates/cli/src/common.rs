@@ -11,8 +11,8 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the command has got its lease, or has begun its transfer. From then on it runs long
-    /// because of its work, not because of an outage.
+    /// Whether the command has acquired its lease, or has begun its transfer. From then on it runs
+    /// long because of its work, not because of an outage.
     #[arg(skip)]
     pub(crate) is_under_way: Arc<AtomicBool>,
 
@@ -36,7 +36,7 @@ pub(crate) struct Common {
     #[arg(long, global = true, value_enum, default_value_t = Format::Text, value_name = "FORM")]
     pub(crate) output: Format,
 
-    /// Request timeout: a request without an answer for this long fails with exit code 69
+    /// Request timeout: a request without a response for this long fails with exit code 69
     #[arg(long, global = true, default_value = "10s", value_name = "DURATION")]
     #[arg(value_parser = timeout, allow_hyphen_values = true)]
     pub(crate) timeout: Duration,
@@ -58,7 +58,7 @@ pub(crate) struct Tls {
     #[arg(long, global = true, env = "LEASEHOLD_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 
-    /// The certificate that shows the servers who you are
+    /// Client certificate, for mutual TLS
     #[arg(long, global = true, env = "LEASEHOLD_CERT", value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
 
@@ -68,7 +68,7 @@ pub(crate) struct Tls {
     #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
 
-    /// A file with a bearer token, which shows the servers who you are
+    /// File with a bearer token that authenticates this client
     #[arg(long, global = true, env = "LEASEHOLD_BEARER_FILE", value_name = "FILE")]
     pub(crate) bearer_file: Option<PathBuf>,
 }

@@ -21,7 +21,7 @@ pub(crate) fn connector() -> Arc<dyn Connector> {
     CONNECTOR.get_or_init(|| Arc::new(TcpConnector)).clone()
 }
 
-/// Makes all connections of this process with TLS, if `tls` names a CA.
+/// Enables TLS for all connections of this process, if `tls` names a CA.
 ///
 /// # Errors
 /// If the options contradict each other, or a file cannot be used.
@@ -37,7 +37,7 @@ pub(crate) fn use_tls(tls: &Tls) -> Result<(), Failure> {
         };
     }
     if cert.is_some() != key.is_some() {
-        return Err(Failure::usage("--cert and --key belong together: give both, or none"));
+        return Err(Failure::usage("--cert and --key belong together: pass both, or neither"));
     }
     let files = TlsFiles { certificate: cert, key, ca };
     let tls = TlsConnector::load(&files, bearer_file);
@@ -57,7 +57,7 @@ impl Common {
         Ok(Client::new(self.client_config())?)
     }
 
-    /// For operations that need no endpoints. Reports their progress on stderr.
+    /// Creates an admin client without validating the endpoints. It reports progress on stderr.
     pub(crate) fn admin(&self) -> Admin {
         Admin::new(self.client_config()).on_progress(|text| say(&format!("leasehold: {text}")))
     }
@@ -67,7 +67,7 @@ impl Common {
         self.client().map(|_| self.admin())
     }
 
-    /// Checks the endpoints and the addresses of the stores. One of the two is enough.
+    /// Creates an inspector. Requires `--endpoints`, `--store` or both.
     pub(crate) fn inspector(&self) -> Result<Inspector, Failure> {
         if !self.store.is_empty() {
             self.store_client("")?;
@@ -96,7 +96,7 @@ impl Common {
             ));
         }
         let (endpoints, cluster_id) = (self.store.clone(), cluster_id.to_owned());
-        Ok(StoreClient::with(StoreConfig { endpoints, cluster_id, ..self.client_config() })?)
+        Ok(StoreClient::with_config(StoreConfig { endpoints, cluster_id, ..self.client_config() })?)
     }
 }
 

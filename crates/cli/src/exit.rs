@@ -31,7 +31,7 @@ Exit codes:
   73   the store refused the token as stale: nothing was written
   75   not acquired in time
   76   the lease is lost: stop acting under its token
-  77   the server does not let this client do it
+  77   not authenticated, or permission denied
   78   bad config: the message names the key
   124  lock, once, elect: the command was stopped after --max-run";
 
@@ -58,7 +58,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// The exit code and the error message of a verb that failed.
+/// The exit code and the error message of a subcommand that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -80,7 +80,7 @@ impl Failure {
     }
 
     /// A failure with exit code 1. Its message has all causes of `error`.
-    pub(crate) fn because(error: impl std::error::Error) -> Self {
+    pub(crate) fn from_error(error: impl std::error::Error) -> Self {
         Self::other(with_causes(&error))
     }
 
@@ -113,7 +113,7 @@ impl fmt::Display for Failure {
 
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
-        Self::because(error)
+        Self::from_error(error)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::exit::{Failure, USAGE};
 
 /// A command line that was parsed.
 #[derive(Debug)]
-pub struct Understood {
+pub struct ParsedArgs {
     /// All parsed arguments, in debug format.
     pub all: String,
     pub endpoints: Vec<String>,
@@ -24,25 +24,25 @@ pub struct Understood {
 
 /// A command line that is wrong or asks for help: the exit code, and the text that is printed.
 #[derive(Debug)]
-pub struct NotRun {
+pub struct ParseError {
     pub code: i32,
     pub text: String,
 }
 
-pub fn parse(words: &[OsString]) -> Result<Understood, NotRun> {
+pub fn parse(words: &[OsString]) -> Result<ParsedArgs, ParseError> {
     let parsed = Cli::command().try_get_matches_from(words).and_then(|matches| {
         let subcommand = matches.subcommand().map(|(_, it)| it);
         let command = subcommand.and_then(|it| it.try_get_raw("command").ok().flatten());
         Ok((Cli::from_arg_matches(&matches)?, command.map_or(0, Iterator::count)))
     });
     match parsed {
-        Ok((cli, command_words)) => Ok(Understood {
+        Ok((cli, command_words)) => Ok(ParsedArgs {
             all: format!("{cli:?}"),
             endpoints: cli.common.endpoints,
             timeout: cli.common.timeout,
             command_words,
         }),
-        Err(error) => Err(NotRun { code: error.exit_code(), text: error.to_string() }),
+        Err(error) => Err(ParseError { code: error.exit_code(), text: error.to_string() }),
     }
 }
 
@@ -55,7 +55,7 @@ pub fn token(value: u64) -> Result<u64, u8> {
     crate::connect::token(value).map(|token| token.get()).map_err(|failure: Failure| failure.code)
 }
 
-/// The exit code of wrong usage.
+/// The exit code for a usage error.
 pub const USAGE_CODE: u8 = USAGE;
 
 /// The names of all commands.

@@ -1,4 +1,4 @@
-//! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a
+//! The `leasehold` CLI: the daemons, a development cluster, a demonstration, a benchmark, and a
 //! command for each request to the lease cluster and the store.
 //!
 //! Reading order: `common`, `exit`, `output`, and `commands`. Then `lock`, which runs a
@@ -15,11 +15,11 @@ mod exit;
 pub mod fuzz;
 mod lock;
 mod os;
+mod outage;
 mod output;
-mod page;
 mod process;
 mod signals;
-mod unanswered;
+mod web_ui;
 
 use std::process::ExitCode;
 
@@ -35,7 +35,7 @@ pub fn main() -> ExitCode {
     match commands::run(&cli) {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            cli.common.output.complain(&failure);
+            cli.common.output.print_error(&failure);
             ExitCode::from(failure.code)
         }
     }

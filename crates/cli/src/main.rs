@@ -1,4 +1,4 @@
-//! Starts the `leasehold` command, whose code is in the library of this crate.
+//! Starts the `leasehold` CLI, whose code is in the library of this crate.
 
 use std::process::ExitCode;
 

@@ -29,13 +29,13 @@ impl Format {
     pub(crate) fn show(self, shown: &impl Show) -> Result<(), Failure> {
         let text = match self {
             Self::Text | Self::Csv => shown.text(),
-            Self::Json => serde_json::to_string(shown).map_err(Failure::because)?,
+            Self::Json => serde_json::to_string(shown).map_err(Failure::from_error)?,
         };
         if text.is_empty() { Ok(()) } else { print_line(&text) }
     }
 
-    /// Shows results whose text has lines with tabs. On a terminal they form a table under
-    /// `header`. A pipe gets only the lines, because scripts read them.
+    /// Prints results whose text is tab-separated. On a terminal they form a table under `header`.
+    /// A pipe gets only the lines, because scripts read them.
     pub(crate) fn show_table(self, header: &str, shown: &[impl Show]) -> Result<(), Failure> {
         if self != Self::Text || !io::stdout().is_terminal() {
             return shown.iter().try_for_each(|one| self.show(one));
@@ -44,10 +44,10 @@ impl Format {
         let lines = || texts.iter().flat_map(|text| text.lines());
         let columns = lines().map(|line| line.split('\t').count()).max().unwrap_or(usize::MAX);
         let header = header.split('\t').take(columns).collect::<Vec<_>>().join("\t");
-        print_line(&aligned([&*header].into_iter().chain(lines())))
+        print_line(&align_columns([&*header].into_iter().chain(lines())))
     }
 
-    pub(crate) fn complain(self, failure: &Failure) {
+    pub(crate) fn print_error(self, failure: &Failure) {
         let line = match self {
             Self::Text | Self::Csv => format!("leasehold: {failure}"),
             Self::Json => serde_json::json!({
@@ -61,8 +61,8 @@ impl Format {
     }
 }
 
-/// Aligns the columns of lines with tabs.
-pub(crate) fn aligned(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+/// Aligns tab-separated lines into columns.
+pub(crate) fn align_columns(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let (lines, mut widths) = (Vec::from_iter(lines), Vec::new());
     for (column, cell) in lines.iter().flat_map(|line| line.as_ref().split('\t').enumerate()) {
         widths.resize(widths.len().max(column + 1), 0);
@@ -95,8 +95,8 @@ pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats a duration for people, rounded down to milliseconds.
-pub(crate) fn human(duration: Duration) -> String {
+/// Formats a duration for display, rounded down to milliseconds.
+pub(crate) fn format_duration(duration: Duration) -> String {
     humantime::format_duration(Duration::from_millis(ms(duration))).to_string()
 }
 
@@ -109,6 +109,6 @@ pub(crate) fn rfc3339(time_ms: u64) -> String {
 mod tests {
     #[test]
     fn columns_line_up_and_no_line_ends_in_spaces() {
-        assert_eq!(super::aligned(["a\tbb\tc", "aaa\tb\t"]), "a    bb  c\naaa  b");
+        assert_eq!(super::align_columns(["a\tbb\tc", "aaa\tb\t"]), "a    bb  c\naaa  b");
     }
 }

@@ -1,4 +1,4 @@
-//! This process and its children: the log, the runtime, helper processes and exit statuses.
+//! This process and its children: logging, the runtime, helper processes and exit statuses.
 
 use std::ffi::OsStr;
 use std::io;
@@ -12,7 +12,7 @@ use crate::exit::{COMMAND_NOT_FOUND, COMMAND_NOT_RUNNABLE, Exit, Failure};
 use crate::os;
 use crate::output::say;
 
-/// Starts the log. `filter`, the value of `--log`, replaces the filter in `config`.
+/// Sets up logging. `filter`, the value of `--log`, replaces the filter in `config`.
 pub(crate) fn start_log(filter: Option<&str>, mut config: LogConfig) -> Result<(), Failure> {
     if let Some(filter) = filter {
         filter.clone_into(&mut config.filter);
@@ -21,7 +21,7 @@ pub(crate) fn start_log(filter: Option<&str>, mut config: LogConfig) -> Result<(
         // The malformed filter comes from `--log`, because the filter in the config was checked
         // when the config was read.
         StartLogError::Filter(bad) => Failure::usage(format!("--log: {bad}")),
-        error => Failure::because(error),
+        error => Failure::from_error(error),
     })
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn runtime(threads: usize) -> io::Result<Runtime> {
 }
 
 /// Runs this program again, for the helper processes of `lock`, `dev`, `demo` and `bench`.
-pub(crate) fn own_program() -> io::Result<Command> {
+pub(crate) fn current_exe_command() -> io::Result<Command> {
     let mut command = Command::new(os::own_path()?);
     command.arg0(std::env::args_os().next().unwrap_or_else(|| "leasehold".into()));
     Ok(command)
@@ -47,8 +47,8 @@ pub(crate) fn shell_status(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
-/// Prints why a program cannot be started, and returns the status that a shell has for that.
-pub(crate) fn cannot_run(program: &OsStr, error: &io::Error) -> Exit {
+/// Prints why a program cannot be started, and returns the matching shell status: 126 or 127.
+pub(crate) fn report_spawn_error(program: &OsStr, error: &io::Error) -> Exit {
     say(&format!("leasehold: cannot run {}: {error}", program.display()));
     Exit::Command(match error.kind() {
         io::ErrorKind::NotFound => COMMAND_NOT_FOUND,

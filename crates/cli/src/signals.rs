@@ -29,11 +29,11 @@ const FORWARDED: [Signal; 7] = [
     Signal::CONT,
 ];
 
-/// Signals that ask this program to end.
-const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+/// Signals that ask this program to exit.
+const TERMINATION: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
-/// Signals that hooks send to a daemon after they have rotated logs or renewed certificates.
-const FROM_HOOKS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
+/// Signals that scripts send to a daemon after log rotation or certificate renewal.
+const RELOAD: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 /// How long to wait for a signal after the command has ended. A service manager signals all
 /// processes, and the command can be the first one that reacts.
@@ -54,27 +54,27 @@ static IGNORED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
 pub(crate) struct Signals {
     streams: Vec<(Signal, Stream)>,
     /// The signals that do not stop this process while it waits for a lease.
-    outlasted: Vec<Signal>,
+    non_stopping: Vec<Signal>,
     was_stopped: bool,
 }
 
-pub(crate) fn forwarded() -> io::Result<Signals> {
+pub(crate) fn catch_forwarded() -> io::Result<Signals> {
     Signals::catch(&FORWARDED)
 }
 
-pub(crate) fn ending() -> io::Result<Signals> {
-    Signals::catch(&ENDING)
+pub(crate) fn catch_termination() -> io::Result<Signals> {
+    Signals::catch(&TERMINATION)
 }
 
-/// Blocks the signals of hooks until [`stopping`] catches them, because they would kill a daemon
-/// that is still reading its config. The process must have only one thread.
-pub(crate) fn block_hooks() -> io::Result<()> {
+/// Blocks HUP, USR1 and USR2 until [`catch_shutdown`] catches them, because they would kill a
+/// daemon that is still reading its config. The process must have only one thread.
+pub(crate) fn block_reload_signals() -> io::Result<()> {
     // On macOS, a blocked signal would look like an ignored one.
     LazyLock::force(&IGNORED);
-    Ok(hooks().thread_block()?)
+    Ok(reload_signals().thread_block()?)
 }
 
-fn hooks() -> SigSet {
+fn reload_signals() -> SigSet {
     SigSet::from_iter([SIGHUP, SIGUSR1, SIGUSR2])
 }
 
@@ -83,14 +83,14 @@ pub(crate) fn own_group_in_foreground() -> Option<Pid> {
     tcgetpgrp(io::stdin()).ok().filter(|group| group.as_raw_nonzero().get() == getpgrp().as_raw())
 }
 
-/// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon
-/// that was started in the foreground of a terminal, because the terminal sends HUP when it closes.
-pub(crate) fn stopping() -> io::Result<Signals> {
+/// The signals that stop a daemon. HUP, USR1 and USR2 are only logged. But HUP stops a daemon that
+/// was started in the foreground of a terminal, because the terminal sends HUP when it closes.
+pub(crate) fn catch_shutdown() -> io::Result<Signals> {
     let has_terminal = own_group_in_foreground().is_some();
-    let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
+    let (mut stopping, mut ignored) = (catch_termination()?, Signals::catch(&RELOAD)?);
     let without_hup = if has_terminal { &mut ignored } else { &mut stopping };
     without_hup.streams.retain(|(signal, _)| *signal != Signal::HUP);
-    hooks().thread_unblock()?;
+    reload_signals().thread_unblock()?;
     tokio::spawn(async move {
         loop {
             let signal = name(ignored.next().await);
@@ -110,7 +110,7 @@ impl Signals {
         let caught = wanted.iter().filter(|wanted| !IGNORED.contains(wanted));
         let streams = caught.map(|it| Ok((*it, signal(SignalKind::from_raw(it.as_raw()))?)));
         let streams = streams.collect::<io::Result<_>>()?;
-        Ok(Self { streams, outlasted: vec![Signal::CONT], was_stopped: false })
+        Ok(Self { streams, non_stopping: vec![Signal::CONT], was_stopped: false })
     }
 
     /// Waits for the next signal. Cancel safe.
@@ -122,45 +122,46 @@ impl Signals {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        self.was_stopped |= !self.outlasted.contains(&signal);
+        self.was_stopped |= !self.non_stopping.contains(&signal);
         signal
     }
 
-    /// Lets a service outlast the signals of hooks, by the rule of [`stopping`] for daemons.
-    pub(crate) fn outlast_hooks(&mut self) {
+    /// Keeps HUP, USR1 and USR2 from ending a wait for a lease. As in [`catch_shutdown`], HUP still
+    /// does in the foreground of a terminal.
+    pub(crate) fn ignore_reload_signals(&mut self) {
         let has_terminal = own_group_in_foreground().is_some();
-        let hooks = FROM_HOOKS.into_iter().filter(|it| *it != Signal::HUP || !has_terminal);
-        self.outlasted.extend(hooks);
+        let hooks = RELOAD.into_iter().filter(|it| *it != Signal::HUP || !has_terminal);
+        self.non_stopping.extend(hooks);
     }
 
     /// Waits for a signal that ends a wait for a lease. Cancel safe.
     pub(crate) async fn next_stop(&mut self) -> Signal {
         loop {
             let signal = self.next().await;
-            if !self.outlasted.contains(&signal) {
+            if !self.non_stopping.contains(&signal) {
                 return signal;
             }
         }
     }
 
-    /// Whether such a signal has come at any time.
+    /// Whether a stop signal has ever arrived.
     pub(crate) fn was_stopped(&self) -> bool {
         self.was_stopped
     }
 
-    /// Whether a signal that asks this program to end comes within [`LATE_SIGNAL`].
-    pub(crate) async fn has_late_ending(&mut self) -> bool {
-        let ending = async { while !is_ending(self.next().await) {} };
+    /// Whether a termination signal arrives within [`LATE_SIGNAL`].
+    pub(crate) async fn receives_late_termination(&mut self) -> bool {
+        let ending = async { while !is_termination(self.next().await) {} };
         tokio::time::timeout(LATE_SIGNAL, ending).await.is_ok()
     }
 }
 
-/// Whether a signal asks this program to end.
-pub(crate) fn is_ending(signal: Signal) -> bool {
-    ENDING.contains(&signal)
+/// Whether a signal asks this program to exit.
+pub(crate) fn is_termination(signal: Signal) -> bool {
+    TERMINATION.contains(&signal)
 }
 
-/// The name for people, such as `SIGTERM`.
+/// The signal's name, such as `SIGTERM`.
 pub(crate) fn name(signal: Signal) -> &'static str {
     nix::sys::signal::Signal::try_from(signal.as_raw()).map_or("a signal", |it| it.as_str())
 }

@@ -1,4 +1,4 @@
-//! Takes a lease, counts up a number in the fenced store under it, and releases it.
+//! Acquires a lease, increments a counter in the fenced store, and releases the lease.
 //!
 //! ```text
 //! leasehold dev -- cargo run -p leasehold-client --example lock_and_write
@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("held with token {}", lease.token());
 
     let fenced = store.fenced(&lease);
-    // Reading under the lease raises the mark: nobody with an older token can write from here on.
+    // A fenced read raises the high-water mark, which blocks writes with older tokens.
     let (count, version) = match fenced.get("count").await? {
         Some(entry) => (std::str::from_utf8(&entry.value)?.parse::<u64>()?, entry.version),
         None => (0, 0),

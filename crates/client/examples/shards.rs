@@ -6,7 +6,8 @@
 //! cargo shards --fast
 //! ```
 //!
-//! Copy `worker` and `consume` into your own program. `Demo` only starts and disturbs the workers.
+//! Copy `worker` and `consume` into your own program. `Demo` only starts the workers and injects
+//! failures.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -72,7 +73,7 @@ async fn consume(shard: &Shard, store: &StoreClient) -> Result {
     Ok(())
 }
 
-/// Returns the complete lines after a byte position. A file plays the part of a message broker.
+/// Returns the complete lines after a byte position. A file stands in for a message broker.
 async fn fetch(partition: u32, position: usize) -> Result<String> {
     sleep(Duration::from_millis(400)).await;
     let input = tokio::fs::read_to_string(input_path(partition)?).await?;
@@ -95,7 +96,7 @@ async fn main() -> Result {
         [] => Duration::from_secs(5),
         ["--fast"] => Duration::ZERO,
         ["worker", name] => {
-            // The standard input closes when the demo ends, even if the demo is killed.
+            // The standard input closes when the demo exits, even if the demo is killed.
             std::thread::spawn(|| {
                 io::stdin().lines().next();
                 std::process::exit(1)
@@ -117,7 +118,7 @@ async fn main() -> Result {
 struct Demo {
     client: Client,
     store: StoreClient,
-    /// How long the viewer can look at the result of a step.
+    /// The pause after each step, so that the user can see the result.
     step_time: Duration,
     /// The number of records in each partition.
     records: usize,
@@ -188,7 +189,8 @@ impl Demo {
         Ok(self.store.get(&format!("{GROUP}#{shard}"), key, None).await?.entry)
     }
 
-    /// Also compares the output with the input, because a right count could hide a repeated record.
+    /// Also compares the output with the input, because a correct count could hide a duplicate
+    /// record.
     async fn verify(&self) -> Result {
         for shard in 0..SHARDS {
             let count = number(self.read(shard, "count").await?)?;

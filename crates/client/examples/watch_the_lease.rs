@@ -1,5 +1,5 @@
-//! Holds a lease until Ctrl-C and prints every change of its state: stop the cluster's nodes, or
-//! this process, and see what it believes.
+//! Holds a lease until Ctrl-C and prints every state change. Pause the nodes or this process to see
+//! how the client reacts.
 //!
 //! ```text
 //! leasehold dev -- cargo run -p leasehold-client --example watch_the_lease

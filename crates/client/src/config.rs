@@ -1,4 +1,4 @@
-//! Configuration of a client, and its checks.
+//! Client configuration and its validation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::random::{Random, SystemRandom};
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,
-    /// `https://host:port`. One node is enough to hold leases, because it names the other members.
-    /// Name all, so that reads, notes and watches also survive the loss of a node. A name stands
-    /// for all its IP addresses, and an address may be that of a TCP balancer.
+    /// `https://host:port`. One node is enough to hold leases, because the client discovers the
+    /// other members. List all nodes, so that reads, notes and watches also survive the loss of a
+    /// node. A host name expands to all its IP addresses. A TCP load balancer also works.
     pub endpoints: Vec<String>,
     /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not
     /// even a restored one. At most 256 bytes. Default: the environment variable
-    /// `LEASEHOLD_CLUSTER_ID`. Empty: the cluster that answers at the endpoints.
+    /// `LEASEHOLD_CLUSTER_ID`. If empty, the client learns the id from the endpoints.
     pub cluster_id: String,
-    /// The holder's name, for people to read, such as `host/pid/name`. At most 256 bytes. Default:
-    /// `pid/` and the process id.
+    /// A human-readable holder name, such as `host/pid/name`. At most 256 bytes. Default: `pid/`
+    /// and the process id.
     pub holder: String,
     /// Time limit for a request with its retries. The time that an acquire waits in the queue does
     /// not count. 1 ms to 1 h. Default: 10 s.
@@ -37,7 +37,7 @@ pub struct ClientConfig {
     /// Source of request ids and retry jitter. Default: the operating system's random generator.
     #[doc(hidden)]
     pub random: Arc<dyn Random>,
-    /// How connections are made. Default: over TCP without TLS. For TLS, use a
+    /// Opens connections. Default: TCP without TLS. For TLS, use a
     /// [`TlsConnector`](crate::TlsConnector).
     pub connector: Arc<dyn Connector>,
     /// Where background tasks and timers run. Default: on tokio.
@@ -49,7 +49,7 @@ impl Default for ClientConfig {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
-            cluster_id: variable("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
+            cluster_id: env_var("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
             holder: format!("pid/{}", std::process::id()),
             request_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
@@ -62,12 +62,13 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// The defaults, with the variables that the CLI reads: `LEASEHOLD_ENDPOINTS`,
+    /// Reads the same environment variables as the CLI: `LEASEHOLD_ENDPOINTS`,
     /// `LEASEHOLD_CLUSTER_ID`, and for TLS `LEASEHOLD_CA`, `LEASEHOLD_CERT`, `LEASEHOLD_KEY` and
     /// `LEASEHOLD_BEARER_FILE`.
     ///
     /// # Errors
-    /// [`BadField`], if there is no endpoint, or a file cannot be used.
+    /// [`BadField`] if `LEASEHOLD_ENDPOINTS` is unset, a file cannot be loaded, or credentials are
+    /// set without `LEASEHOLD_CA`.
     pub fn from_env() -> Result<Self, BadField> {
         Self::with_addresses_from("LEASEHOLD_ENDPOINTS")
     }
@@ -75,25 +76,31 @@ impl ClientConfig {
     /// Like [`from_env`](Self::from_env), with the addresses in `LEASEHOLD_STORE`.
     ///
     /// # Errors
-    /// As for `from_env`.
+    /// As for [`from_env`](Self::from_env), but the required variable is `LEASEHOLD_STORE`.
     pub fn store_from_env() -> Result<StoreConfig, BadField> {
         Self::with_addresses_from("LEASEHOLD_STORE")
     }
 
     fn with_addresses_from(name: &'static str) -> Result<Self, BadField> {
-        let list = required(name, "HOST:PORT,...; `leasehold dev -- PROGRAM` sets it for a trial")?;
+        let list = required_env_var(
+            name,
+            "HOST:PORT,...; `leasehold dev -- PROGRAM` sets it for testing",
+        )?;
         let endpoints = list.split(',').map(|address| address.trim().to_owned()).collect();
         Ok(Self { endpoints, connector: connector_from_env()?, ..Self::default() })
     }
 }
 
 fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
-    let file = |name| variable(&format!("LEASEHOLD_{name}")).map(Into::into);
+    let file = |name| env_var(&format!("LEASEHOLD_{name}")).map(Into::into);
     let files = ["CERT", "KEY", "BEARER_FILE", "CA"].map(file);
     if files.iter().all(Option::is_none) {
         return Ok(Arc::new(TcpConnector));
     }
-    required("LEASEHOLD_CA", "the servers' CA, because a certificate or bearer token needs TLS")?;
+    required_env_var(
+        "LEASEHOLD_CA",
+        "the servers' CA, because a certificate or bearer token needs TLS",
+    )?;
     let [certificate, key, bearer, ca] = files;
     match TlsConnector::load(&TlsFiles { certificate, key, ca }, bearer) {
         Ok(tls) => Ok(Arc::new(tls)),
@@ -105,13 +112,16 @@ fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
 }
 
 /// An environment variable, unless it is empty. A value that is not UTF-8 counts as set, so that it
-/// cannot switch a check off.
-pub(crate) fn variable(name: &str) -> Option<String> {
+/// cannot disable a check.
+pub(crate) fn env_var(name: &str) -> Option<String> {
     std::env::var_os(name).filter(|it| !it.is_empty()).map(|it| it.to_string_lossy().into_owned())
 }
 
-pub(crate) fn required(name: &'static str, allowed: &'static str) -> Result<String, BadField> {
-    variable(name).ok_or_else(|| BadField::new(name, "nothing", allowed))
+pub(crate) fn required_env_var(
+    name: &'static str,
+    allowed: &'static str,
+) -> Result<String, BadField> {
+    env_var(name).ok_or_else(|| BadField::new(name, "nothing", allowed))
 }
 
 /// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder`.
@@ -123,7 +133,7 @@ pub(crate) fn required(name: &'static str, allowed: &'static str) -> Result<Stri
 ///   lease instead.
 pub type StoreConfig = ClientConfig;
 
-/// A checked [`ClientConfig`].
+/// A validated [`ClientConfig`].
 #[derive(Clone, Debug)]
 pub(crate) struct CheckedConfig {
     pub(crate) endpoints: Vec<Address>,
@@ -157,7 +167,7 @@ impl TryFrom<ClientConfig> for CheckedConfig {
                 .enumerate()
                 .map(parse)
                 .collect::<Result<_, _>>()?,
-            cluster_id: ClusterId::if_told(&raw.cluster_id)?,
+            cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
             holder: Holder::new(&raw.holder)?,
             request_timeout: within("request_timeout", raw.request_timeout, hour, "1 ms to 1 h")?,
             connect_timeout: within(
@@ -186,8 +196,8 @@ fn within(
     }
 }
 
-/// Parses `host:port`, perhaps with the scheme that fits the connector: `http://` without TLS,
-/// `https://` with it.
+/// Parses `host:port`, with an optional scheme that must match the connector: `http://` without
+/// TLS, `https://` with it.
 fn parse_endpoint(at: usize, text: &str, connector: &dyn Connector) -> Result<Address, BadField> {
     let bad = |allowed| BadField::new(format!("endpoints[{at}]"), format!("{text:?}"), allowed);
     let bare = match (text.split_once("://"), connector.is_encrypted()) {

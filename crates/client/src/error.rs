@@ -10,7 +10,8 @@ use leasehold_types::{
     Refusal, StoreRefusal, WatchRefusal, exit_code,
 };
 
-/// Why a call failed. A refusal is a definite no, and a fault is no definite answer.
+/// Why a call failed. A refusal is a definite rejection. After a fault, the request may or may not
+/// have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -29,20 +30,19 @@ pub enum Error {
     /// The cluster no longer keeps the events after a revision, or has not reached it yet.
     #[error(transparent)]
     Watch(#[from] WatchRefusal),
-    /// The cluster refused its initialisation, or a change of its members. Only calls for operators
-    /// get this answer.
+    /// The cluster refused an initialisation or a membership change. Only admin calls return this.
     #[doc(hidden)]
     #[error(transparent)]
     Members(#[from] MembersRefusal),
-    /// The server does not let this client make the request.
+    /// Authentication or authorization failed.
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
-    /// There was no definite answer within the time limit. The client cancels the claim of an
+    /// There was no definite response within the time limit. The client cancels the claim of an
     /// acquire in the background. A write may still be applied, until the store accepts a later
     /// one.
     #[error(transparent)]
     Fault(#[from] Fault),
-    /// The acquire has ended, because [`Client::close`](crate::Client::close) was called.
+    /// The acquire was aborted, because [`Client::close`](crate::Client::close) was called.
     #[error("the client is closed, so it acquires no lease; create a new client")]
     Closed,
     /// The lease had ended before the call, so the request was not applied.
@@ -58,12 +58,12 @@ impl Error {
         self.reason_and_exit_code().0
     }
 
-    /// The status with which a command exits after this error, as `leasehold --help` lists them.
+    /// The CLI's exit code for this error, as listed by `leasehold --help`.
     pub fn exit_code(&self) -> u8 {
         self.reason_and_exit_code().1
     }
 
-    /// The values in the message by their names, as the proto files list them for each reason.
+    /// The error's details as key-value pairs. The proto files list the keys for each reason.
     pub fn metadata(&self) -> HashMap<String, String> {
         let problem: Problem = match self.clone() {
             Self::BadField(bad) => bad.into(),
@@ -95,7 +95,7 @@ impl Error {
         (reason, exit_code)
     }
 
-    /// Whether this is a fault that can end without an operator.
+    /// Whether this is a transient fault, which can resolve without an operator.
     pub const fn is_outage(&self) -> bool {
         matches!(self, Self::Fault(fault) if !matches!(fault, Fault::OtherCluster { .. }))
     }
@@ -123,7 +123,7 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// A wait that has failed, and the state of its resource just after it.
+/// Details of a wait that timed out, including the state of the resource just afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitOver {
@@ -133,7 +133,7 @@ pub struct WaitOver {
     pub wait: Duration,
     /// The name and token of the oldest holder. `None` without the permission `inspect`.
     pub holder: Option<(Holder, FencingToken)>,
-    /// The rest of a lock-delay that closes the resource. It needs the same permission.
+    /// The remaining lock-delay, if any. `None` without the `inspect` permission.
     pub lock_delay_ends_in: Option<Duration>,
     /// Whether the waiting client holds the resource itself.
     pub is_same_client: bool,
@@ -160,7 +160,7 @@ impl fmt::Display for WaitOver {
             write!(f, ": its lock-delay lasts another {left:?}")?;
         }
         if self.is_same_client {
-            f.write_str("; this client holds it itself, and leases are not reentrant")?;
+            f.write_str("; this client already holds it, and leases are not reentrant")?;
         }
         Ok(())
     }
@@ -193,12 +193,12 @@ pub fn outcome_unknown(why: impl Into<String>) -> Fault {
     Fault::OutcomeUnknown { why: why.into() }
 }
 
-/// The fault for an invalid answer, which no Leasehold server sends.
+/// The fault for an invalid response, which no Leasehold server sends.
 pub fn unreadable(bad: BadField) -> Fault {
     outcome_unknown(format!("the answer is not valid: {bad}"))
 }
 
-/// The error for a request whose background task has ended.
-pub(crate) fn shut_down() -> Error {
+/// The error for a request whose background task has exited.
+pub(crate) fn shutdown_error() -> Error {
     outcome_unknown("the client's runtime was shut down").into()
 }

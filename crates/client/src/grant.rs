@@ -1,10 +1,10 @@
-//! [`Grant`]: a fencing token that was passed on.
+//! [`Grant`]: a fencing token that can be passed to another process.
 
 use leasehold_types::{BadField, FencingToken, GrantProof, LeaseKind, resource_of_slot};
 
-use crate::config::{required, variable};
+use crate::config::{env_var, required_env_var};
 
-/// A fencing token with all that a store needs to check it. With
+/// A fencing token with the metadata that a store needs to verify it. With
 /// [`StoreClient::fenced_by`](crate::StoreClient::fenced_by), a process writes under the lease of
 /// another one. A grant cannot renew, check or end that lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct Grant {
     pub fenced_as: String,
     /// The fencing token.
     pub token: FencingToken,
-    /// The cluster that has issued the token. Empty: that of the store client's configuration.
+    /// The cluster that issued the token. If empty, the store client's configured id is used.
     pub cluster_id: String,
     /// The proof of the grant, for stores that check it.
     pub proof: Option<GrantProof>,
@@ -22,25 +22,26 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The grant of the `leasehold lock` around this process. It needs only `LEASEHOLD_RESOURCE`
-    /// and `LEASEHOLD_TOKEN`, because scripts set these two after `leasehold acquire`.
+    /// Reads the grant that `leasehold lock` passes to its child process. Requires only
+    /// `LEASEHOLD_RESOURCE` and `LEASEHOLD_TOKEN`, because scripts set these two after `leasehold
+    /// acquire`.
     ///
     /// # Errors
-    /// [`BadField`], if a variable is missing or wrong.
+    /// [`BadField`] if either variable is unset, or the token or `LEASEHOLD_PROOF` is malformed.
     pub fn from_env() -> Result<Self, BadField> {
         let remedy = "a value; run this program under `leasehold lock`";
-        let resource = required("LEASEHOLD_RESOURCE", remedy)?;
-        let text = required("LEASEHOLD_TOKEN", remedy)?;
+        let resource = required_env_var("LEASEHOLD_RESOURCE", remedy)?;
+        let text = required_env_var("LEASEHOLD_TOKEN", remedy)?;
         let bad = || BadField::new("LEASEHOLD_TOKEN", format!("{text:?}"), "a number from 1");
         // If a script has set another resource, the other variables belong to an outer `lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
-        let fenced_as = variable("LEASEHOLD_FENCED_AS").filter(is_own);
-        let kind = fenced_as.as_ref().and(variable("LEASEHOLD_KIND"));
+        let fenced_as = env_var("LEASEHOLD_FENCED_AS").filter(is_own);
+        let kind = fenced_as.as_ref().and(env_var("LEASEHOLD_KIND"));
         Ok(Self {
             token: text.parse().ok().and_then(FencingToken::new).ok_or_else(bad)?,
             fenced_as: fenced_as.unwrap_or(resource),
-            cluster_id: variable("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
-            proof: variable("LEASEHOLD_PROOF").map(|hex| hex.parse()).transpose()?,
+            cluster_id: env_var("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
+            proof: env_var("LEASEHOLD_PROOF").map(|hex| hex.parse()).transpose()?,
             is_shared: kind.is_some_and(|kind| kind == LeaseKind::Shared.name()),
         })
     }

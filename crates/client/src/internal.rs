@@ -1,5 +1,5 @@
-//! For the other crates of Leasehold: the CLI, the calls for operators, and the simulator. This
-//! module can change with any version.
+//! Internal API for the CLI, the admin client and the simulator. This module can change with any
+//! version.
 
 use leasehold_api::pb::store::v1::StatusRequest;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
@@ -20,6 +20,9 @@ pub use crate::transport::identity::find_conflict;
 pub use crate::transport::pages::next_page;
 
 /// Calls any member of the client's cluster, and retries after each fault.
+///
+/// # Errors
+/// The first refusal from `attempt`, or [`Error::Fault`] after the request timeout.
 pub async fn call_cluster<T, Fut: Future<Output = Result<T, Error>>>(
     client: &Client,
     attempt: impl Fn(Channel) -> Fut,
@@ -27,8 +30,11 @@ pub async fn call_cluster<T, Fut: Future<Output = Result<T, Error>>>(
     client.call(Purpose::Read, attempt).await
 }
 
-/// Calls any of the stores. Retries only if the call surely had no effect, because a second reset
-/// of a mark would be refused.
+/// Calls any of the stores. Retries only if the call definitely had no effect, because a second
+/// reset of a mark would be refused.
+///
+/// # Errors
+/// The error of `attempt`, or [`Error::Store`] if the stores have different databases.
 pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
     store: &StoreClient,
     attempt: impl Fn(Channel) -> Fut,
@@ -38,7 +44,10 @@ pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
     store.retrier().call(None, |link| attempt(link.channel), Fault::surely_not_applied).await
 }
 
-/// The address of a store that answers, for a call that needs a connection of its own.
+/// The address of a reachable store, for a call that needs a dedicated connection.
+///
+/// # Errors
+/// [`Error::Fault`] if no store responds, or [`Error::Store`] if their databases differ.
 pub async fn address_of_store(store: &StoreClient) -> Result<Address, Error> {
     store.database_id().await?;
     let attempt = |Link { address, channel, .. }| async {
@@ -48,13 +57,16 @@ pub async fn address_of_store(store: &StoreClient) -> Result<Address, Error> {
     store.retrier().call(None, attempt, |_| true).await
 }
 
-/// The same client, for the tokens of this cluster.
-pub fn store_of_cluster(store: &StoreClient, cluster_id: ClusterId) -> StoreClient {
+/// Returns a clone of `store` that sends this cluster id with its tokens.
+pub fn store_with_cluster_id(store: &StoreClient, cluster_id: ClusterId) -> StoreClient {
     store.clone().with_cluster(Some(cluster_id))
 }
 
 /// Releases a lease whose work has not begun or has failed, so `hold_at_least` does not apply. The
-/// lease ends with this call, and the future only waits for the answer.
+/// lease ends with this call, and the future only waits for the response.
+///
+/// # Errors
+/// As for [`LeaseGuard::release`].
 pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + use<> {
     lease.send_end(true)
 }

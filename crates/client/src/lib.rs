@@ -28,7 +28,8 @@
 //! conditions apply:
 //!
 //! * No other program ends the lease by its token or its request id.
-//! * The *rate* of each machine's clock is wrong by at most 0.1 %. The time of day does not matter.
+//! * The *rate* of each machine's clock is wrong by at most 0.1 %. The wall-clock time does not
+//!   matter.
 //!
 //! The result of a check is valid only at that moment. Right after the check, the process can be
 //! paused by the kernel, a debugger or a page fault, or a whole virtual machine can be frozen
@@ -41,13 +42,13 @@
 //!
 //! # Beyond one exclusive lease
 //!
-//! * Readers beside a writer: [`AcquireBuilder::shared`].
+//! * A read-write lock: [`AcquireBuilder::shared`].
 //! * A semaphore: [`AcquireBuilder::slots`].
 //! * Many shards, spread over a few workers: [`Client::shards`].
 //! * An election: [`Client::campaign`] and [`Client::observe`].
 //! * Several resources: [`Client::acquire_all`].
 //! * A job that many hosts start and one completes: [`FencedStore::once`].
-//! * Data that cannot check tokens: [`AcquireBuilder::lock_delay`].
+//! * Storage that cannot check tokens: [`AcquireBuilder::lock_delay`].
 //!
 //! # States of a lease
 //!
@@ -56,10 +57,10 @@
 //!   current work and start nothing new.
 //! * [`LeaseState::Stopping`]: the lease is still valid, but the holder has
 //!   [notice](LeaseGuard::notice). Save the state of the work, and release the lease.
-//! * [`LeaseState::Lost`]: the lease is over for good. The state contains the reason.
+//! * [`LeaseState::Lost`]: the lease is permanently lost. The state contains the reason.
 //!
-//! The client renews each lease when a third of its ttl has passed. So by default a holder gets
-//! no notice if the cluster has no leader for half of the ttl.
+//! The client renews each lease when a third of its ttl has passed. So with the defaults, a holder
+//! survives an outage of half its ttl without getting notice.
 //!
 //! ```no_run
 //! # use leasehold_client::{Error, LeaseGuard};
@@ -79,24 +80,24 @@
 //!
 //! # Timeouts and retries
 //!
-//! A timeout means that the outcome is unknown, not that the request failed. So the client repeats
-//! a request until there is a definite answer or the request timeout passes. That is safe, because
-//! the server recognizes a repeated request: an acquire has a request id, a write has a sequence
-//! number, and a release names its token. Timeouts follow the measured round trips. A timeout
-//! starts another attempt, and a late answer to the first one still counts.
+//! A timeout means that the outcome is unknown, not that the request failed. So the client retries
+//! a request until there is a definite response or the request timeout passes. That is safe,
+//! because the server deduplicates retries: an acquire has a request id, a write has a sequence
+//! number, and a release names its token. Timeouts adapt to the measured round trips. A timeout
+//! starts another attempt, and a late response to the first one still counts.
 //!
-//! * [`Error::Fault`] means that there was no definite answer in time.
-//! * [`Error::Refused`] and [`Error::WaitOver`] are a definite no. After it, no earlier attempt of
-//!   the same request can take effect any more.
+//! * [`Error::Fault`] means that there was no definite response in time.
+//! * [`Error::Refused`] and [`Error::WaitOver`] are definite rejections. No earlier attempt of the
+//!   same request can take effect any more.
 //!
-//! # Which cluster
+//! # Cluster identity
 //!
-//! Leases of two clusters do not exclude each other. So a client stays with one: that of
-//! [`ClientConfig::cluster_id`], or else the one that answers at its endpoints. While another
-//! cluster answers at one of them, new claims fail with
+//! Leases of two clusters do not exclude each other. So a client uses only one cluster:
+//! [`ClientConfig::cluster_id`] if set, or else the cluster of its endpoints. While an endpoint
+//! belongs to another cluster, new claims fail with
 //! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client
-//! follows a restored cluster only if it holds no lease, has no configured id, and all its
-//! endpoints answer for the new cluster.
+//! switches to a restored cluster only if it holds no lease, has no configured id, and all its
+//! endpoints belong to the new cluster.
 //!
 //! # Cancellation
 //!
@@ -111,11 +112,12 @@
 //!
 //! # Scope
 //!
-//! The `leasehold` command has the operations for operators, such as changes of members.
+//! Use the `leasehold` CLI for admin operations, such as membership changes.
 //!
-//! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the
-//! runtime's threads, and any way to make a guard from a token.
+//! Not supported, by design: one guard for several processes, re-entrant locks, callbacks on the
+//! runtime's threads, and any way to create a guard from a token.
 
+#![warn(clippy::missing_errors_doc)]
 #![cfg_attr(
     not(feature = "fuzz"),
     allow(unreachable_pub, reason = "what the fuzz targets need is reachable with their feature")
@@ -167,9 +169,8 @@ pub mod types {
     };
 }
 
-/// Compiles the Rust examples of the documents.
+/// Compiles the Rust examples in `docs/`.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients.md")]
-#[doc = include_str!("../../../docs/security.md")]
 #[doc = include_str!("../../../docs/shards.md")]
 struct Documents;

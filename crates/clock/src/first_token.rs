@@ -1,12 +1,12 @@
-//! The first token of a new cluster, from the time of day.
+//! The first token of a new cluster, from the wall-clock time.
 //!
-//! Stores remember the tokens of earlier clusters, even if all disks of those were lost. So a new
-//! cluster must start above them. Its first token is the unix time in seconds times 2^20, plus the
-//! microseconds. A cluster issues fewer than a million tokens a second, so the tokens of every
-//! cluster that was initialised earlier are smaller. The result fits into 53 bits until the year
-//! 2242, so that every JSON reader keeps it exact.
+//! Stores remember the tokens of earlier clusters, even if those clusters lost all their disks. So
+//! a new cluster must start above them. Its first token is the unix time in seconds times 2^20,
+//! plus the microseconds. A cluster issues fewer than a million tokens a second, so the tokens of
+//! every cluster that was initialised earlier are smaller. The result fits in 53 bits until the
+//! year 2242, so that every JSON reader keeps it exact.
 //!
-//! No decision depends on the time of day after the initialisation.
+//! No decision depends on the wall-clock time after the initialisation.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,20 +16,20 @@ const BUILT: u64 = match u64::from_str_radix(env!("LEASEHOLD_BUILT"), 10) {
     Err(_) => panic!("the build script writes a number"),
 };
 
-/// How far the clocks of the machines may differ.
+/// Maximum clock skew between machines, in seconds.
 const TOLERANCE: u64 = 60;
 
 const SHIFT: u32 = 20;
 
-/// The time of day: the time since 1970, or zero if the clock shows an earlier time.
-pub fn time_of_day() -> Duration {
+/// The wall-clock time since the Unix epoch, or zero if the clock is set before it.
+pub fn wall_clock_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The first token of a cluster that is initialised now. `None` if this machine's clock shows a
 /// time before this program was built.
 pub fn first_token_now() -> Option<u64> {
-    first_token(time_of_day(), BUILT)
+    first_token(wall_clock_time(), BUILT)
 }
 
 fn first_token(now: Duration, built: u64) -> Option<u64> {
@@ -37,7 +37,7 @@ fn first_token(now: Duration, built: u64) -> Option<u64> {
     (seconds + TOLERANCE >= built).then(|| (seconds << SHIFT) + u64::from(now.subsec_micros()))
 }
 
-/// The time of day that a clock showed when it gave this first token.
+/// The wall-clock time encoded in a first token, truncated to seconds.
 pub fn time_of_first_token(token: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(token >> SHIFT)
 }
@@ -61,7 +61,7 @@ mod tests {
         for later in [Duration::from_micros(1), Duration::from_secs(1), Duration::from_secs(86_400)]
         {
             let next = first_token(NOW + later, 0).expect("the clock is right");
-            // At a million tokens a second.
+            // Assume that the cluster issues a million tokens per second.
             assert!(next >= busy(later), "{later:?}");
         }
         assert_eq!(time_of_first_token(first), UNIX_EPOCH + Duration::from_secs(1_800_000_000));
@@ -71,7 +71,7 @@ mod tests {
     fn a_clock_that_shows_a_time_before_the_build_is_refused() {
         assert_eq!(first_token(NOW, 1_800_000_061), None);
         assert!(first_token(NOW, 1_800_000_060).is_some());
-        assert!(first_token_now().is_some(), "the clock ran on since the build");
+        assert!(first_token_now().is_some(), "the current time is after the build time");
     }
 
     #[test]

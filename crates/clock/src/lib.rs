@@ -23,8 +23,8 @@
 //! | macOS | `UPTIME_RAW` | `UPTIME_RAW` | `MONOTONIC_RAW` |
 //! | Windows | the performance counter | the same | the same |
 //!
-//! The time of day is read only for the initialisation of clusters ([`first_token_now`]), for the
-//! dates in certificates, and to show it to people. Only this crate and the benchmark read clocks.
+//! The wall-clock time is read only for the initialisation of clusters ([`first_token_now`]), for
+//! the dates in certificates, and for display. Only this crate and the benchmark read clocks.
 
 mod first_token;
 mod os;
@@ -32,7 +32,7 @@ mod os;
 use std::fmt;
 use std::time::Duration;
 
-pub use first_token::{clocks_differ, first_token_now, time_of_day, time_of_first_token};
+pub use first_token::{clocks_differ, first_token_now, time_of_first_token, wall_clock_time};
 
 /// The values of all clocks at one moment. Only the difference between two readings has a meaning,
 /// and only if the machine was not restarted between them. They may come from different processes.
@@ -71,9 +71,9 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Reads all clocks now.
     fn read(&self) -> Reading;
 
-    /// The unix time in milliseconds, only to show it to people. By default, a clock begins in
-    /// 1970, so that a simulation is repeatable.
-    fn time_of_day_ms(&self) -> u64 {
+    /// Unix time in milliseconds, for display only. The default implementation starts at the epoch,
+    /// so that simulations are deterministic.
+    fn wall_clock_ms(&self) -> u64 {
         self.read().boot.as_millis() as u64
     }
 }
@@ -83,8 +83,8 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
 pub struct MachineClock;
 
 impl Clock for MachineClock {
-    fn time_of_day_ms(&self) -> u64 {
-        time_of_day().as_millis() as u64
+    fn wall_clock_ms(&self) -> u64 {
+        wall_clock_time().as_millis() as u64
     }
 
     fn read(&self) -> Reading {

@@ -24,8 +24,9 @@ mod unix {
     const CLOCKS: [libc::clockid_t; 3] =
         [libc::CLOCK_MONOTONIC_RAW, libc::CLOCK_MONOTONIC, libc::CLOCK_BOOTTIME];
 
-    /// By Apple's clock_gettime(3), `MONOTONIC_RAW` goes on during sleep, and `UPTIME_RAW` is the
-    /// same clock without the sleep. `MONOTONIC` is not used, because a time service slews it.
+    /// According to Apple's clock_gettime(3), `MONOTONIC_RAW` continues during sleep, and
+    /// `UPTIME_RAW` is the same clock without the sleep. `MONOTONIC` is not used, because a time
+    /// service slews it.
     #[cfg(target_os = "macos")]
     const CLOCKS: [libc::clockid_t; 3] =
         [libc::CLOCK_UPTIME_RAW, libc::CLOCK_UPTIME_RAW, libc::CLOCK_MONOTONIC_RAW];
@@ -38,9 +39,9 @@ mod unix {
     }
 }
 
-/// The performance counter counts from the start of the system, including standby and hibernation
-/// (Microsoft, "Acquiring high-resolution time stamps"). No leader runs on Windows, so no clock
-/// without the sleep is needed.
+/// The performance counter counts from boot, including standby and hibernation (Microsoft,
+/// "Acquiring high-resolution time stamps"). No leader runs on Windows, so no clock needs to
+/// exclude suspended time.
 #[cfg(windows)]
 mod windows {
     use std::time::Duration;

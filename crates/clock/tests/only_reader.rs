@@ -1,5 +1,5 @@
-//! Checks that only this crate reads the machine's clocks. The time of day has two uses: the first
-//! token of a cluster, and what operators see.
+//! Checks that only this crate reads the machine's clocks. The wall-clock time has two uses: the
+//! first token of a cluster, and what operators see.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ fn mentions(word: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_time_of_day_is_only_shown_after_the_initialisation_of_a_cluster() {
+fn the_wall_clock_is_used_only_for_initialisation_and_display() {
     assert!(all_sources().len() > 100, "this test sees the sources");
     let readers = mentions("SystemTime");
     let is_initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
@@ -48,7 +48,7 @@ fn the_time_of_day_is_only_shown_after_the_initialisation_of_a_cluster() {
         "/diagnostics.rs",
         "/backup/target.rs",
     ];
-    for path in mentions("time_of_day_ms") {
+    for path in mentions("wall_clock_ms") {
         let path = path.display().to_string().replace('\\', "/");
         assert!(for_people.iter().any(|part| path.contains(part)), "{path}");
     }
@@ -58,13 +58,13 @@ fn the_time_of_day_is_only_shown_after_the_initialisation_of_a_cluster() {
 }
 
 #[test]
-fn only_this_crate_asks_the_machine_for_its_clocks() {
+fn only_this_crate_reads_the_system_clocks() {
     let readers = mentions("clock_gettime");
     assert!(matches!(&readers[..], [one] if one.ends_with("../clock/src/os.rs")), "{readers:?}");
 }
 
 #[test]
-fn what_decides_about_leases_and_tokens_knows_no_clock_at_all() {
+fn the_core_fence_and_types_crates_use_no_clock() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for name in ["core", "fence", "types"] {
         let mut pure = Vec::new();

@@ -1,5 +1,5 @@
 //! Compares the readings of two processes, as `leasehold lock` and its watchdog do.
-#![allow(clippy::unwrap_used, reason = "a test may")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::env;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock, Reading};
 
-/// With this variable, the first test is the child process.
+/// If this variable is set, the first test acts as the child process.
 const IS_CHILD: &str = "PRINT_READING";
 
 fn values(Reading { monotonic, raw, boot }: Reading) -> [u128; 3] {
@@ -31,7 +31,7 @@ fn all_processes_share_the_clocks() {
     if env::var_os(IS_CHILD).is_some() {
         return values(MachineClock.read()).iter().for_each(|value| eprintln!("{value}"));
     }
-    // Twice, because clocks that count from the first reading could pass the first round.
+    // Run twice, because a per-process clock that starts at zero could pass the first round.
     for _ in 0..2 {
         let before = MachineClock.read();
         let child = reading_of(&mut Command::new(env::current_exe().unwrap()));
@@ -44,7 +44,7 @@ fn all_processes_share_the_clocks() {
 
 /// In its time namespace, the child has the clocks of a machine that has slept for a day.
 #[test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 fn a_sleep_of_the_machine_counts_for_a_holder_and_not_for_a_leader() {
     const SLEEP: Duration = Duration::from_secs(86_400);
     let before = MachineClock.read();

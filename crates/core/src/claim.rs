@@ -1,10 +1,10 @@
-//! One claim.
+//! A claim and its phases: waiting, held and in lock-delay.
 
 use alloc::boxed::Box;
 
 use leasehold_types::{
-    Caller, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note,
-    RequestId, ResourceName, Revision, Terms, WaitLimit,
+    Caller, ClaimOptions, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime,
+    LeaseTtl, Note, RequestId, ResourceName, Revision, WaitLimit,
 };
 
 /// One client's request for a resource, from the moment it is accepted until it ends, or until its
@@ -17,14 +17,13 @@ pub(crate) struct Claim {
     /// The owner. The claim counts against the owner's limits, and only the owner may use the
     /// token.
     pub(crate) caller: Caller,
-    /// The connection for which the request id counts when the claim has ended.
+    /// The connection that the remembered request id is charged to after the claim ends.
     pub(crate) connection: ConnectionTag,
-    /// The revision at which its `Acquire` was applied. No two claims have the same, and waiting
-    /// claims are served in this order.
+    /// The revision at which the claim's `Acquire` was applied. It is unique, and orders the queue.
     pub(crate) age: Revision,
     /// The requested ttl. If an `Acquire` repeats the request id with another ttl, it is refused.
-    pub(crate) ttl_asked: LeaseTtl,
-    /// The ttl of its lease, within the cluster's limits.
+    pub(crate) ttl_requested: LeaseTtl,
+    /// The effective ttl of the lease, within the cluster's limits.
     pub(crate) ttl: LeaseTtl,
     pub(crate) deadline: LeaseTime,
     /// `None` for an exclusive claim without lock-delay and note, as most claims are.
@@ -32,33 +31,37 @@ pub(crate) struct Claim {
     pub(crate) phase: Phase,
 }
 
-/// What only some claims have.
+/// Optional fields of a claim, boxed to keep the common case small.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extra {
-    pub(crate) terms: Terms,
+    pub(crate) terms: ClaimOptions,
     /// The number of the slot that the claim holds.
     pub(crate) slot: Option<u32>,
-    /// The largest sequence of the claim's `SetNote` commands.
+    /// The largest sequence number of the claim's `SetNote` commands.
     pub(crate) note_sequence: u64,
 }
 
 impl Extra {
     #[inline(always)]
-    pub(crate) fn of(terms: &Terms, slot: Option<u32>, note_sequence: u64) -> Option<Box<Self>> {
-        let is_needed = !terms.are_plain() || note_sequence > 0;
+    pub(crate) fn boxed_if_needed(
+        terms: &ClaimOptions,
+        slot: Option<u32>,
+        note_sequence: u64,
+    ) -> Option<Box<Self>> {
+        let is_needed = !terms.is_default() || note_sequence > 0;
         is_needed.then(|| Box::new(Self { terms: terms.clone(), slot, note_sequence }))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// In its resource's queue.
+    /// The claim waits in its resource's queue.
     Waiting {
-        /// Lease time at which it joined.
+        /// Lease time at which the claim joined the queue.
         since: LeaseTime,
         /// The requested wait, from `since`.
         wait: WaitLimit,
-        /// The revision of its client's last `Acquire` or renewal.
+        /// The revision of the client's last `Acquire` or renewal.
         last_contact: Revision,
     },
     /// A lease.
@@ -67,26 +70,26 @@ pub(crate) enum Phase {
         /// Lease time of the grant.
         since: LeaseTime,
     },
-    /// The lease has ended, and its client cannot use it any more. The resource or slot stays
-    /// closed.
+    /// The lease has ended, and its client cannot use it any more. The resource or slot cannot be
+    /// granted yet.
     InLockDelay {
-        /// The token of the lease, by which an operator names the lock-delay.
+        /// The token of the ended lease. An operator uses it to end the lock-delay early.
         token: FencingToken,
-        /// Lease time at which it opens.
+        /// Lease time at which the lock-delay ends.
         until: LeaseTime,
     },
 }
 
 impl Claim {
-    pub(crate) fn ttl_now(&self) -> LeaseTtl {
+    pub(crate) fn current_ttl(&self) -> LeaseTtl {
         match self.phase {
             Phase::Waiting { .. } => self.ttl.min(LeaseTtl::WAITING_MAX),
             Phase::Held { .. } | Phase::InLockDelay { .. } => self.ttl,
         }
     }
 
-    /// Lease time at which the claim ends by itself: its deadline, or the end of its wait if that
-    /// comes first.
+    /// Lease time at which the claim expires: its deadline, or the end of its wait if that comes
+    /// first.
     pub(crate) fn due(&self) -> LeaseTime {
         match self.phase {
             Phase::Waiting { since, wait, .. } => since.plus_ms(wait.as_ms()).min(self.deadline),
@@ -95,9 +98,9 @@ impl Claim {
         }
     }
 
-    /// The reason why the claim ends at its due time. If its wait ends exactly at its deadline, the
-    /// reason is the wait.
-    pub(crate) fn reason_when_due(&self) -> EndReason {
+    /// The reason why the claim ends at its due time. If the wait times out exactly at the
+    /// deadline, the timeout takes precedence.
+    pub(crate) fn expiry_reason(&self) -> EndReason {
         match self.phase {
             Phase::Waiting { since, wait, .. } if since.plus_ms(wait.as_ms()) <= self.deadline => {
                 EndReason::WaitOver
@@ -153,35 +156,42 @@ impl Claim {
         self.extra.as_ref().map_or(0, |extra| extra.note_sequence)
     }
 
-    pub(crate) fn terms(&self) -> Terms {
-        self.extra.as_ref().map_or_else(Terms::default, |extra| extra.terms.clone())
+    pub(crate) fn terms(&self) -> ClaimOptions {
+        self.extra.as_ref().map_or_else(ClaimOptions::default, |extra| extra.terms.clone())
     }
 
-    /// The same claim with another note.
+    /// Returns a copy of the claim with a new note.
     pub(crate) fn with_note(&self, note: Note, sequence: u64) -> Self {
-        let extra = Extra::of(&Terms { note, ..self.terms() }, self.slot(), sequence);
+        let extra =
+            Extra::boxed_if_needed(&ClaimOptions { note, ..self.terms() }, self.slot(), sequence);
         Self { extra, ..self.clone() }
     }
 
-    /// What the claim counts towards `claim_bytes_max`.
+    /// The bytes that the claim counts towards `claim_bytes_max`.
     #[inline(always)]
     pub(crate) fn bytes(&self) -> u64 {
         let terms = self.extra.as_ref().map(|extra| &extra.terms);
-        bytes_of(&self.resource, &self.holder, terms, matches!(self.phase, Phase::Waiting { .. }))
+        variable_bytes(
+            &self.resource,
+            &self.holder,
+            terms,
+            matches!(self.phase, Phase::Waiting { .. }),
+        )
     }
 }
 
-/// The bytes of a claim beyond its fixed size: its texts, its [`Extra`] if it has `terms`, and the
-/// queue or the table of holders that its resource needs for it. There is a minimum, so that the
-/// limit of bytes also bounds the memory of many small claims.
+/// The bytes of a claim beyond its fixed size: its strings, its [`Extra`] if it has `terms`, and
+/// the queue or the table of holders that its resource needs for it. There is a minimum, so that
+/// the byte limit also bounds the memory of many small claims.
 #[inline(always)]
-pub(crate) fn bytes_of(
+pub(crate) fn variable_bytes(
     resource: &ResourceName,
     holder: &Holder,
-    terms: Option<&Terms>,
+    terms: Option<&ClaimOptions>,
     waits: bool,
 ) -> u64 {
-    let needs_table = |it: &Terms| it.kind != LeaseKind::Exclusive || it.lock_delay_ms(0) > 0;
+    let needs_table =
+        |it: &ClaimOptions| it.kind != LeaseKind::Exclusive || it.lock_delay_ms(0) > 0;
     let table = if waits || terms.is_some_and(needs_table) { 256 } else { 0 };
     let extra = terms.map_or(0, |terms| 32 + terms.note.as_str().len());
     (resource.as_str().len() + holder.as_str().len() + extra + table).max(64) as u64

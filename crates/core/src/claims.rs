@@ -1,8 +1,8 @@
 //! The live claims, with indexes by request id, token, resource and deadline. One type owns claims
 //! and indexes, so that they always agree (I3).
 //!
-//! Look-ups use hash tables, because with a million claims a tree costs six more cache misses for
-//! each of the ten look-ups in the life of a lease. Clients choose ids and names, and could choose
+//! Lookups use hash tables, because with a million claims a tree costs six more cache misses for
+//! each of the ten lookups in the life of a lease. Clients choose ids and names, and could choose
 //! many with the same hash. So each process has its own hash seed, and no result may depend on the
 //! order of a table.
 
@@ -24,22 +24,22 @@ use crate::resource::Resource;
 pub(crate) struct Claims {
     pub(crate) slab: ClaimSlab,
     pub(crate) by_request: Index<RequestId>,
-    /// Shared leases have their token in common. It leads to the oldest of them.
+    /// Shared leases have the same token, which maps to the oldest of them.
     pub(crate) by_token: Index<FencingToken>,
-    /// The live claims by due time, then by age: the order in which they end by themselves.
+    /// The live claims by due time, then by age: the order in which they expire.
     pub(crate) deadlines: BTreeMap<(LeaseTime, Revision), Handle>,
     pub(crate) by_resource: Map<ResourceName, Resource>,
     pub(crate) names: Names,
     /// The lock-delays by token and age, so that a forced release need not search for them.
     pub(crate) lock_delays: BTreeMap<(FencingToken, Revision), Handle>,
-    pub(crate) by_caller: HashMap<Caller, Account>,
+    pub(crate) by_caller: HashMap<Caller, CallerUsage>,
     /// The sum of [`Claim::bytes`].
     pub(crate) bytes: u64,
 }
 
-/// What one caller has. It exists as long as the caller has a claim.
+/// The quota usage of one caller. It exists as long as the caller has a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Account {
+pub(crate) struct CallerUsage {
     pub(crate) claims: u64,
     pub(crate) bytes: u64,
     pub(crate) principal: PrincipalName,
@@ -49,19 +49,18 @@ pub(crate) struct Removal {
     pub(crate) claim: Claim,
     /// Whether a waiter may now be granted. Then the code that removed the claim must hand the
     /// resource over.
-    pub(crate) may_let_in: bool,
+    pub(crate) may_grant_next: bool,
 }
 
-/// What a claim gets when it becomes a lease.
+/// The token and slot that are assigned to a new lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) token: FencingToken,
     pub(crate) slot: Option<u32>,
 }
 
-/// Whether the token of this lease leads to it. Of all shared leases with the same token, it leads
-/// to the oldest.
-fn is_found_by_token(resource: &Resource, claim: &Claim, handle: Handle) -> bool {
+/// Whether the token index points to this lease. For shared leases it points to the oldest one.
+fn is_indexed_by_token(resource: &Resource, claim: &Claim, handle: Handle) -> bool {
     claim.kind() != LeaseKind::Shared || resource.lease == Some(handle)
 }
 
@@ -78,17 +77,17 @@ impl Claims {
         self.slab.iter()
     }
 
-    pub(crate) fn with_request(&self, request: &RequestId) -> Option<Handle> {
+    pub(crate) fn find_by_request(&self, request: &RequestId) -> Option<Handle> {
         self.by_request.find(&self.slab, request)
     }
 
-    pub(crate) fn with_token(&self, token: FencingToken) -> Option<Handle> {
+    pub(crate) fn find_by_token(&self, token: FencingToken) -> Option<Handle> {
         self.by_token.find(&self.slab, &token)
     }
 
     /// The number of a caller's claims, and their bytes.
-    pub(crate) fn used_by(&self, caller: Caller) -> (u64, u64) {
-        self.by_caller.get(&caller).map_or((0, 0), |account| (account.claims, account.bytes))
+    pub(crate) fn quota_usage(&self, caller: Caller) -> (u64, u64) {
+        self.by_caller.get(&caller).map_or((0, 0), |usage| (usage.claims, usage.bytes))
     }
 
     pub(crate) fn principal(&self, handle: Handle) -> PrincipalName {
@@ -112,26 +111,26 @@ impl Claims {
         self.deadlines.first_key_value().map(|((due, _), handle)| (*due, *handle))
     }
 
-    /// Whether a new claim of this kind can be a lease beside those that the resource has.
+    /// Whether a new lease of this kind is compatible with the resource's leases and lock-delays.
     pub(crate) fn fits(&self, resource: &Resource, kind: LeaseKind) -> bool {
         match kind {
             LeaseKind::Exclusive => resource.oldest().is_none(),
             LeaseKind::Shared => {
                 resource.oldest().is_none_or(|handle| self.get(handle).kind() == LeaseKind::Shared)
             }
-            LeaseKind::Slot { of } => resource.taken() < of.get() as usize,
+            LeaseKind::Slot { of } => resource.occupant_count() < of.get() as usize,
         }
     }
 
-    /// Whether a claim from a snapshot can stand beside those that are already there.
-    pub(crate) fn has_room_for(&self, claim: &Claim) -> bool {
+    /// Whether a claim from a snapshot is compatible with the claims restored so far.
+    pub(crate) fn is_compatible(&self, claim: &Claim) -> bool {
         let is_waiting = matches!(claim.phase, Phase::Waiting { .. });
         if claim.slot().is_some() != (claim.kind().is_slot() && !is_waiting) {
             return false;
         }
         let Some(resource) = self.resource(claim.resource.as_str()) else { return true };
-        let same_sort = self.has_slots(resource) == claim.kind().is_slot();
-        same_sort
+        let same_kind = self.has_slots(resource) == claim.kind().is_slot();
+        same_kind
             && match (claim.kind(), claim.slot()) {
                 _ if is_waiting => true,
                 (LeaseKind::Slot { of }, Some(slot)) => {
@@ -150,7 +149,7 @@ impl Claims {
     /// The first waiter, if it can be granted at `now` or is overdue.
     pub(crate) fn next_to_serve(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
         let resource = self.resource(resource.as_str())?;
-        if resource.is_held_alone() {
+        if resource.is_held_exclusively() {
             return None;
         }
         let first = resource.first_waiter()?;
@@ -158,7 +157,7 @@ impl Claims {
         (claim.due() <= now || self.fits(resource, claim.kind())).then_some(first)
     }
 
-    /// The token that a new shared lease gets from those that are held.
+    /// The token of the current shared leases, which a new reader also gets.
     pub(crate) fn shared_token(&self, resource: &ResourceName) -> Option<FencingToken> {
         self.get(self.resource(resource.as_str())?.lease?).token()
     }
@@ -181,18 +180,18 @@ impl Claims {
         if resource.is_idle() {
             self.names.insert(&claim.resource);
         }
-        let new = || Account { principal: principal.clone(), ..Account::default() };
-        let (account, bytes) =
+        let new = || CallerUsage { principal: principal.clone(), ..CallerUsage::default() };
+        let (usage, bytes) =
             (self.by_caller.entry(claim.caller).or_insert_with(new), claim.bytes());
-        account.claims += 1;
-        account.bytes += bytes;
+        usage.claims += 1;
+        usage.bytes += bytes;
         self.bytes += bytes;
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
         let handle = self.slab.insert(claim);
         let claim = self.slab.get(handle);
         resource.add(claim, handle);
         if let Some(token) = token
-            && is_found_by_token(resource, claim, handle)
+            && is_indexed_by_token(resource, claim, handle)
         {
             self.by_token.insert(&self.slab, handle, &token);
         }
@@ -214,11 +213,11 @@ impl Claims {
         }
         let bytes = claim.bytes();
         self.bytes -= bytes;
-        if let Entry::Occupied(mut account) = self.by_caller.entry(claim.caller) {
-            account.get_mut().claims -= 1;
-            account.get_mut().bytes -= bytes;
-            if account.get().claims == 0 {
-                account.remove();
+        if let Entry::Occupied(mut usage) = self.by_caller.entry(claim.caller) {
+            usage.get_mut().claims -= 1;
+            usage.get_mut().bytes -= bytes;
+            if usage.get().claims == 0 {
+                usage.remove();
             }
         }
         self.deadlines.remove(&(claim.due(), claim.age));
@@ -234,12 +233,12 @@ impl Claims {
                 self.by_token.insert(&self.slab, next, &token);
             }
         }
-        let may_let_in = resource.waiting() > 0 && !resource.is_held_alone();
+        let may_grant_next = resource.waiting() > 0 && !resource.is_held_exclusively();
         if resource.is_idle() {
             self.by_resource.remove(claim.resource.as_str());
             self.names.remove(&claim.resource);
         }
-        Removal { claim, may_let_in }
+        Removal { claim, may_grant_next }
     }
 
     /// Makes a waiting claim a lease of its resource. Its deadline does not change.
@@ -256,18 +255,18 @@ impl Claims {
         let resource = resource.expect("a resource with live claims is indexed");
         resource.leave(claim.age, claim.caller);
         resource.add(claim, handle);
-        if is_found_by_token(resource, claim, handle) {
+        if is_indexed_by_token(resource, claim, handle) {
             self.by_token.insert(&self.slab, handle, &token);
         }
     }
 
-    /// Makes a change after which the claim has other [`Claim::bytes`].
+    /// Applies a change that affects [`Claim::bytes`], and updates the byte counts.
     pub(crate) fn resize(&mut self, handle: Handle, change: impl FnOnce(&mut Claim)) {
         let before = self.get(handle).bytes();
         self.change(handle, change);
         let claim = self.slab.get(handle);
-        let account = self.by_caller.get_mut(&claim.caller).expect("an owner has an account");
-        account.bytes = account.bytes - before + claim.bytes();
+        let usage = self.by_caller.get_mut(&claim.caller).expect("every owner has a usage entry");
+        usage.bytes = usage.bytes - before + claim.bytes();
         self.bytes = self.bytes - before + claim.bytes();
     }
 
@@ -276,8 +275,8 @@ impl Claims {
         self.change(handle, |claim| claim.deadline = claim.deadline.max(deadline));
     }
 
-    /// Records a request of a waiting claim's client. It can extend the wait, counted from when the
-    /// claim joined the queue. Does nothing for a lease.
+    /// Records a request from the client of a waiting claim. The request can extend the wait, which
+    /// counts from when the claim joined the queue. Does nothing for a lease.
     pub(crate) fn record_contact(&mut self, handle: Handle, revision: Revision, asked: WaitLimit) {
         self.change(handle, |claim| {
             if let Phase::Waiting { wait, last_contact, .. } = &mut claim.phase {
@@ -290,7 +289,7 @@ impl Claims {
         let claim = self.slab.get_mut(handle);
         let before = claim.due();
         change(claim);
-        debug_assert!(before <= claim.due(), "a claim's due time only moves on");
+        debug_assert!(before <= claim.due(), "a claim's due time never decreases");
         if claim.due() != before {
             self.deadlines.remove(&(before, claim.age));
             self.deadlines.insert((claim.due(), claim.age), handle);

@@ -16,8 +16,7 @@ use crate::settings::SettingsChange;
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Claims a resource. Repeated with the same request id, it returns the current state of the
-    /// claim.
+    /// Claims a resource. A retry with the same request id returns the current state of the claim.
     Acquire(Acquire),
     /// Extends the deadlines of claims. A batch applies its renewals before it ends any overdue
     /// claim.
@@ -33,19 +32,20 @@ pub enum Command {
         /// large group needs `ReleaseRest`, too.
         caller: Option<Caller>,
         /// Whether the caller says that its work under the lease has stopped. Then there is no
-        /// lock-delay. If an operator says so, lock-delays with this token end, too.
+        /// lock-delay. In a forced release, this flag also ends existing lock-delays with this
+        /// token.
         work_stopped: bool,
     },
     /// Continues an operator's `Release` after [`Answer::ReleasedPart`].
     ReleaseRest {
-        /// As in the `Release`.
+        /// The resource of the original `Release`.
         resource: ResourceName,
-        /// As in the `Release`.
+        /// The token of the original `Release`.
         token: FencingToken,
-        /// As in the `Release`.
+        /// The `work_stopped` flag of the original `Release`.
         work_stopped: bool,
-        /// From the answer. Younger claims stay, because new readers get the same token while the
-        /// group exists.
+        /// The revision from [`Answer::ReleasedPart`]. Newer claims are kept, because new readers
+        /// get the same token while the group exists.
         up_to: Revision,
     },
     /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so
@@ -58,17 +58,17 @@ pub enum Command {
         caller: Caller,
         /// The connection on which the request came.
         connection: ConnectionTag,
-        /// As for `Release`.
+        /// Whether the work under the lease has stopped, so that no lock-delay is needed.
         work_stopped: bool,
     },
-    /// Ends a claim only if it still waits. A node sends this for a client that has lost its right
-    /// to the resource, or has disconnected. The node cannot use `Cancel`, because the claim may be
-    /// granted meanwhile.
+    /// Ends a claim only if it still waits. A node sends this for a client that has lost its
+    /// permission for the resource, or has disconnected. The node cannot use `Cancel`, because the
+    /// claim may be granted meanwhile.
     Withdraw {
         /// The claim's request id.
         request: RequestId,
         /// After a disconnect: the revision of the claim's last request on that connection. The
-        /// claim stays if its client has renewed or repeated it later.
+        /// claim stays if its client has renewed or retried it since.
         silent_after: Option<Revision>,
     },
     /// Replaces the note of a claim.
@@ -77,16 +77,16 @@ pub enum Command {
         request: RequestId,
         /// The new note. An empty one removes the old one.
         note: Note,
-        /// The number of this note. The command is ignored if the claim had this number or a larger
-        /// one. 0: no number.
+        /// The sequence number of this note, or 0 for none. The command is ignored unless the
+        /// number is larger than all earlier ones of the claim.
         sequence: u64,
-        /// Who asks. `None` if the receiving node checks no rights.
+        /// The caller and its permissions. `None` if the receiving node has no access control.
         author: Option<Author>,
     },
-    /// Changes the settings, if they are still those that the change starts from.
+    /// Changes the settings by compare-and-swap.
     Configure(Box<SettingsChange>),
-    /// Does nothing itself. The leader proposes it to commit a new lease time, the stamp of its
-    /// batch, so that overdue claims end.
+    /// A no-op. The leader proposes it to commit a new lease time, the stamp of its batch, so that
+    /// overdue claims end.
     Pulse,
 }
 
@@ -116,7 +116,7 @@ impl Command {
                 let rules = author.iter().flat_map(|author| &author.may_hold);
                 note.as_str().len() + rules.map(|resources| 2 + resources.len()).sum::<usize>()
             }
-            // Two sets of settings.
+            // The command carries both the old and the new settings.
             Self::Configure(_) => 2 * Self::BASE_BYTES,
             Self::Cancel { .. } | Self::Withdraw { .. } | Self::Pulse => 0,
         };
@@ -124,13 +124,13 @@ impl Command {
     }
 }
 
-/// The caller that sets a note, with its rights. They travel through the log, because the request
-/// names no resource, and a follower may not know the claim yet.
+/// The caller that sets a note, with its permissions. They are part of the log entry, because the
+/// request has no resource name, and a follower may not know the claim yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Author {
-    /// It must be the owner of the claim.
+    /// The caller, which must own the claim.
     pub caller: Caller,
-    /// The resources of the access rules that give it the right `hold`.
+    /// The resource patterns for which the caller has the `hold` permission.
     pub may_hold: Vec<String>,
 }
 
@@ -141,51 +141,50 @@ pub struct Outcome {
     pub revision: Revision,
     /// Lease time at which the command was applied.
     pub at: LeaseTime,
-    /// The answer.
+    /// The command-specific result.
     pub answer: Answer,
 }
 
 /// The answer to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To `Acquire` and `SetNote`: the current state of the claim, which may wait or be held.
+    /// For `Acquire` and `SetNote`: the current state of the claim, which may wait or be held.
     Claim(ClaimAnswer),
-    /// To `Renew`: one item for each token, then one for each request id.
+    /// For `Renew`: one item for each token, then one for each request id.
     Renewed(Vec<Result<ClaimAnswer, Refusal>>),
-    /// To `Release`: whether the token's lease was live.
+    /// For `Release`: whether the token's lease was live.
     Released {
         /// False when the lease had ended before.
         was_held: bool,
     },
-    /// To an operator's `Release` and to `ReleaseRest`: the group is too large for one command.
-    /// Continue with `ReleaseRest`.
+    /// For an operator's `Release` and for `ReleaseRest`: there are too many shared leases for one
+    /// command. Continue with `ReleaseRest`.
     ReleasedPart {
         /// The revision at which the release began.
         up_to: Revision,
     },
-    /// To `Cancel` and `Withdraw`.
+    /// The result of `Cancel` and `Withdraw`.
     Cancelled {
         /// The live claim that the command ended: `Some(Some(token))` for a lease, `Some(None)` for
         /// a waiting claim, `None` if there was none.
         ended: Option<Option<FencingToken>>,
     },
-    /// To `SetNote`: the author may not hold this resource, or does not own the claim.
+    /// For `SetNote`: the author may not hold this resource, or does not own the claim.
     Forbidden(ResourceName),
-    /// To `Configure`.
+    /// The result of `Configure`.
     Configured {
-        /// False if the settings were not those that the change starts from, or may not change like
-        /// this.
+        /// False if the current settings differ from `from`, or if the change is not allowed.
         done: bool,
     },
-    /// To `Pulse`.
+    /// The result of `Pulse`.
     Pulsed,
-    /// To any command: a definite no.
+    /// The command was refused.
     Refused(Refusal),
 }
 
 /// The result of one batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// One outcome for each command of the batch, in the same order.
     pub outcomes: Vec<Outcome>,
     /// Every change of a claim, in order of revision.
@@ -199,6 +198,7 @@ pub struct Applied {
 pub struct Renewals {
     /// The number of leases that had at least a third of their ttl left.
     pub timely: u64,
-    /// The other leases, each with the milliseconds since its renewal before, or else its grant.
+    /// The leases that were renewed late, each with the milliseconds since its previous renewal or
+    /// its grant.
     pub late: Vec<(RequestId, u64)>,
 }

@@ -1,4 +1,4 @@
-//! What each command does, one short function per command.
+//! The command handlers, one function per command.
 
 use alloc::vec::Vec;
 
@@ -8,15 +8,15 @@ use leasehold_types::{
     WaitLimit, rule_covers, share_of,
 };
 
-use crate::claim::{Claim, Extra, Phase, bytes_of};
+use crate::claim::{Claim, Extra, Phase, variable_bytes};
 use crate::claims::{Grant, Removal};
 use crate::command::{Answer, Author, Renewals};
 use crate::index::Handle;
 use crate::resource::Resource;
 use crate::state::LeaseState;
 
-/// Most leases, and most lock-delays, that one forced release ends. A million at once would stall
-/// the leader.
+/// The maximum number of leases, and of lock-delays, that one forced release ends. Ending a million
+/// in one entry would stall the leader.
 const FORCED_ENDS_MAX: usize = 4_096;
 
 impl LeaseState {
@@ -27,26 +27,26 @@ impl LeaseState {
         acquire: &Acquire,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        if let Some(handle) = self.claims.with_request(&acquire.request) {
-            return self.acquire_again(handle, acquire);
+        if let Some(handle) = self.claims.find_by_request(&acquire.request) {
+            return self.acquire_retry(handle, acquire);
         }
-        if let Some(why) = self.memory.why(&acquire.request) {
+        if let Some(why) = self.ended_ids.end_reason(&acquire.request) {
             return Err(Refusal::Ended { why });
         }
-        self.refuse_beyond_ttl_max(acquire)?;
-        self.refuse_beyond_lock_delay_max(acquire)?;
-        self.refuse_in_grace_period()?;
+        self.check_ttl_max(acquire)?;
+        self.check_lock_delay_max(acquire)?;
+        self.check_grace_period()?;
         let handle = match self.claims.resource(acquire.resource.as_str()) {
-            None => self.grant_at_once(acquire, events)?,
+            None => self.grant_immediately(acquire, events)?,
             Some(resource) => {
-                self.refuse_other_sort(acquire, resource)?;
+                self.check_kind(acquire, resource)?;
                 if resource.waiting() == 0 && self.claims.fits(resource, acquire.terms.kind) {
-                    self.grant_at_once(acquire, events)?
+                    self.grant_immediately(acquire, events)?
                 } else if acquire.wait.is_none() {
-                    return Err(self.taken(acquire, resource));
+                    return Err(self.taken_refusal(acquire, resource));
                 } else {
-                    self.refuse_beyond_claims_max(acquire, true)?;
-                    self.refuse_beyond_waiters_max(acquire, resource)?;
+                    self.check_claims_max(acquire, true)?;
+                    self.check_waiters_max(acquire, resource)?;
                     self.join_queue(acquire, resource.waiting() as u64 + 1, events)
                 }
             }
@@ -54,9 +54,9 @@ impl LeaseState {
         Ok(Answer::Claim(self.answer(handle)))
     }
 
-    /// Slots have names of their own for the fence, so claims for slots and other claims do not
-    /// mix.
-    fn refuse_other_sort(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
+    /// Refuses to mix slot claims with other kinds, because stores fence each slot under its own
+    /// name.
+    fn check_kind(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
         let has_slots = self.claims.has_slots(resource);
         if acquire.terms.kind.is_slot() == has_slots {
             return Ok(());
@@ -65,7 +65,7 @@ impl LeaseState {
     }
 
     /// The refusal for a claim that would have to wait.
-    fn taken(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
+    fn taken_refusal(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
         let oldest = resource.oldest().expect("a claim waits only for a resource that is taken");
         let (claim, name) = (self.claims.get(oldest), acquire.resource.clone());
         match claim.phase {
@@ -80,8 +80,8 @@ impl LeaseState {
                 Refusal::Held { resource: name, by: Some(by) }
             }
             Phase::InLockDelay { .. } | Phase::Waiting { .. } => {
-                // A slot opens with the first lock-delay that ends, but a writer waits for those of
-                // all readers.
+                // A slot is free when the first lock-delay ends, but a writer must wait for the
+                // lock-delays of all readers.
                 let last = resource.in_lock_delay().next_back().filter(|_| !claim.kind().is_slot());
                 let remaining_ms =
                     self.claims.get(last.unwrap_or(oldest)).due().since_ms(self.counters.now);
@@ -90,10 +90,10 @@ impl LeaseState {
         }
     }
 
-    /// Answers a repeated `Acquire` with the current state of the claim. It does not extend the
+    /// Answers a retried `Acquire` with the current state of the claim. It does not extend the
     /// deadline, because the message may be a delayed copy from a client that is dead by now. It
     /// can only extend the wait, which is counted from the time when the claim joined the queue.
-    fn acquire_again(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
+    fn acquire_retry(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
         let claim = self.claims.get(handle);
         let terms = claim.terms();
         // Addresses are not compared, because a retry can come through another proxy or interface.
@@ -102,7 +102,7 @@ impl LeaseState {
             ("principal", principal(claim.caller) != principal(acquire.caller)),
             ("resource", claim.resource != acquire.resource),
             ("holder", claim.holder != acquire.holder),
-            ("ttl", claim.ttl_asked != acquire.ttl),
+            ("ttl", claim.ttl_requested != acquire.ttl),
             ("kind", terms.kind != acquire.terms.kind),
             ("lock_delay", terms.lock_delay != acquire.terms.lock_delay),
             ("hold_at_least", terms.hold_at_least != acquire.terms.hold_at_least),
@@ -114,12 +114,12 @@ impl LeaseState {
         Ok(Answer::Claim(self.answer(handle)))
     }
 
-    fn grant_at_once(
+    fn grant_immediately(
         &mut self,
         acquire: &Acquire,
         events: &mut Vec<Event>,
     ) -> Result<Handle, Refusal> {
-        self.refuse_beyond_claims_max(acquire, false)?;
+        self.check_claims_max(acquire, false)?;
         let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
         let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
@@ -133,7 +133,7 @@ impl LeaseState {
         let claim = self.claims.get(handle);
         // This event needs no revision of its own. It has the revision of the command, because
         // joining the queue is the command's direct effect.
-        let kind = EventKind::Queued { place, ttl: claim.ttl_now() };
+        let kind = EventKind::Queued { place, ttl: claim.current_ttl() };
         events.push(self.event(claim.age, claim, kind));
         handle
     }
@@ -147,19 +147,19 @@ impl LeaseState {
             caller: acquire.caller,
             connection: acquire.connection,
             age: self.counters.revision,
-            ttl_asked: acquire.ttl,
+            ttl_requested: acquire.ttl,
             ttl: acquire.ttl.max(self.settings.ttl_min),
             deadline: self.counters.now,
-            extra: Extra::of(&acquire.terms, slot, 0),
+            extra: Extra::boxed_if_needed(&acquire.terms, slot, 0),
             phase,
         };
-        claim.deadline = self.counters.now.plus_ms(claim.ttl_now().as_ms());
+        claim.deadline = self.counters.now.plus_ms(claim.current_ttl().as_ms());
         self.claims.insert(claim, &acquire.principal)
     }
 
-    /// A shorter lease is no substitute, because a client that does not renew would act after its
-    /// end.
-    fn refuse_beyond_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+    /// The ttl is not clamped, because a client that does not renew would act after its lease
+    /// expired.
+    fn check_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
         if ttl_ms > ttl_max_ms {
             return Err(Refusal::TtlTooLong { ttl_ms, ttl_max_ms });
@@ -167,8 +167,8 @@ impl LeaseState {
         Ok(())
     }
 
-    /// A shorter lock-delay is no substitute, because the holder's work could outlast it.
-    fn refuse_beyond_lock_delay_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+    /// The lock-delay is not clamped, because the holder's work could outlast a shorter one.
+    fn check_lock_delay_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let lock_delay_ms = acquire.terms.lock_delay_ms(0);
         let lock_delay_max_ms = self.settings.lock_delay_max.as_ms();
         if lock_delay_ms > lock_delay_max_ms {
@@ -177,46 +177,43 @@ impl LeaseState {
         Ok(())
     }
 
-    fn refuse_in_grace_period(&self) -> Result<(), Refusal> {
+    fn check_grace_period(&self) -> Result<(), Refusal> {
         match self.counters.grace_period_end.since_ms(self.counters.now) {
             0 => Ok(()),
             remaining_ms => Err(Refusal::GracePeriod { remaining_ms }),
         }
     }
 
-    fn refuse_beyond_claims_max(&self, acquire: &Acquire, waits: bool) -> Result<(), Refusal> {
+    fn check_claims_max(&self, acquire: &Acquire, waits: bool) -> Result<(), Refusal> {
         let limit = Limit {
             all: ("claims_max", self.settings.claims_max),
             own: ("claims_per_client_max", self.settings.claims_per_client_max),
             unit: "claims",
         };
         let Acquire { resource, holder, terms, caller, .. } = acquire;
-        let (all, (own, own_bytes)) = (self.claims.len() as u64, self.claims.used_by(*caller));
+        let (all, (own, own_bytes)) = (self.claims.len() as u64, self.claims.quota_usage(*caller));
         limit.check(all, own).map_err(|reached| Refusal::TooManyClaims { reached })?;
-        let added = bytes_of(resource, holder, (!terms.are_plain()).then_some(terms), waits);
+        let added = variable_bytes(resource, holder, (!terms.is_default()).then_some(terms), waits);
         self.check_bytes(own_bytes, added).map_err(|reached| match terms.note.is_empty() {
             true => Refusal::TooManyClaims { reached },
             false => Refusal::TooManyNotes { reached },
         })
     }
 
-    /// Checks that a caller with `own` bytes has room for the last of the `added` ones.
+    /// Checks that a caller that uses `own` bytes may use `added` more.
     #[inline(always)]
     fn check_bytes(&self, own: u64, added: u64) -> Result<(), LimitReached> {
         let Some(before_last) = added.checked_sub(1) else { return Ok(()) };
         let (name, max) = ("claim_bytes_max", self.settings.claim_bytes_max);
         let (all, own) = (self.claims.bytes + before_last, own + before_last);
-        // The reserve for small callers begins at the half here. One caller needs room for a
-        // million leases, and eight must not get much more, or a node grows beyond a gigabyte.
+        // Half of this limit is reserved for small callers, not the usual quarter. One caller must
+        // be able to hold a million leases, but eight callers together must not grow a node beyond
+        // a gigabyte.
         let share = if own < max / 2 { share_of(max, all + max / 4) } else { max };
         Limit { all: (name, max), own: (name, share), unit: "bytes of claims" }.check(all, own)
     }
 
-    fn refuse_beyond_waiters_max(
-        &self,
-        acquire: &Acquire,
-        queue: &Resource,
-    ) -> Result<(), Refusal> {
+    fn check_waiters_max(&self, acquire: &Acquire, queue: &Resource) -> Result<(), Refusal> {
         let limit = Limit {
             all: ("waiters_per_resource_max", self.settings.waiters_per_resource_max),
             own: ("waiters_per_client_max", self.settings.waiters_per_client_max),
@@ -235,7 +232,7 @@ impl LeaseState {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
         for &token in tokens {
-            answers.push(match self.claims.with_token(token) {
+            answers.push(match self.claims.find_by_token(token) {
                 Some(handle) => {
                     let is_foreign = self.claims.get(handle).caller != *caller;
                     let checked = self.check_token(token, *caller, handle);
@@ -246,8 +243,8 @@ impl LeaseState {
             });
         }
         for request in requests {
-            let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request));
-            // A node renews for a waiting call. That is no sign of life of the client.
+            let handle = self.claims.find_by_request(request).ok_or_else(|| self.ended(request));
+            // A node's renewal on behalf of a waiting call does not prove that the client is alive.
             if let Ok(handle) = handle
                 && self.claims.get(handle).token().is_none()
                 && *caller != Caller::NODE
@@ -268,7 +265,7 @@ impl LeaseState {
         handle: Handle,
     ) -> Result<(), Refusal> {
         let claim = self.claims.get(handle);
-        match (claim.caller.lets(caller), claim.kind()) {
+        match (claim.caller.allows_token_use_by(caller), claim.kind()) {
             (false, _) => Err(Refusal::NotOwner { token }),
             (true, LeaseKind::Shared) => Err(Refusal::SharedToken { token }),
             (true, _) => Ok(()),
@@ -278,7 +275,8 @@ impl LeaseState {
     fn renew_claim(&mut self, handle: Handle, counted: &mut Renewals) -> ClaimAnswer {
         let claim = self.claims.get(handle);
         if let Phase::Held { since, .. } = claim.phase {
-            // A lease from the queue begins with less than its ttl, so it counts from its grant.
+            // A lease granted from the queue starts with less than its ttl, so lateness is measured
+            // from the grant.
             let (ttl_ms, now) = (claim.ttl.as_ms(), self.counters.now);
             let deadline = claim.deadline.max(since.plus_ms(ttl_ms));
             match deadline.since_ms(now) < ttl_ms / 3 {
@@ -286,7 +284,7 @@ impl LeaseState {
                 false => counted.timely += 1,
             }
         }
-        let deadline = self.counters.now.plus_ms(self.claims.get(handle).ttl_now().as_ms());
+        let deadline = self.counters.now.plus_ms(self.claims.get(handle).current_ttl().as_ms());
         self.claims.renew(handle, deadline);
         self.answer(handle)
     }
@@ -295,7 +293,7 @@ impl LeaseState {
     /// remembered either, the reason must be expiry, because clients only renew claims that were
     /// accepted and that they did not end.
     fn ended(&self, request: &RequestId) -> Refusal {
-        Refusal::Ended { why: self.memory.why(request).unwrap_or(EndReason::Expired) }
+        Refusal::Ended { why: self.ended_ids.end_reason(request).unwrap_or(EndReason::Expired) }
     }
 
     /// Ends the lease with exactly this token, never a newer one. An operator ends up to
@@ -309,12 +307,12 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let Some(handle) = self.claims.with_token(token) else {
+        let Some(handle) = self.claims.find_by_token(token) else {
             let was_issued = token < self.counters.next_token;
             let answer = Answer::Released { was_held: false };
             return was_issued.then_some(answer).ok_or(Refusal::TokenNotFound { token });
         };
-        // First, because the next refusal names the resource.
+        // Check ownership first, because `WrongResource` reveals the name of the resource.
         if let Some(caller) = caller {
             self.check_token(token, caller, handle)?;
         }
@@ -327,7 +325,7 @@ impl LeaseState {
             return Ok(self.end_leases(token, work_stopped, self.counters.revision, events));
         }
         let removed = self.end(handle, EndReason::Released, work_stopped, events);
-        self.let_in_after(&removed, events);
+        self.grant_next_after(&removed, events);
         Ok(Answer::Released { was_held: true })
     }
 
@@ -377,7 +375,7 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Answer {
         let (mut ends, mut last) = (0, None);
-        while let Some(handle) = self.claims.with_token(token)
+        while let Some(handle) = self.claims.find_by_token(token)
             && self.claims.get(handle).age <= up_to
         {
             if ends == FORCED_ENDS_MAX {
@@ -387,13 +385,13 @@ impl LeaseState {
             ends += 1;
         }
         if let Some(removed) = &last {
-            self.let_in_after(removed, events);
+            self.grant_next_after(removed, events);
         }
         Answer::Released { was_held: ends > 0 }
     }
 
-    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held`: this
-    /// command has ended a lease.
+    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held` says whether
+    /// this command has already ended a lease.
     fn end_lock_delays(
         &mut self,
         resource: &ResourceName,
@@ -404,9 +402,9 @@ impl LeaseState {
     ) -> Answer {
         let all = self.claims.lock_delays.range((token, Revision(0))..=(token, up_to));
         // All claims with one token have the same resource.
-        let is_meant = |handle: &Handle| self.claims.get(*handle).resource == *resource;
+        let is_target = |handle: &Handle| self.claims.get(*handle).resource == *resource;
         let handles: Vec<Handle> =
-            all.map(|(_, handle)| *handle).take_while(is_meant).take(FORCED_ENDS_MAX).collect();
+            all.map(|(_, handle)| *handle).take_while(is_target).take(FORCED_ENDS_MAX).collect();
         if handles.is_empty() {
             return Answer::Released { was_held };
         }
@@ -427,12 +425,12 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
-        let Some(handle) = self.claims.with_request(request) else {
+        let Some(handle) = self.claims.find_by_request(request) else {
             self.remember(*request, EndReason::Cancelled, sender, false);
             return Answer::Cancelled { ended: None };
         };
         let removed = self.end(handle, EndReason::Cancelled, work_stopped, events);
-        self.let_in_after(&removed, events);
+        self.grant_next_after(&removed, events);
         Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
 
@@ -442,22 +440,22 @@ impl LeaseState {
         silent_after: Option<Revision>,
         events: &mut Vec<Event>,
     ) -> Answer {
-        let is_meant = |handle: &Handle| match self.claims.get(*handle).phase {
+        let is_target = |handle: &Handle| match self.claims.get(*handle).phase {
             Phase::Waiting { last_contact, .. } => silent_after.is_none_or(|it| last_contact <= it),
             Phase::Held { .. } | Phase::InLockDelay { .. } => false,
         };
-        let Some(handle) = self.claims.with_request(request).filter(is_meant) else {
+        let Some(handle) = self.claims.find_by_request(request).filter(is_target) else {
             return Answer::Cancelled { ended: None };
         };
-        // After an expiry, a living client queues again by itself.
+        // A disconnect is reported as an expiry, so that a live client requeues automatically.
         let why = if silent_after.is_some() { EndReason::Expired } else { EndReason::Cancelled };
         let removed = self.end(handle, why, false, events);
-        self.let_in_after(&removed, events);
+        self.grant_next_after(&removed, events);
         Answer::Cancelled { ended: Some(None) }
     }
 
-    pub(crate) fn let_in_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {
-        if removed.may_let_in {
+    pub(crate) fn grant_next_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {
+        if removed.may_grant_next {
             self.hand_over(&removed.claim.resource, events);
         }
     }
@@ -471,11 +469,12 @@ impl LeaseState {
         author: Option<&Author>,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request))?;
+        let handle = self.claims.find_by_request(request).ok_or_else(|| self.ended(request))?;
         let claim = self.claims.get(handle);
         if let Some(Author { caller, may_hold }) = author {
-            let has_right = may_hold.iter().any(|rule| rule_covers(rule, claim.resource.as_str()));
-            if !has_right || !claim.caller.lets(*caller) {
+            let has_permission =
+                may_hold.iter().any(|rule| rule_covers(rule, claim.resource.as_str()));
+            if !has_permission || !claim.caller.allows_token_use_by(*caller) {
                 return Ok(Answer::Forbidden(claim.resource.clone()));
             }
         }
@@ -484,12 +483,12 @@ impl LeaseState {
         }
         let (is_new, token) = (claim.note() != *note, claim.token());
         let changed = claim.with_note(note.clone(), sequence.max(claim.note_sequence()));
-        let (_, own) = self.claims.used_by(claim.caller);
+        let (_, own) = self.claims.quota_usage(claim.caller);
         let added = changed.bytes().saturating_sub(claim.bytes());
         self.check_bytes(own, added).map_err(|reached| Refusal::TooManyNotes { reached })?;
         self.claims.resize(handle, |claim| *claim = changed);
         if is_new {
-            // As for a claim that joins the queue, this is the command's direct effect.
+            // The event has the command's revision, because it is the command's direct effect.
             let (revision, kind) = (self.counters.revision, EventKind::NoteSet { token });
             events.push(self.event(revision, self.claims.get(handle), kind));
         }
@@ -508,7 +507,7 @@ impl LeaseState {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
             request: claim.request,
-            ttl: claim.ttl_now(),
+            ttl: claim.current_ttl(),
             kind: claim.kind(),
             slot: claim.slot(),
             standing,
@@ -519,7 +518,7 @@ impl LeaseState {
     }
 }
 
-/// A replicated limit, with its name and value for all callers together and for one caller.
+/// A replicated limit: the name and value of the global limit and of the per-caller limit.
 struct Limit {
     all: (&'static str, u64),
     own: (&'static str, u64),
@@ -527,8 +526,8 @@ struct Limit {
 }
 
 impl Limit {
-    /// Checks that there is room for one more. One caller may use only its share of the limit for
-    /// all, so that there is always room for others.
+    /// Checks that the limit allows one more item. One caller may use only its share of the global
+    /// limit, so that there is always room for others.
     #[inline(always)]
     fn check(&self, all: u64, own: u64) -> Result<(), LimitReached> {
         let share = (self.all.0, share_of(self.all.1, all));

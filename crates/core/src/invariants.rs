@@ -3,7 +3,7 @@
 //!
 //! This module checks as much of each invariant as a single state can show. [`LeaseState::restore`]
 //! refuses a snapshot that breaks one, and the tests check them after every batch. Four invariants
-//! also speak of history: `next_token` only grows (I2), an id is granted once (I4), equal log
+//! also concern the history: `next_token` only grows (I2), an id is granted once (I4), equal log
 //! prefixes have equal snapshots (I5), and grants come in order of arrival (I7). `History` in this
 //! crate's tests checks those on outcomes and events, and the cluster simulator checks them across
 //! nodes.
@@ -32,11 +32,11 @@ impl LeaseState {
     /// `restore` made. Visits every claim, so it is for tests and for restored snapshots.
     pub fn broken_invariants(&self) -> Vec<&'static str> {
         let named = [
-            (I1, self.every_claim_lasts()),
+            (I1, self.deadlines_are_valid()),
             (I2, self.every_token_was_issued()),
             (I3, self.indexes_mirror_the_claims()),
             (I4, self.no_live_id_has_ended()),
-            (I5, self.order_is_part_of_the_state()),
+            (I5, self.snapshot_order_is_valid()),
             (I6, self.nothing_is_held_twice()),
             (I7, self.queues_are_in_order_of_age()),
         ];
@@ -49,15 +49,15 @@ impl LeaseState {
 
     /// Checks that no claim is overdue, except those that the per-entry limit left to the next
     /// entry. Also checks that no deadline is further away than the claim's ttl, because such a
-    /// claim could live for ever.
-    fn every_claim_lasts(&self) -> bool {
-        let Counters { now, ends_left, .. } = self.counters;
+    /// claim could live forever.
+    fn deadlines_are_valid(&self) -> bool {
+        let Counters { now, expiry_cursor, .. } = self.counters;
         let lasts = |claim: &Claim| {
-            let ends_later = match ends_left {
+            let ends_later = match expiry_cursor {
                 Some(last) => (claim.due(), claim.age) > last,
                 None => claim.due() > now,
             };
-            let ttl_ms = claim.ttl_now().as_ms();
+            let ttl_ms = claim.current_ttl().as_ms();
             let ends_in_time = match claim.phase {
                 Phase::Waiting { since, .. } | Phase::Held { since, .. } => {
                     since <= now && claim.deadline.since_ms(now) <= ttl_ms
@@ -69,7 +69,7 @@ impl LeaseState {
             ends_later && ends_in_time
         };
         let mut claims = self.claims.iter().map(|(_, claim)| claim);
-        ends_left.is_none_or(|(due, _)| due <= now) && claims.all(lasts)
+        expiry_cursor.is_none_or(|(due, _)| due <= now) && claims.all(lasts)
     }
 
     fn every_token_was_issued(&self) -> bool {
@@ -77,8 +77,8 @@ impl LeaseState {
     }
 
     /// Every claim is found by its keys, and each index has as many entries as there are claims. So
-    /// each claim is in each index exactly once. Of shared leases with the same token, only the
-    /// oldest is found by it.
+    /// each claim is in each index exactly once. The token index has only the oldest lease of a
+    /// shared group.
     fn indexes_mirror_the_claims(&self) -> bool {
         let claims = &self.claims;
         let resources = || claims.by_resource.values();
@@ -93,14 +93,18 @@ impl LeaseState {
         }
         claims.by_request.len() == self.live().count()
             && claims.by_token.len() == by_token.sum::<usize>()
-            && claims.len() == resources().map(|one| one.taken() + one.waiting()).sum::<usize>()
+            && claims.len()
+                == resources().map(|one| one.occupant_count() + one.waiting()).sum::<usize>()
             && claims.iter().all(|(handle, claim)| self.is_found(handle, claim))
             && claims.deadlines.len() == claims.len()
             && claims.lock_delays.len() + claims.by_request.len() == claims.len()
             && claims.by_caller.len() == used.len()
-            && used.iter().all(|(caller, used)| claims.used_by(*caller) == *used)
+            && used.iter().all(|(caller, used)| claims.quota_usage(*caller) == *used)
             && claims.bytes == used.values().map(|(_, bytes)| bytes).sum::<u64>()
-            && claims.by_resource.iter().all(|(name, resource)| self.mirrors(name, resource))
+            && claims
+                .by_resource
+                .iter()
+                .all(|(name, resource)| self.resource_index_matches(name, resource))
             && claims.names.len() == claims.by_resource.len()
             && claims
                 .names
@@ -110,20 +114,20 @@ impl LeaseState {
 
     fn is_found(&self, handle: Handle, claim: &Claim) -> bool {
         let by_token = |token| {
-            let found = self.claims.with_token(token);
+            let found = self.claims.find_by_token(token);
             found == Some(handle)
                 || found.is_some_and(|oldest| {
                     let oldest = self.claims.get(oldest);
                     claim.kind() == LeaseKind::Shared && oldest.resource == claim.resource
                 })
         };
-        let by_request = self.claims.with_request(&claim.request) == Some(handle);
+        let by_request = self.claims.find_by_request(&claim.request) == Some(handle);
         by_request != claim.is_in_lock_delay()
             && claim.token().is_none_or(by_token)
             && self.claims.deadlines.get(&(claim.due(), claim.age)) == Some(&handle)
     }
 
-    fn mirrors(&self, name: &ResourceName, resource: &Resource) -> bool {
+    fn resource_index_matches(&self, name: &ResourceName, resource: &Resource) -> bool {
         let get = |handle| self.claims.get(handle);
         let callers = resource.waiters().map(|(_, handle)| get(handle).caller);
         let slots = resource.leases().chain(resource.in_lock_delay());
@@ -133,8 +137,9 @@ impl LeaseState {
             && resource
                 .in_lock_delay()
                 .all(|handle| get(handle).is_in_lock_delay() && get(handle).resource == *name)
-            && resource.slots(&slots.filter_map(|it| Some((get(it).slot()?, it))).collect())
-            && resource.tallies(callers)
+            && resource
+                .slot_indexes_match(&slots.filter_map(|it| Some((get(it).slot()?, it))).collect())
+            && resource.waiter_counts_match(callers)
             && resource.waiters().all(|(age, handle)| {
                 let claim = get(handle);
                 matches!(claim.phase, Phase::Waiting { .. })
@@ -144,15 +149,15 @@ impl LeaseState {
     }
 
     fn no_live_id_has_ended(&self) -> bool {
-        self.live().all(|claim| self.memory.why(&claim.request).is_none())
+        self.live().all(|claim| self.ended_ids.end_reason(&claim.request).is_none())
     }
 
     /// Checks the orders in which a snapshot is written: claims by age, which is unique, and
     /// remembered ids by time. Also checks that ids are forgotten in time.
-    fn order_is_part_of_the_state(&self) -> bool {
+    fn snapshot_order_is_valid(&self) -> bool {
         let mut ages: Vec<Revision> = self.claims.iter().map(|(_, claim)| claim.age).collect();
         ages.sort_unstable();
-        let times: Vec<LeaseTime> = self.memory.iter().map(|id| id.at).collect();
+        let times: Vec<LeaseTime> = self.ended_ids.iter().map(|id| id.at).collect();
         let forgotten = self.counters.now.0.checked_sub(self.settings.ended_memory_ms);
         ages.is_sorted_by(|a, b| a < b)
             && ages.last().is_none_or(|age| *age <= self.counters.revision)
@@ -160,11 +165,12 @@ impl LeaseState {
             && times.last().is_none_or(|time| *time <= self.counters.now)
             && times.first().is_none_or(|time| forgotten.is_none_or(|until| time.0 > until))
             && times.len() as u64 <= self.settings.ended_memory_max
-            && self.memory.is_consistent()
+            && self.ended_ids.is_consistent()
     }
 
-    /// An exclusive lease is alone, shared ones have the same token, and slots have different
-    /// numbers below their limit. A claim in its lock-delay excludes as much as its lease did.
+    /// Checks that an exclusive lease is the only one, shared leases have the same token, and slots
+    /// have different numbers below their limit. A claim in its lock-delay excludes the same claims
+    /// as its lease did.
     fn nothing_is_held_twice(&self) -> bool {
         self.claims.by_resource.values().all(|resource| {
             let taken = || {
@@ -176,19 +182,19 @@ impl LeaseState {
             let mut tokens = taken().filter_map(Claim::token);
             let token = tokens.next();
             taken().all(|claim| match claim.kind() {
-                LeaseKind::Exclusive => resource.taken() == 1,
+                LeaseKind::Exclusive => resource.occupant_count() == 1,
                 LeaseKind::Shared => {
                     let is_same = claim.token().is_none() || claim.token() == token;
                     is_same && taken().next().map(Claim::kind) == Some(LeaseKind::Shared)
                 }
                 LeaseKind::Slot { of } => claim.slot().is_some_and(|slot| slot < of.get()),
             }) && slots.is_sorted_by(|a, b| a < b)
-                && (slots.is_empty() || slots.len() == resource.taken())
+                && (slots.is_empty() || slots.len() == resource.occupant_count())
         })
     }
 
     /// In every queue the holders are older than the waiters, and the waiters are in order of age.
-    /// No waiter is first in its queue although it could be granted.
+    /// The first waiter must not be grantable.
     fn queues_are_in_order_of_age(&self) -> bool {
         let now = self.counters.now;
         self.claims.by_resource.iter().all(|(name, resource)| {
@@ -206,16 +212,16 @@ impl LeaseState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ended_ids::{EndedId, EndedIds};
     use crate::index::{Handle, Names};
-    use crate::memory::{EndedId, Memory};
     use crate::{Acquire, Command, Settings};
     use alloc::vec;
     use leasehold_types::{
-        Caller, EndReason, FencingToken, Holder, LeaseTtl, Note, RequestId, SlotCount, Terms,
-        WaitLimit,
+        Caller, ClaimOptions, EndReason, FencingToken, Holder, LeaseTtl, Note, RequestId,
+        SlotCount, WaitLimit,
     };
 
-    type Break = fn(&mut LeaseState);
+    type Corruption = fn(&mut LeaseState);
 
     fn id(number: u8) -> RequestId {
         RequestId::from_bytes([number; 16])
@@ -236,7 +242,7 @@ mod tests {
             request: id(number),
             ttl: LeaseTtl::from_ms(10_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
-            terms: Terms::default(),
+            terms: ClaimOptions::default(),
             caller: caller(number),
             principal: Default::default(),
             connection: Default::default(),
@@ -246,7 +252,7 @@ mod tests {
     /// A state in which claim 1 holds `left`, and claims 2 and 3 wait for it. Claim 4 holds
     /// `right`. Claims 5 and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the
     /// two slots of `pool`, and claim 11 waits for one.
-    fn sound() -> LeaseState {
+    fn valid_state() -> LeaseState {
         let mut state = LeaseState::new(Settings::default());
         let first =
             [acquire(5, "gone"), acquire(6, "gone"), acquire(1, "left"), acquire(2, "left")];
@@ -259,20 +265,21 @@ mod tests {
         state.apply(LeaseTime(100), &gone);
         state.apply(LeaseTime(200), &[acquire(3, "left"), acquire(4, "right")]);
         let slot = LeaseKind::Slot { of: SlotCount::new(2).expect("a count") };
-        let shared = [7, 8].map(|number| of_kind(LeaseKind::Shared, number, "file"));
-        let slots = [9, 10, 11].map(|number| of_kind(slot, number, "pool"));
+        let shared = [7, 8].map(|number| acquire_with_kind(LeaseKind::Shared, number, "file"));
+        let slots = [9, 10, 11].map(|number| acquire_with_kind(slot, number, "pool"));
         state.apply(LeaseTime(200), &[&shared[..], &slots].concat());
         state
     }
 
-    fn of_kind(kind: LeaseKind, number: u8, resource: &str) -> Command {
+    fn acquire_with_kind(kind: LeaseKind, number: u8, resource: &str) -> Command {
         let Command::Acquire(mut acquire) = acquire(number, resource) else { unreachable!() };
-        acquire.terms = Terms { kind, note: Note::new("n").expect("a note"), ..Terms::default() };
+        acquire.terms =
+            ClaimOptions { kind, note: Note::new("n").expect("a note"), ..ClaimOptions::default() };
         Command::Acquire(acquire)
     }
 
     fn handle(state: &LeaseState, number: u8) -> Handle {
-        state.claims.with_request(&id(number)).expect("a live claim")
+        state.claims.find_by_request(&id(number)).expect("a live claim")
     }
 
     fn claim(state: &mut LeaseState, number: u8) -> &mut Claim {
@@ -280,7 +287,7 @@ mod tests {
         state.claims.slab.get_mut(handle)
     }
 
-    fn account(state: &mut LeaseState, number: u8) -> &mut crate::claims::Account {
+    fn usage(state: &mut LeaseState, number: u8) -> &mut crate::claims::CallerUsage {
         state.claims.by_caller.get_mut(&caller(number)).expect("an account")
     }
 
@@ -308,21 +315,21 @@ mod tests {
         }
     }
 
-    fn remembering(ids: &[EndedId]) -> Memory {
-        let mut memory = Memory::default();
-        ids.iter().for_each(|id| memory.remember(*id, 100));
-        memory
+    fn ended_ids_of(ids: &[EndedId]) -> EndedIds {
+        let mut ended_ids = EndedIds::default();
+        ids.iter().for_each(|id| ended_ids.remember(*id, 100));
+        ended_ids
     }
 
     #[test]
-    fn nothing_is_broken_in_what_apply_made() {
-        assert_eq!(sound().broken_invariants(), [""; 0]);
+    fn apply_preserves_the_invariants() {
+        assert_eq!(valid_state().broken_invariants(), [""; 0]);
     }
 
     #[test]
-    fn whatever_is_broken_is_named() {
-        let breaks: Vec<(&str, &str, Break)> = vec![
-            (I1, "a deadline that has come", |state| {
+    fn each_broken_invariant_is_reported_by_name() {
+        let breaks: Vec<(&str, &str, Corruption)> = vec![
+            (I1, "an expired deadline", |state| {
                 claim(state, 4).deadline = state_now(state);
             }),
             (I1, "a deadline beyond the ttl", |state| {
@@ -336,8 +343,8 @@ mod tests {
                 let (since, wait) = (LeaseTime(0), WaitLimit::from_ms(200).expect("a wait"));
                 claim(state, 2).phase = Phase::Waiting { since, wait, last_contact: Revision(1) };
             }),
-            (I1, "ends that are ahead of time", |state| {
-                state.counters.ends_left = Some((LeaseTime(201), Revision(1)));
+            (I1, "an expiry cursor in the future", |state| {
+                state.counters.expiry_cursor = Some((LeaseTime(201), Revision(1)));
             }),
             (I2, "a token that was not issued", |state| {
                 state.counters.next_token = token(state, 4);
@@ -407,8 +414,8 @@ mod tests {
             (I3, "a waiter that is counted for another caller", |state| {
                 claim(state, 3).caller = caller(4);
                 let moved = state.claims.by_caller.remove(&caller(3)).expect("an account");
-                account(state, 4).claims += 1;
-                account(state, 4).bytes += moved.bytes;
+                usage(state, 4).claims += 1;
+                usage(state, 4).bytes += moved.bytes;
             }),
             (I3, "a waiter that is taken for the holder", |state| {
                 resource(state, "left").lease = Some(handle(state, 2));
@@ -419,28 +426,32 @@ mod tests {
                 resource(state, "right").lease = Some(one);
             }),
             (I4, "a live id that is remembered as ended", |state| {
-                state.memory.remember(ended(4, 200), 100);
+                state.ended_ids.remember(ended(4, 200), 100);
             }),
             (I5, "two claims of one age", |state| claim(state, 4).age = age(state, 3)),
             (I5, "a claim from the future", |state| {
                 claim(state, 4).age = Revision(state.counters.revision.0 + 1);
             }),
-            (I5, "an end in the future", |state| state.memory = remembering(&[ended(9, 201)])),
-            (I5, "ends out of order", |state| {
-                state.memory = remembering(&[ended(8, 101), ended(9, 100)]);
+            (I5, "an id that ended in the future", |state| {
+                state.ended_ids = ended_ids_of(&[ended(9, 201)])
             }),
-            (I5, "an end that should be forgotten", |state| {
+            (I5, "ended ids out of order", |state| {
+                state.ended_ids = ended_ids_of(&[ended(8, 101), ended(9, 100)]);
+            }),
+            (I5, "an ended id that should be forgotten", |state| {
                 state.counters.now = LeaseTime(state.settings.ended_memory_ms + 100);
             }),
-            (I5, "more ends than are to be remembered", |state| {
+            (I5, "too many ended ids", |state| {
                 state.settings.ended_memory_max = 1;
             }),
-            (I5, "an end that is not indexed", |state| state.memory.lose_an_id(&id(5))),
-            (I5, "an end in the share of another caller", |state| {
-                state.memory.change_a_caller(&id(5));
+            (I5, "an ended id that is not indexed", |state| state.ended_ids.lose_an_id(&id(5))),
+            (I5, "an ended id in the share of another caller", |state| {
+                state.ended_ids.change_a_caller(&id(5));
             }),
-            (I5, "a share that is not ranked by its length", |state| state.memory.lose_a_length()),
-            (I3, "a lease of nothing", |state| resource(state, "right").lease = None),
+            (I5, "a share that is not ranked by its length", |state| {
+                state.ended_ids.clear_ranking()
+            }),
+            (I3, "a resource that lost its lease", |state| resource(state, "right").lease = None),
             (I3, "a lease that is found by no resource", |state| {
                 let handle = handle(state, 7);
                 let claim = state.claims.get(handle).clone();
@@ -448,8 +459,8 @@ mod tests {
             }),
             (I3, "a note that is not counted", |state| state.claims.bytes -= 1),
             (I3, "a note that is counted for another caller", |state| {
-                account(state, 7).bytes -= 1;
-                account(state, 8).bytes += 1;
+                usage(state, 7).bytes -= 1;
+                usage(state, 8).bytes += 1;
             }),
             (I3, "a slot that its resource does not know", |state| {
                 claim(state, 10).extra.as_mut().expect("a slot").slot = Some(5);
@@ -473,36 +484,36 @@ mod tests {
             (I7, "a free resource that is waited for", |state| {
                 resource(state, "left").lease = None;
             }),
-            (I7, "a holder that came after who waits", |state| {
+            (I7, "a holder that is newer than a waiter", |state| {
                 claim(state, 1).age = Revision(state.counters.revision.0);
             }),
-            (I7, "a holder that came with who waits", |state| {
+            (I7, "a holder with the age of a waiter", |state| {
                 claim(state, 1).age = age(state, 2);
             }),
         ];
         for (invariant, what, break_it) in breaks {
-            let mut state = sound();
+            let mut state = valid_state();
             break_it(&mut state);
             assert!(state.broken_invariants().contains(&invariant), "{what}");
         }
     }
 
     #[test]
-    fn what_is_just_so_is_not_broken() {
-        let mut state = sound();
+    fn boundary_values_break_no_invariant() {
+        let mut state = valid_state();
         state.settings.ended_memory_max = 2;
         state.counters.revision = age(&state, 11);
-        assert_eq!(state.broken_invariants(), [""; 0], "as many ends and as old as allowed");
+        assert_eq!(state.broken_invariants(), [""; 0], "ended ids at both limits");
         claim(&mut state, 4).deadline = LeaseTime(200);
         let age = age(&state, 4);
         for (last, waits) in [(Revision(age.0 - 1), true), (age, false)] {
-            state.counters.ends_left = Some((LeaseTime(200), last));
+            state.counters.expiry_cursor = Some((LeaseTime(200), last));
             let broken = state.broken_invariants();
-            assert_eq!(!broken.contains(&I1), waits, "of what is due together the oldest is first");
+            assert_eq!(!broken.contains(&I1), waits, "ties expire in order of age");
         }
         state.counters.now = LeaseTime(state.settings.ended_memory_ms + 99);
         let broken = state.broken_invariants();
-        assert!(!broken.contains(&I5), "an end is remembered for all of its time: {broken:?}");
+        assert!(!broken.contains(&I5), "an id is kept for its whole retention: {broken:?}");
     }
 
     fn state_now(state: &LeaseState) -> LeaseTime {

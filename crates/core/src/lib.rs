@@ -13,7 +13,7 @@
 //!
 //! Reading order: `command` (all commands, outcomes and events), `state` (how an entry is applied,
 //! and in which order), `commands` (what each command does), `claims` (the live claims), `resource`
-//! (who holds a resource and who waits for it), `memory` (request ids that must not be granted
+//! (who holds a resource and who waits for it), `ended_ids` (request ids that must not be granted
 //! again), `invariants` (what must hold, by name). `index` has the data structures that find
 //! claims, `bytes` the encoding of log entries and snapshots.
 //!
@@ -33,9 +33,9 @@ mod claim;
 mod claims;
 mod command;
 mod commands;
+mod ended_ids;
 mod index;
 mod invariants;
-mod memory;
 mod resource;
 mod settings;
 mod state;
@@ -52,4 +52,4 @@ pub use settings::{Settings, SettingsChange};
 pub use state::LeaseState;
 pub use summary::{LongLease, Summary};
 pub use version::DataVersion;
-pub use view::{Crowd, LeaseView, ResourceView};
+pub use view::{LeaseView, ResourceClaims, ResourceView};

@@ -1,4 +1,4 @@
-//! The live claims of one resource: who holds it, who waits for it, and what is in lock-delay.
+//! The claims of one resource: its leases, its queue and its lock-delays.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -6,9 +6,9 @@ use alloc::collections::BTreeMap;
 use leasehold_types::{Caller, LeaseKind, LeaseTime, Revision};
 
 use crate::claim::{Claim, Phase};
-use crate::index::{Handle, Queue, Slots, Tally};
+use crate::index::{CallerCounts, Handle, Queue, Slots};
 
-/// Orders the claims of a resource: the end of a lock-delay or else 0, then the age.
+/// The sort key of a claim in its resource: the end of its lock-delay (0 if none), then its age.
 pub(crate) type Position = (LeaseTime, Revision);
 
 /// A resource with live claims. An idle resource has no entry and costs nothing.
@@ -18,13 +18,13 @@ pub(crate) struct Resource {
     /// between the end of a lease and the next grant.
     pub(crate) lease: Option<Handle>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
-    more: Option<Box<More>>,
+    contention: Option<Box<Contention>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct More {
+struct Contention {
     queue: Queue,
-    waiting_by_caller: Tally,
+    waiting_by_caller: CallerCounts,
     /// `None` if the resource is free or has an exclusive lease.
     holders: Option<Box<Holders>>,
 }
@@ -32,40 +32,40 @@ struct More {
 /// The leases and lock-delays of a resource that is shared, has slots, or is in lock-delay.
 #[derive(Clone, Debug, Default)]
 struct Holders {
-    /// The leases beside the oldest one, by age.
+    /// All leases except the oldest, keyed by age.
     leases: BTreeMap<Revision, Handle>,
-    /// By the time at which they end, then by age.
+    /// The lock-delays, keyed by end time and then by age.
     in_lock_delay: BTreeMap<(LeaseTime, Revision), Handle>,
     /// The slots of the leases and of the claims in their lock-delay.
     slots: Slots,
-    /// The claim in each of these slots.
+    /// The claim in each taken slot.
     by_slot: BTreeMap<u32, Handle>,
 }
 
 impl Resource {
     pub(crate) fn waiting(&self) -> usize {
-        self.more.as_ref().map_or(0, |more| more.queue.len())
+        self.contention.as_ref().map_or(0, |contention| contention.queue.len())
     }
 
     pub(crate) fn waiting_of(&self, caller: Caller) -> u64 {
-        self.more.as_ref().map_or(0, |more| more.waiting_by_caller.of(caller))
+        self.contention.as_ref().map_or(0, |contention| contention.waiting_by_caller.count(caller))
     }
 
     pub(crate) fn waiters(&self) -> impl Iterator<Item = (Revision, Handle)> {
-        self.more.iter().flat_map(|more| more.queue.iter())
+        self.contention.iter().flat_map(|contention| contention.queue.iter())
     }
 
     pub(crate) fn first_waiter(&self) -> Option<Handle> {
-        self.more.as_ref()?.queue.first()
+        self.contention.as_ref()?.queue.first()
     }
 
     /// Position of a waiting claim in the queue; 1 is next.
     pub(crate) fn place(&self, age: Revision) -> Option<u64> {
-        self.more.as_ref()?.queue.place(age)
+        self.contention.as_ref()?.queue.place(age)
     }
 
     fn holders(&self) -> Option<&Holders> {
-        self.more.as_ref()?.holders.as_deref()
+        self.contention.as_ref()?.holders.as_deref()
     }
 
     /// All leases, the oldest first.
@@ -87,14 +87,15 @@ impl Resource {
     pub(crate) fn claims_from(&self, start: Position) -> impl Iterator<Item = Handle> {
         let age = if start.0 == LeaseTime(0) { start.1 } else { Revision(u64::MAX) };
         let leases = self.holders().into_iter().flat_map(move |it| it.leases.range(age..));
-        let waiters = self.more.iter().flat_map(move |more| more.queue.since(age));
+        let waiters =
+            self.contention.iter().flat_map(move |contention| contention.queue.since(age));
         let delays = self.holders().into_iter().flat_map(move |it| it.in_lock_delay.range(start..));
         let live = leases.map(|it| *it.1).chain(waiters.map(|it| it.1));
         self.lease.into_iter().chain(live).chain(delays.map(|it| *it.1))
     }
 
     /// Number of leases and of claims in their lock-delay.
-    pub(crate) fn taken(&self) -> usize {
+    pub(crate) fn occupant_count(&self) -> usize {
         self.leases_len() + self.holders().map_or(0, |holders| holders.in_lock_delay.len())
     }
 
@@ -103,8 +104,8 @@ impl Resource {
         self.lease.or_else(|| self.in_lock_delay().next())
     }
 
-    /// Whether an exclusive lease shuts out everybody else.
-    pub(crate) fn is_held_alone(&self) -> bool {
+    /// Whether the resource has an exclusive lease.
+    pub(crate) fn is_held_exclusively(&self) -> bool {
         self.lease.is_some() && self.holders().is_none()
     }
 
@@ -123,26 +124,27 @@ impl Resource {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.lease.is_none() && self.more.is_none()
+        self.lease.is_none() && self.contention.is_none()
     }
 
     /// Whether the stored number of waiting claims is right for each caller. `callers` has one item
     /// for each waiting claim.
-    pub(crate) fn tallies(&self, callers: impl Iterator<Item = Caller>) -> bool {
-        let tally = self.more.as_ref().map(|more| &more.waiting_by_caller);
-        tally.is_none_or(|tally| *tally == callers.collect())
+    pub(crate) fn waiter_counts_match(&self, callers: impl Iterator<Item = Caller>) -> bool {
+        let caller_counts =
+            self.contention.as_ref().map(|contention| &contention.waiting_by_caller);
+        caller_counts.is_none_or(|caller_counts| *caller_counts == callers.collect())
     }
 
-    /// Whether the stored slots are those of these claims.
-    pub(crate) fn slots(&self, taken: &BTreeMap<u32, Handle>) -> bool {
+    /// Whether the slot indexes match `taken`.
+    pub(crate) fn slot_indexes_match(&self, taken: &BTreeMap<u32, Handle>) -> bool {
         let mut slots = Slots::default();
         taken.keys().for_each(|slot| slots.take(*slot));
         self.holders().map_or_else(Slots::default, |holders| holders.slots.clone()) == slots
             && self.by_slot().eq(taken)
     }
 
-    /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than
-    /// all others there.
+    /// Adds a claim to the queue, the leases or the lock-delays, depending on its phase. It must be
+    /// the newest claim there.
     #[inline(always)]
     pub(crate) fn add(&mut self, claim: &Claim, handle: Handle) {
         let age = claim.age;
@@ -150,20 +152,22 @@ impl Resource {
             Phase::Waiting { .. } => self.join(age, handle, claim.caller),
             Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(handle),
             Phase::Held { .. } if self.lease.is_some() => {
-                self.holders_for(claim, handle).leases.insert(age, handle);
+                self.register_holder(claim, handle).leases.insert(age, handle);
             }
             Phase::Held { .. } => {
-                self.holders_for(claim, handle);
+                self.register_holder(claim, handle);
                 self.lease = Some(handle);
             }
             Phase::InLockDelay { .. } => {
-                self.holders_for(claim, handle).in_lock_delay.insert((claim.due(), age), handle);
+                self.register_holder(claim, handle)
+                    .in_lock_delay
+                    .insert((claim.due(), age), handle);
             }
         }
     }
 
-    fn holders_for(&mut self, claim: &Claim, handle: Handle) -> &mut Holders {
-        let holders = self.more.get_or_insert_default().holders.get_or_insert_default();
+    fn register_holder(&mut self, claim: &Claim, handle: Handle) -> &mut Holders {
+        let holders = self.contention.get_or_insert_default().holders.get_or_insert_default();
         if let Some(slot) = claim.slot() {
             holders.slots.take(slot);
             holders.by_slot.insert(slot, handle);
@@ -171,13 +175,13 @@ impl Resource {
         holders
     }
 
-    /// Removes a claim from the place that its phase says.
+    /// Removes a claim from the queue, the leases or the lock-delays, depending on its phase.
     #[inline(always)]
     pub(crate) fn remove(&mut self, claim: &Claim, handle: Handle) {
         if let Phase::Waiting { .. } = claim.phase {
             return self.leave(claim.age, claim.caller);
         }
-        let holders = self.more.as_mut().and_then(|more| more.holders.as_mut());
+        let holders = self.contention.as_mut().and_then(|contention| contention.holders.as_mut());
         let Some(holders) = holders else {
             self.lease = None;
             return;
@@ -194,28 +198,28 @@ impl Resource {
             holders.by_slot.remove(&slot);
         }
         if self.lease.is_none() && holders.in_lock_delay.is_empty() {
-            self.shrink(|more| more.holders = None);
+            self.shrink(|contention| contention.holders = None);
         }
     }
 
     pub(crate) fn join(&mut self, age: Revision, handle: Handle, caller: Caller) {
-        let more = self.more.get_or_insert_default();
-        more.queue.push(age, handle);
-        more.waiting_by_caller.add(caller);
+        let contention = self.contention.get_or_insert_default();
+        contention.queue.push(age, handle);
+        contention.waiting_by_caller.add(caller);
     }
 
     pub(crate) fn leave(&mut self, age: Revision, caller: Caller) {
-        self.shrink(|more| {
-            more.queue.remove(age);
-            more.waiting_by_caller.remove(caller);
+        self.shrink(|contention| {
+            contention.queue.remove(age);
+            contention.waiting_by_caller.remove(caller);
         });
     }
 
-    fn shrink(&mut self, remove: impl FnOnce(&mut More)) {
-        if let Some(more) = &mut self.more {
-            remove(more);
-            if more.queue.is_empty() && more.holders.is_none() {
-                self.more = None;
+    fn shrink(&mut self, remove: impl FnOnce(&mut Contention)) {
+        if let Some(contention) = &mut self.contention {
+            remove(contention);
+            if contention.queue.is_empty() && contention.holders.is_none() {
+                self.contention = None;
             }
         }
     }

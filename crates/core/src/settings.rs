@@ -8,16 +8,16 @@ use leasehold_types::{BadField, LeaseTtl, LockDelay, within};
 /// `apply` depends on them: if two nodes had different limits, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Claims in total, waiting, held and in lock-delay: 1 to 100,000,000. One caller may have its
-    /// [share](leasehold_types::share_of) of this limit and of the next two.
+    /// Maximum number of claims, whether waiting, held or in lock-delay: 1 to 100,000,000. One
+    /// caller may have its [share](leasehold_types::share_of) of this limit and of the next two.
     pub claims_max: u64,
-    /// Bytes of all claims beyond their fixed size, mostly names and notes: 4 KiB to 1 TiB.
+    /// Maximum bytes of all claims beyond their fixed size, mostly names and notes: 4 KiB to 1 TiB.
     pub claim_bytes_max: u64,
-    /// Waiting claims on one resource: 0 (no waiting) to 100,000,000.
+    /// Maximum number of waiting claims per resource: 0 (no waiting) to 100,000,000.
     pub waiters_per_resource_max: u64,
-    /// Claims of one caller. It never gets more than half of `claims_max`.
+    /// Maximum number of claims per caller, capped at half of `claims_max`.
     pub claims_per_client_max: u64,
-    /// Claims of one caller that wait for one resource. It never gets more than half of
+    /// Maximum number of waiting claims per caller and resource, capped at half of
     /// `waiters_per_resource_max`.
     pub waiters_per_client_max: u64,
     /// Shortest ttl granted. A shorter request is raised to it.
@@ -28,8 +28,8 @@ pub struct Settings {
     pub lock_delay_max: LockDelay,
     /// How long the request id of an ended claim is remembered, in ms of lease time: 1 s to 24 h.
     pub ended_memory_ms: u64,
-    /// How many ended request ids are remembered: 1 to 100,000,000. When the memory is full, the
-    /// caller with the most ids loses one, from its connection with the most.
+    /// How many ended request ids are remembered: 1 to 100,000,000. At the limit, an id is evicted
+    /// from the busiest connection of the caller with the most ids.
     pub ended_memory_max: u64,
     /// How often the leader commits lease time while claims are live or ids are remembered, in ms:
     /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so it can
@@ -42,18 +42,18 @@ pub struct Settings {
     pub ends_per_entry: u64,
 }
 
-/// A change of the settings of a running cluster. It names the old ones too, so that of two changes
-/// at the same time one does not undo the other.
+/// A compare-and-swap of the cluster's settings, so that concurrent changes do not overwrite each
+/// other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsChange {
-    /// The settings that the change starts from.
+    /// The expected current settings.
     pub from: Settings,
     /// The new settings.
     pub to: Settings,
 }
 
 /// Largest value of the settings that count something, so that the index of a claim in the slab
-/// fits into 32 bits.
+/// fits in 32 bits.
 const COUNT_MAX: u64 = 100_000_000;
 
 const SECOND_MS: u64 = 1_000;
@@ -78,7 +78,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Checks the range of each setting, and that the settings fit together.
+    /// Checks the range of each setting, and that the settings are consistent.
     ///
     /// # Errors
     /// [`BadField`] naming the first setting that is out of bounds.
@@ -102,8 +102,8 @@ impl Settings {
     /// Checks that a running cluster may change to these settings.
     ///
     /// # Errors
-    /// Those of [`Self::check`]. [`BadField`] also if the cluster would forget ended request ids
-    /// sooner, because clients repeat a request for as long as the nodes have promised to remember
+    /// [`BadField`] if [`Self::check`] fails, or if the cluster would forget ended request ids
+    /// sooner, because clients retry a request for as long as the nodes have promised to remember
     /// its id.
     pub fn check_change_to(&self, next: &Self) -> Result<(), BadField> {
         next.check()?;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_ids_are_never_forgotten_sooner_than_clients_were_told() {
+    fn the_retention_of_ended_ids_cannot_be_reduced() {
         let old = Settings::default();
         let changed = |change: fn(&mut Settings)| {
             let mut next = old.clone();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn one_ttl_for_everybody_is_allowed() {
+    fn ttl_min_may_equal_ttl_max() {
         let (ttl_min, ttl_max) = (ttl(5_000), ttl(5_000));
         assert_eq!(Settings { ttl_min, ttl_max, ..Settings::default() }.check(), Ok(()));
     }

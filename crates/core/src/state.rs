@@ -9,14 +9,14 @@ use leasehold_types::{
 
 use crate::claim::{Claim, Phase};
 use crate::claims::{Claims, Grant, Removal};
-use crate::command::{Answer, Applied, Command, Outcome, Renewals};
+use crate::command::{Answer, ApplyResult, Command, Outcome, Renewals};
+use crate::ended_ids::{EndedId, EndedIds};
 use crate::index::Handle;
-use crate::memory::{EndedId, Memory};
 use crate::settings::{Settings, SettingsChange};
 use crate::version::DataVersion;
 
-/// The largest lease time at which a batch is applied. Any ttl, wait or memory can be added to it
-/// without overflow.
+/// The largest lease time at which a batch is applied. Any ttl, wait or retention time can be added
+/// to it without overflow.
 pub(crate) const NOW_MAX: LeaseTime = LeaseTime(u64::MAX - 2 * LeaseTtl::MAX.as_ms());
 
 /// The replicated state of a cluster: every live claim, the ids of ended claims, and the counters.
@@ -30,7 +30,7 @@ pub struct LeaseState {
     pub(crate) settings: Settings,
     pub(crate) counters: Counters,
     pub(crate) claims: Claims,
-    pub(crate) memory: Memory,
+    pub(crate) ended_ids: EndedIds,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) struct Counters {
     /// Set if the last entry left overdue claims behind (see [`Settings::ends_per_entry`]): the due
     /// time and age of the last claim that it ended. The claims left behind have a later (due time,
     /// age).
-    pub(crate) ends_left: Option<(LeaseTime, Revision)>,
+    pub(crate) expiry_cursor: Option<(LeaseTime, Revision)>,
     pub(crate) revision: Revision,
     /// The token of the next grant. It stops at `u64::MAX`, so that every token issued is below it.
     pub(crate) next_token: FencingToken,
@@ -57,13 +57,13 @@ impl LeaseState {
         settings.check().expect("settings are checked where they are read");
         let counters = Counters {
             now: LeaseTime(0),
-            ends_left: None,
+            expiry_cursor: None,
             revision: Revision(0),
             next_token: FencingToken::new(1).expect("1 is a token"),
             grace_period_end: LeaseTime(0),
         };
-        let (claims, memory) = (Claims::default(), Memory::default());
-        Self { version: DataVersion::OLDEST, settings, counters, claims, memory }
+        let (claims, ended_ids) = (Claims::default(), EndedIds::default());
+        Self { version: DataVersion::OLDEST, settings, counters, claims, ended_ids }
     }
 
     /// The state of a new cluster that follows an earlier one, whose disks are lost. Clients may
@@ -76,8 +76,12 @@ impl LeaseState {
     ///   by more than that.
     ///
     /// # Panics
-    /// As [`Self::new`].
-    pub fn succeeding(settings: Settings, first_token: FencingToken, grace_period_ms: u64) -> Self {
+    /// If the settings do not pass [`Settings::check`].
+    pub fn after_lost_cluster(
+        settings: Settings,
+        first_token: FencingToken,
+        grace_period_ms: u64,
+    ) -> Self {
         let mut state = Self::new(settings);
         state.counters.next_token = first_token;
         state.counters.revision = Revision(first_token.get() - 1);
@@ -85,7 +89,7 @@ impl LeaseState {
         state
     }
 
-    /// Lets a new cluster begin with this version of the data. All its members must read it.
+    /// Sets the initial data version of a new cluster. All members must support it.
     #[must_use]
     pub fn with_version(self, version: DataVersion) -> Self {
         Self { version: self.version.max(version), ..self }
@@ -101,7 +105,7 @@ impl LeaseState {
     ///    its first waiters, because an overdue waiter must not get it. If more than
     ///    [`Settings::ends_per_entry`] claims are overdue, the others are left to the next entry.
     /// 4. The other commands are applied in order. A resource that a command frees goes to its next
-    ///    waiter at once. An overdue claim that step 3 left behind ends before a command that
+    ///    waiter immediately. An overdue claim that step 3 left behind ends before a command that
     ///    concerns it.
     ///
     /// Outcomes are in the order of the commands. Renewals are applied first, so the revision in a
@@ -109,11 +113,11 @@ impl LeaseState {
     ///
     /// If the batch could overflow a counter, nothing is applied and every command is refused with
     /// [`Refusal::Exhausted`].
-    pub fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> Applied {
+    pub fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> ApplyResult {
         if self.is_exhausted_by(at, batch.len()) {
             let refused = || self.outcome(Err(Refusal::Exhausted));
             let outcomes = batch.iter().map(|_| refused()).collect();
-            return Applied { outcomes, ..Applied::default() };
+            return ApplyResult { outcomes, ..ApplyResult::default() };
         }
         self.counters.now = self.counters.now.max(at);
         self.forget_ended();
@@ -125,18 +129,19 @@ impl LeaseState {
         let renewed: Vec<_> = renewals.map(|it| self.apply_renewal(it, &mut counted)).collect();
         let mut renewed = renewed.into_iter();
         let mut events = Vec::with_capacity(batch.len() - renewed.len());
-        self.end_due(&mut events);
+        self.expire_overdue(&mut events);
         let others = |command: &Command| match command {
             Command::Renew(_) => renewed.next().expect("one outcome for each renewal"),
             other => self.execute(other, &mut events),
         };
         let outcomes = batch.iter().map(others).collect();
-        Applied { outcomes, events, renewals: counted }
+        ApplyResult { outcomes, events, renewals: counted }
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command
     /// takes a revision. Every claim, live or new, takes at most one token and three revisions: for
-    /// its grant, for its end and for the end of its lock-delay. One batch has at most two of them.
+    /// its grant, for its end and for the end of its lock-delay. At most two of these three events
+    /// happen in one batch.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
@@ -147,23 +152,23 @@ impl LeaseState {
 
     fn forget_ended(&mut self) {
         if let Some(until) = self.counters.now.0.checked_sub(self.settings.ended_memory_ms) {
-            self.memory.forget_until(LeaseTime(until));
+            self.ended_ids.forget_until(LeaseTime(until));
         }
     }
 
-    fn end_due(&mut self, events: &mut Vec<Event>) {
+    fn expire_overdue(&mut self, events: &mut Vec<Event>) {
         let (mut freed, mut ends, mut last) = (Vec::new(), 0, None);
-        self.counters.ends_left = None;
+        self.counters.expiry_cursor = None;
         while let Some((due, handle)) = self.claims.first_due()
             && due <= self.counters.now
         {
             if ends == self.settings.ends_per_entry {
-                self.counters.ends_left = last;
+                self.counters.expiry_cursor = last;
                 break;
             }
-            let Removal { claim, may_let_in } = self.end_as_due(handle, events);
+            let Removal { claim, may_grant_next } = self.expire(handle, events);
             (ends, last) = (ends + 1, Some((due, claim.age)));
-            if may_let_in {
+            if may_grant_next {
                 freed.push(claim.resource);
             }
         }
@@ -172,35 +177,36 @@ impl LeaseState {
         }
     }
 
-    /// Ends the overdue claims that `command` concerns and that [`Self::end_due`] left behind.
-    fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
-        if self.counters.ends_left.is_none() {
+    /// Ends the overdue claims that `command` concerns and that [`Self::expire_overdue`] left
+    /// behind.
+    fn expire_affected_claims(&mut self, command: &Command, events: &mut Vec<Event>) {
+        if self.counters.expiry_cursor.is_none() {
             return;
         }
         let named = match command {
-            Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
+            Command::Acquire(acquire) => self.claims.find_by_request(&acquire.request),
             Command::Cancel { request, .. }
             | Command::Withdraw { request, .. }
-            | Command::SetNote { request, .. } => self.claims.with_request(request),
+            | Command::SetNote { request, .. } => self.claims.find_by_request(request),
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
-                self.claims.with_token(*token)
+                self.claims.find_by_token(*token)
             }
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
-        self.end_if_due(named, events);
+        self.expire_if_due(named, events);
         if let Command::Acquire(acquire) = command {
-            // Only one, because a million overdue readers must not end within one entry.
+            // End only one lease, because ending a million overdue readers would stall this entry.
             let resource = self.claims.resource(acquire.resource.as_str());
-            self.end_if_due(resource.and_then(|resource| resource.oldest()), events);
+            self.expire_if_due(resource.and_then(|resource| resource.oldest()), events);
         }
     }
 
-    fn end_if_due(&mut self, handle: Option<Handle>, events: &mut Vec<Event>) {
+    fn expire_if_due(&mut self, handle: Option<Handle>, events: &mut Vec<Event>) {
         if let Some(handle) =
             handle.filter(|handle| self.claims.get(*handle).due() <= self.counters.now)
         {
-            let removed = self.end_as_due(handle, events);
-            self.let_in_after(&removed, events);
+            let removed = self.expire(handle, events);
+            self.grant_next_after(&removed, events);
         }
     }
 
@@ -211,7 +217,7 @@ impl LeaseState {
     }
 
     fn execute(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
-        self.end_what_it_meets(command, events);
+        self.expire_affected_claims(command, events);
         self.next_revision();
         let answer = match command {
             Command::Acquire(acquire) => self.acquire(acquire, events),
@@ -235,12 +241,12 @@ impl LeaseState {
             }
             Command::Configure(change) => Ok(self.configure(change)),
             Command::Pulse => Ok(Answer::Pulsed),
-            Command::Renew(_) => unreachable!("renewals are applied before"),
+            Command::Renew(_) => unreachable!("renewals were applied first"),
         };
         self.outcome(answer)
     }
 
-    /// Claims keep the ttl and the lock-delay that they were accepted with.
+    /// Changes the settings. Existing claims keep their ttl and lock-delay.
     fn configure(&mut self, change: &SettingsChange) -> Answer {
         let SettingsChange { from, to } = change;
         let done = *from == self.settings && from.check_change_to(to).is_ok();
@@ -255,13 +261,13 @@ impl LeaseState {
         Outcome { revision: self.counters.revision, at: self.counters.now, answer }
     }
 
-    fn end_as_due(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removal {
+    fn expire(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removal {
         let claim = self.claims.get(handle);
         if claim.is_in_lock_delay() {
             self.next_revision();
             return self.claims.remove(handle);
         }
-        let why = claim.reason_when_due();
+        let why = claim.expiry_reason();
         self.end(handle, why, false, events)
     }
 
@@ -276,7 +282,7 @@ impl LeaseState {
     ) -> Removal {
         let lock_delay_ms =
             if work_stopped { 0 } else { self.claims.get(handle).lock_delay_ms(self.counters.now) };
-        // The name is forgotten with the last claim of its caller.
+        // Read the principal first, because it is dropped with the caller's last claim.
         let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
@@ -289,7 +295,7 @@ impl LeaseState {
             event.details = EventDetails {
                 lasted_ms: Some(now.since_ms(since)),
                 unrenewed_ms: u32::try_from(now.since_ms(renewed)).unwrap_or(u32::MAX),
-                // Both are at most a day.
+                // The casts are lossless, because both values are at most a day.
                 ttl_ms: ttl_ms as u32,
                 lock_delay_ms: lock_delay_ms as u32,
             };
@@ -299,7 +305,7 @@ impl LeaseState {
             && let Some(token) = claim.token()
         {
             let until = self.counters.now.plus_ms(lock_delay_ms);
-            // Its age is new, because its due time may be earlier than that of the lease.
+            // The lock-delay gets a new age, because it may be due earlier than the lease was.
             let phase = Phase::InLockDelay { token, until };
             let closed = Claim { age: revision, phase, ..claim.with_note(Note::default(), 0) };
             self.claims.insert(closed, &principal);
@@ -315,16 +321,16 @@ impl LeaseState {
         was_claim: bool,
     ) {
         let ended = EndedId { request, why, at: self.counters.now, caller, connection, was_claim };
-        self.memory.remember(ended, self.settings.ended_memory_max);
+        self.ended_ids.remember(ended, self.settings.ended_memory_max);
     }
 
     /// Grants a resource to its first waiters, in order of age, as long as there is room for the
-    /// next one. Ends those that are overdue.
+    /// next one. Overdue waiters expire instead.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         while let Some(handle) = self.claims.next_to_serve(resource, self.counters.now) {
             let claim = self.claims.get(handle);
             if claim.due() <= self.counters.now {
-                self.end_as_due(handle, events);
+                self.expire(handle, events);
                 continue;
             }
             let (kind, waited_ms) = (claim.kind(), claim.waited_ms(self.counters.now));

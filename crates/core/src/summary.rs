@@ -9,15 +9,15 @@ use leasehold_types::{FencingToken, Holder, ResourceName};
 use crate::bytes::FrozenState;
 use crate::settings::Settings;
 
-/// What a new cluster must know of an earlier one. The leases are not part of it, because after the
-/// backup they may have ended, and other clients may hold their resources now.
+/// The state that a new cluster needs to replace a lost one. The leases are not part of it, because
+/// after the backup they may have ended, and other clients may hold their resources now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The cluster's settings.
     pub settings: Settings,
     /// The token of the next grant. Every token issued so far is smaller.
     pub next_token: FencingToken,
-    /// For how much longer clients of an even earlier cluster may hold leases, in ms.
+    /// The remaining grace period in ms, if this cluster itself replaced a lost one.
     pub grace_period_ms: u64,
     /// Number of claims that count against `claims_max`: waiting, held or in lock-delay.
     pub claims: u64,
@@ -30,14 +30,15 @@ pub struct Summary {
 pub struct LongLease {
     /// The resource.
     pub resource: ResourceName,
-    /// Who holds it, or waits for it.
+    /// The client that holds the resource or waits for it.
     pub holder: Holder,
     /// The ttl of its lease plus its lock-delay, in ms.
     pub lasts_ms: u64,
 }
 
 impl FrozenState {
-    /// Reads every claim, so call it on another thread. `longest_max` limits [`Summary::longest`].
+    /// Summarises the state for a backup. Reads every claim, so call it on another thread.
+    /// `longest_max` limits [`Summary::longest`].
     pub fn summary(&self, longest_max: usize) -> Summary {
         let mut longest = BTreeMap::new();
         for (_, claim) in self.claims.iter() {

@@ -1,25 +1,26 @@
-//! Versions of the data, so that a cluster can be upgraded one node after another.
+//! Data versions, for rolling upgrades.
 
 /// A version of the formats in which nodes store and send data, and of the rules by which they
 /// apply the log.
 ///
-/// A program can read all versions from [`Self::OLDEST`] to [`Self::NEWEST`]. A leader writes a new
-/// version only after every member has said that it reads it. The version is part of each entry, so
-/// all nodes apply an entry by the same rules, whichever program they run. It never goes back.
+/// A binary can read all versions from [`Self::OLDEST`] to [`Self::NEWEST`]. A leader writes a new
+/// version only after every member has reported support for it. The version is part of each entry,
+/// so all nodes apply an entry by the same rules, whichever binary they run. The version never
+/// decreases.
 ///
 /// To change a format or a rule: raise `NEWEST`, and keep the old format or rule for data of a
 /// smaller version. The proposer must refuse a new command while the log has a smaller version.
-/// `tests/e2e/upgrade` builds such a next version.
+/// `tests/e2e/test_upgrade.py` builds such a next version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DataVersion(u8);
 
 impl DataVersion {
-    /// The oldest version that this program reads.
+    /// The oldest version that this binary reads.
     ///
-    /// Every list of members contains the state of the initialisation, in the version of that time.
-    /// So this can only rise when no cluster is left that was initialised with an older version.
+    /// Every membership entry contains the cluster's initial state in its original version. So this
+    /// constant can be raised only when no cluster remains that was initialised with an older one.
     pub const OLDEST: Self = Self(1);
-    /// The newest version that this program reads.
+    /// The newest version that this binary reads.
     pub const NEWEST: Self = Self(1);
 
     /// The number of this version, from 1. It is the second byte of every document.
@@ -27,8 +28,7 @@ impl DataVersion {
         self.0
     }
 
-    /// The newest version that this program and another one read, if the other one reads versions
-    /// up to `newest`.
+    /// The newest version that both this binary and a peer support, given the peer's `newest`.
     pub fn shared_with(newest: u32) -> Self {
         u8::try_from(newest).map_or(Self::NEWEST, Self).clamp(Self::OLDEST, Self::NEWEST)
     }

@@ -15,10 +15,10 @@ use crate::settings::Settings;
 use crate::state::LeaseState;
 use crate::version::DataVersion;
 
-/// Most claims that one page of [`LeaseState::list_claims`] visits.
+/// The maximum number of claims that one page of [`LeaseState::list_claims`] visits.
 const VISITS_MAX: usize = 4_096;
 
-/// The claim at which a page begins. It means the same on every node.
+/// A pagination cursor: the first claim of a page. It is valid on every node.
 type Cursor = (ResourceName, Position);
 
 /// The current state of a resource with live claims.
@@ -32,7 +32,7 @@ pub struct ResourceView {
     pub principal: PrincipalName,
     /// Number of leases.
     pub holders: u64,
-    /// Number of lock-delays that still close the resource or a slot.
+    /// Number of lock-delays that still block the resource or a slot.
     pub in_lock_delay: u64,
     /// Milliseconds of lease time until the first of these lock-delays ends.
     pub lock_delay_ends_in_ms: Option<u64>,
@@ -40,7 +40,7 @@ pub struct ResourceView {
     pub queue_length: u64,
 }
 
-/// A lease, as a read finds it.
+/// A read-only view of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     /// The claim. Its `valid_for_ms` is the time left until its deadline.
@@ -53,10 +53,10 @@ pub struct LeaseView {
     pub held_for_ms: u64,
 }
 
-/// Who holds a resource, and who waits for it.
+/// The claims of a resource in detail: further leases, the queue and the lock-delays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Crowd {
-    /// The leases beside the oldest one, in order of their grants.
+pub struct ResourceClaims {
+    /// All leases except the oldest, in grant order.
     pub others: Vec<LeaseView>,
     /// The waiting claims, in order of the queue. Each has its owner, and the milliseconds of lease
     /// time since it joined the queue.
@@ -66,7 +66,7 @@ pub struct Crowd {
 }
 
 impl LeaseState {
-    /// The newest version of the data in the log so far. New entries must not have an older one.
+    /// The newest data version in the log so far. New entries must not have an older one.
     pub fn version(&self) -> DataVersion {
         self.version
     }
@@ -114,7 +114,7 @@ impl LeaseState {
 
     /// Number of remembered request ids that must not be granted again.
     pub fn ended_len(&self) -> usize {
-        self.memory.len()
+        self.ended_ids.len()
     }
 
     /// The lease time at which the next claim is due, by its deadline or by the end of its wait.
@@ -125,15 +125,15 @@ impl LeaseState {
     }
 
     /// Whether the last entry left overdue claims to the next one.
-    pub fn ends_are_left(&self) -> bool {
+    pub fn has_overdue_claims(&self) -> bool {
         self.next_deadline().is_some_and(|due| due <= self.counters.now)
     }
 
     /// Whether the leader must commit lease time every [`Settings::stamp_interval_ms`], because a
     /// live claim, a remembered id or a grace period depends on it.
-    pub fn has_live_claims_or_memory(&self) -> bool {
+    pub fn needs_pulses(&self) -> bool {
         self.claims.len() > 0
-            || self.memory.len() > 0
+            || self.ended_ids.len() > 0
             || self.counters.now < self.counters.grace_period_end
     }
 
@@ -157,7 +157,7 @@ impl LeaseState {
     }
 
     /// The slots of each holder; `None` if the resource has no slots. Each lease or lock-delay uses
-    /// one unit of `budget`, and the map ends with it.
+    /// one unit of `budget`, and the map is truncated when the budget is used up.
     pub fn slot_map(&self, resource: &str, budget: &mut usize) -> Option<SlotMap> {
         let mut map = SlotMap::default();
         for (&slot, &handle) in self.claims.resource(resource)?.by_slot() {
@@ -175,28 +175,31 @@ impl LeaseState {
         (map.slots > 0).then_some(SlotMap { complete_below: map.slots, ..map })
     }
 
-    /// The other holders of a resource, its queue and its lock-delays: at most `limit` of each.
-    /// A slot has only its lock-delay.
-    pub fn crowd(&self, name: &str, limit: usize) -> Crowd {
+    /// The other holders of a resource, its queue and its lock-delays: at most `limit` of each. For
+    /// a slot name, only the slot's lock-delay is returned.
+    pub fn resource_claims(&self, name: &str, limit: usize) -> ResourceClaims {
         let Some(resource) = self.claims.resource(name) else {
-            return Crowd { others: Vec::new(), ..self.crowd_of(self.in_slot(name)) };
+            return ResourceClaims {
+                others: Vec::new(),
+                ..self.claims_by_phase(self.in_slot(name))
+            };
         };
         let others = resource.leases().skip(1).take(limit);
         let waiting = resource.waiters().take(limit).map(|(_, handle)| handle);
-        self.crowd_of(others.chain(waiting).chain(resource.in_lock_delay().take(limit)))
+        self.claims_by_phase(others.chain(waiting).chain(resource.in_lock_delay().take(limit)))
     }
 
-    fn crowd_of(&self, handles: impl IntoIterator<Item = Handle>) -> Crowd {
-        let mut crowd = Crowd::default();
+    fn claims_by_phase(&self, handles: impl IntoIterator<Item = Handle>) -> ResourceClaims {
+        let mut claims = ResourceClaims::default();
         for handle in handles {
             let (claim, principal) = (self.claims.get(handle), self.claims.principal(handle));
             match claim.phase {
-                Phase::Held { .. } => crowd.others.extend(self.lease(handle)),
+                Phase::Held { .. } => claims.others.extend(self.lease(handle)),
                 Phase::Waiting { since, .. } => {
                     let waited_ms = self.counters.now.since_ms(since);
-                    crowd.waiting.push((self.answer(handle), principal, waited_ms));
+                    claims.waiting.push((self.answer(handle), principal, waited_ms));
                 }
-                Phase::InLockDelay { token, until } => crowd.lock_delays.push(LeaseInLockDelay {
+                Phase::InLockDelay { token, until } => claims.lock_delays.push(LeaseInLockDelay {
                     token,
                     holder: claim.holder.clone(),
                     principal,
@@ -205,11 +208,11 @@ impl LeaseState {
                 }),
             }
         }
-        crowd
+        claims
     }
 
     /// Lists at most `limit` claims of one principal, or of anonymous clients, whose resources
-    /// start with `prefix`. Each item shows only this claim. Also returns the start of the next
+    /// start with `prefix`. Each item describes a single claim. Also returns the start of the next
     /// page, because the search visits a limited number of claims.
     pub fn list_claims(
         &self,
@@ -217,7 +220,7 @@ impl LeaseState {
         owner: Option<Caller>,
         start: Option<&Cursor>,
         limit: usize,
-    ) -> (Vec<(ResourceView, Crowd)>, Option<Cursor>) {
+    ) -> (Vec<(ResourceView, ResourceClaims)>, Option<Cursor>) {
         let first = start.map_or(prefix, |(name, _)| name.as_str().max(prefix));
         let resources = self.claims.resources(Bound::Included(first));
         let (mut found, mut visits) = (Vec::new(), 0);
@@ -232,11 +235,11 @@ impl LeaseState {
                 }
                 visits += 1;
                 if position >= start && Some(claim.caller).filter(|it| it.is_principal()) == owner {
-                    let mut crowd = self.crowd_of([handle]);
-                    let (lease, principal) = (crowd.others.pop(), self.claims.principal(handle));
+                    let mut claims = self.claims_by_phase([handle]);
+                    let (lease, principal) = (claims.others.pop(), self.claims.principal(handle));
                     found.push((
                         ResourceView { lease, principal, ..self.view(name, resource) },
-                        crowd,
+                        claims,
                     ));
                 }
             }
@@ -266,7 +269,7 @@ impl LeaseState {
             lease: resource.lease.and_then(|handle| self.lease(handle)),
             principal: resource.oldest().map(|it| self.claims.principal(it)).unwrap_or_default(),
             holders: resource.leases_len() as u64,
-            in_lock_delay: (resource.taken() - resource.leases_len()) as u64,
+            in_lock_delay: (resource.occupant_count() - resource.leases_len()) as u64,
             lock_delay_ends_in_ms: lock_delay.map(ends_in_ms),
             queue_length: resource.waiting() as u64,
         }

@@ -14,11 +14,11 @@
 use std::io::{self, ErrorKind};
 use std::iter;
 
+use crate::buffered_reader::{BufferedReader, PIECE_BYTES};
 use crate::bytes_le::{has_preamble, put, put_preamble, u32_at, u64_at};
 use crate::damage::{Damage, OpenError};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{DiskFault, could_not};
-use crate::window::{PIECE_BYTES, Window};
 
 const MAGIC: &[u8; 8] = b"lhwhole\0";
 const VERSION: u32 = 1;
@@ -35,8 +35,8 @@ pub fn replace_atomically(disk: &dyn Disk, name: &str, payload: &[u8]) -> Result
     replace_pieces(disk, name, iter::once(payload))
 }
 
-/// Like [`replace_atomically`], for a list that should not be in memory as a whole. In the payload,
-/// each item follows its length, which is a `u32`.
+/// Like [`replace_atomically`], but streams a large list. Each item is prefixed with its length as
+/// a `u32`.
 pub fn replace_items(
     disk: &dyn Disk,
     name: &str,
@@ -121,7 +121,7 @@ pub fn read_items<'a>(
     disk: &'a dyn Disk,
     name: &'a str,
 ) -> Result<impl Iterator<Item = Result<Vec<u8>, DiskFault>>, OpenError> {
-    let (mut window, mut digest) = (Window::new(disk, name), Digest::default());
+    let (mut window, mut digest) = (BufferedReader::new(disk, name), Digest::default());
     let mut offset = HEADER_BYTES as u64;
     if let Some(header) = read_start(disk, name, HEADER_BYTES)? {
         window.scan(offset, |_, piece| digest = digest.with(piece))?;
@@ -147,16 +147,16 @@ fn read_start(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>
 fn check(name: &str, bytes: &[u8], payload: Digest) -> Result<(), OpenError> {
     let damaged = |what| Err(Damage::whole_file(name, what).into());
     if !has_preamble(name, bytes, MAGIC, VERSION)? {
-        return damaged("it does not start like a file of this program");
+        return damaged("it does not start with a valid leasehold header");
     }
     if bytes.len() < HEADER_BYTES || u32_at(bytes, 28) != header_checksum(name, bytes) {
-        return damaged("its header is wrong, or it is a copy of another file");
+        return damaged("its header is corrupt, or it is a copy of another file");
     }
     if payload.len != u64_at(bytes, 16) {
         return damaged("its length is wrong");
     }
     if payload.checksum != u32_at(bytes, 24) {
-        return damaged("its checksum is wrong");
+        return damaged("its checksum does not match");
     }
     Ok(())
 }
@@ -165,8 +165,8 @@ fn header_checksum(name: &str, header: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), &header[..28])
 }
 
-/// Removes the temporary files of interrupted replacements. Call it at the start, before anything
-/// is written.
+/// Removes the temporary files of interrupted replacements. Call it at startup, before anything is
+/// written.
 pub fn remove_temporaries(disk: &dyn Disk) -> Result<(), DiskFault> {
     let names = disk.list().map_err(could_not("list", "the directory"))?;
     remove_durably(disk, names.into_iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)))

@@ -32,7 +32,7 @@ pub(crate) fn put_preamble(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     put(bytes, 12, &checksum.to_le_bytes());
 }
 
-/// Whether the bytes of `file` start with an intact preamble. Fails for one of another version.
+/// Whether the bytes of `file` start with an intact preamble. Fails if the version is unsupported.
 pub(crate) fn has_preamble(
     file: &str,
     bytes: &[u8],

@@ -1,4 +1,4 @@
-//! The errors of reading a file or a record stream, with advice for the operator.
+//! Errors from reading a file or a record stream, with advice for the operator.
 
 use crate::error::DiskFault;
 use crate::ids::DiskId;
@@ -25,7 +25,7 @@ pub enum OpenError {
         file: String,
         /// The version of the file.
         found: u32,
-        /// The only version that this program reads.
+        /// The only version that this binary reads.
         supported: u32,
     },
     /// The file belongs to another disk.
@@ -43,25 +43,25 @@ pub enum OpenError {
     Fault(#[from] DiskFault),
 }
 
-/// Where a file is damaged, how that is known, and what to do.
+/// Corruption in a file: its location and kind. The message includes advice for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file} is damaged{}: {harm}; {ADVICE}", at_byte(*offset))]
+#[error("{file} is damaged{}: {kind}; {ADVICE}", at_byte(*offset))]
 pub struct Damage {
     /// The file.
     pub file: String,
     /// The first damaged byte, or 0 for the file as a whole.
     pub offset: u64,
     /// The kind of damage.
-    pub harm: Harm,
+    pub kind: DamageKind,
 }
 
 impl Damage {
-    pub(crate) fn new(file: impl Into<String>, offset: u64, harm: Harm) -> Self {
-        Self { file: file.into(), offset, harm }
+    pub(crate) fn new(file: impl Into<String>, offset: u64, kind: DamageKind) -> Self {
+        Self { file: file.into(), offset, kind }
     }
 
     pub(crate) fn whole_file(file: &str, what: &'static str) -> Self {
-        Self::new(file, 0, Harm::WholeFile(what))
+        Self::new(file, 0, DamageKind::WholeFile(what))
     }
 }
 
@@ -71,20 +71,21 @@ fn at_byte(offset: u64) -> String {
 
 /// Kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Harm {
+pub enum DamageKind {
     /// A record that was durable is missing or altered.
     #[error(
-        "a synced record (group {group}) is missing or altered; {proof} proves that it was synced"
+        "a synced record (group {group}) is missing or altered; {evidence} proves that it was \
+         synced"
     )]
     RecordLost {
         /// The number of the record's group in the stream.
         group: u64,
         /// What proves that the record was synced.
-        proof: Proof,
+        evidence: SyncEvidence,
     },
     /// The first block of a segment is altered, or the file is not a segment.
     #[error("its first block is not a segment header")]
-    HeadUnreadable,
+    HeaderUnreadable,
     /// The file has the name of another segment.
     #[error("it holds segment {found}: files were swapped or renamed")]
     WrongSegment {
@@ -93,7 +94,7 @@ pub enum Harm {
     },
     /// Two segments do not belong together.
     #[error("it does not continue segment {previous}: one of the two is an old copy")]
-    Discontinued {
+    BrokenChain {
         /// The number of the segment before this one.
         previous: u64,
     },
@@ -113,9 +114,9 @@ pub enum Harm {
     WholeFile(&'static str),
 }
 
-/// What shows that a record was durable.
+/// The evidence that a lost record had been durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Proof {
+pub enum SyncEvidence {
     /// A later record, which was written only after the lost record's group was synced.
     #[error("the later record at byte {offset}")]
     LaterRecord {

@@ -1,7 +1,7 @@
 //! The interface of a disk: one flat directory of named files, without paths.
 //!
 //! The trait is small, so that the fake disk can simulate every operation faithfully. As in POSIX,
-//! there are two kinds of sync: [`DiskFile::sync`] makes a file's bytes durable,
+//! there are two kinds of fsync: [`DiskFile::sync`] makes a file's bytes durable,
 //! [`Disk::sync_directory`] makes names durable.
 
 use std::fmt::Debug;
@@ -34,11 +34,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Gives a file another name, atomically replacing any file that has it. Open the file again
-    /// before the next sync, because a sync fails if the file has lost its name.
+    /// Renames a file, atomically replacing any file at `to`. Reopen the file before the next
+    /// fsync, which fails if the file's path has changed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a name.
+    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes all earlier creations, renames and removals durable.

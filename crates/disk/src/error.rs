@@ -13,23 +13,23 @@ pub enum DiskFault {
         operation: &'static str,
         /// The file.
         file: String,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    /// An earlier write or sync failed, so nothing is written any more. After a failed sync it is
+    /// An earlier write or fsync failed, so nothing is written any more. After a failed fsync it is
     /// unknown what is durable. The process must restart and read everything back.
     #[error("the process must restart to write again, because an earlier write or sync failed")]
     Latched(#[source] Arc<DiskFault>),
 }
 
 impl DiskFault {
-    /// The fault that every call after this one returns.
+    /// Converts this fault into the sticky error that all later calls return.
     pub(crate) fn latched(&self) -> Self {
         Self::Latched(Arc::new(self.clone()))
     }
 }
 
-/// Names the operation and the file of an error of the operating system.
+/// Adds the operation and the file name to an I/O error.
 pub(crate) fn could_not(operation: &'static str, file: &str) -> impl Fn(io::Error) -> DiskFault {
     move |error| DiskFault::Failed { operation, file: file.to_owned(), source: Arc::new(error) }
 }

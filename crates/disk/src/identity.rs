@@ -1,14 +1,14 @@
-//! The identity file: the id of the data directory, and its starts.
+//! The identity file: the id of the data directory, and its start history.
 //!
-//! Raft is safe only while a node remembers its votes. So a node's id is derived from the id of its
-//! disk: an emptied disk makes another node. The file also lists the starts of the disk. With this
-//! list, the peers notice an old copy (see [`PeerMemory`](crate::PeerMemory)).
+//! Raft is safe only while a node remembers its votes. So a node's id is derived from its disk id:
+//! a wiped disk gets a new node id. The file also lists the starts of the disk. Peers use this list
+//! to detect an old copy (see [`PeerMemory`](crate::PeerMemory)).
 //!
 //! The payload of the file:
 //!
 //! ```text
 //!  0  disk id, 16 bytes   16  incarnation u64   24  boot id, 16 bytes   40  recovered u64
-//! 48  the last starts before this one, 12 bytes each, the oldest first (see `Past`)
+//! 48  the last starts before this one, 12 bytes each, the oldest first (see `StartHistory`)
 //! ```
 
 use crate::atomic::{TEMPORARY_SUFFIX, read_checked, remove_temporaries, replace_atomically};
@@ -18,13 +18,13 @@ use crate::disk::Disk;
 use crate::error::{DiskFault, could_not};
 use crate::ids::{BootId, DiskId};
 use crate::peers;
-use crate::start::{Past, Start};
+use crate::start::{Start, StartHistory};
 
 const FILE: &str = "identity";
 /// Length of the payload without the list of earlier starts.
 const FIXED_BYTES: usize = 48;
 
-/// The id of a disk, and its starts.
+/// The id of a disk, and its start history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Chosen at the first start. It never changes.
@@ -42,7 +42,7 @@ pub enum IdentityError {
         "the data directory contains {example:?} but no identity file; check `data_dir`; if it \
          is right, {ADVICE}"
     )]
-    Forgotten {
+    Missing {
         /// The name of one of the files.
         example: String,
     },
@@ -61,19 +61,19 @@ impl Identity {
     /// Registers a new start of the disk. Call this before anything else is read from the disk or
     /// written to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
     /// incarnation 1. Otherwise it adds 1 to the incarnation. The new start is durable on return.
-    /// So the disk itself knows every start that its peers hear of.
+    /// So peers never learn of a start that the disk has not recorded.
     pub fn claim(
         disk: &dyn Disk,
         fresh_disk_id: DiskId,
         boot_id: BootId,
     ) -> Result<Self, IdentityError> {
         let identity = match read_checked(disk, FILE)? {
-            Some(bytes) => Self::decode(&bytes)?.claimed_again(boot_id)?,
+            Some(bytes) => Self::decode(&bytes)?.next_start(boot_id)?,
             None => {
                 require_empty(disk)?;
                 remove_temporaries(disk)?;
-                peers::make_empty(disk)?;
-                let (recovered, past) = (Start::UNOPENED, Past::default());
+                peers::create_empty(disk)?;
+                let (recovered, past) = (Start::UNOPENED, StartHistory::default());
                 let start = Start { incarnation: 1, boot_id, recovered, past };
                 Self { disk_id: fresh_disk_id, start }
             }
@@ -97,7 +97,7 @@ impl Identity {
         replace_atomically(disk, FILE, &self.encode())
     }
 
-    fn claimed_again(self, boot_id: BootId) -> Result<Self, IdentityError> {
+    fn next_start(self, boot_id: BootId) -> Result<Self, IdentityError> {
         let Start { incarnation, boot_id: last, recovered, past } = self.start;
         let incarnation = incarnation.checked_add(1).ok_or(IdentityError::Exhausted)?;
         let (past, recovered) = (past.and_then(last, recovered), Start::UNOPENED);
@@ -116,8 +116,8 @@ impl Identity {
             .split_at_checked(FIXED_BYTES)
             .ok_or_else(|| damaged("its payload is too short"))?;
         let (disk_id, incarnation) = (DiskId(array_at(fixed, 0)), u64_at(fixed, 16));
-        let past = Past::read(incarnation, past)
-            .ok_or_else(|| damaged("its list of starts does not fit its incarnation"))?;
+        let past = StartHistory::read(incarnation, past)
+            .ok_or_else(|| damaged("its list of starts does not match its start counter"))?;
         let (boot_id, recovered) = (BootId(array_at(fixed, 24)), u64_at(fixed, 40));
         Ok(Self { disk_id, start: Start { incarnation, boot_id, recovered, past } })
     }
@@ -130,8 +130,8 @@ fn require_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
     for name in names {
         let temporary =
             [FILE, peers::FILE].map(Some).contains(&name.strip_suffix(TEMPORARY_SUFFIX));
-        if !temporary && !peers::is_empty_memory(disk, &name)? {
-            return Err(IdentityError::Forgotten { example: name });
+        if !temporary && !peers::is_empty_file(disk, &name)? {
+            return Err(IdentityError::Missing { example: name });
         }
     }
     Ok(())

@@ -4,11 +4,11 @@ use std::fmt;
 
 use leasehold_types::NodeId;
 
-/// 128 random bits that identify one data directory for ever.
+/// 128 random bits that identify one data directory forever.
 ///
-/// 53 of the bits are the id of the node that has the disk. So an emptied disk makes another node,
-/// and node ids fit into the numbers of every JSON library. The other bits are a key: a peer that
-/// knows them can take the node into a cluster, until the node belongs to one.
+/// 53 of the bits are the id of the node that has the disk. So a wiped disk gets a new node id, and
+/// node ids fit in the numbers of every JSON library. The other bits are a key: a peer that knows
+/// them can add the node to a cluster, unless the node already belongs to one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub [u8; 16]);
 

@@ -9,17 +9,18 @@
 //! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and
 //! [`PeerMemory`] are two such files. They keep a node that lost its data from voting.
 //!
-//! This crate makes three assumptions about a disk. Data is durable after a successful sync. A
-//! write changes nothing outside the 4 KiB blocks that it covers. Only one thing breaks at a time.
+//! This crate makes three assumptions about a disk. Data is durable after a successful fsync. A
+//! write changes nothing outside the 4 KiB blocks that it covers. Only one fault occurs at a time.
 //!
 //! The crate does not assume that unsynced writes reach the disk in order, completely, or at all.
-//! It also does not assume that data is durable because it can be read, or that a failed sync can
+//! It also does not assume that data is durable because it can be read, or that a failed fsync can
 //! be repeated (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 //!
 //! This crate deliberately uses no threads, async code, caches, retries, clocks or random numbers.
 //! Each call blocks until the disk is done.
 
 mod atomic;
+mod buffered_reader;
 mod bytes_le;
 mod damage;
 mod disk;
@@ -29,25 +30,24 @@ mod ids;
 mod machine;
 mod manifest;
 mod peers;
-mod reached;
 mod record;
 mod recovery;
 mod segment;
 mod segment_file;
 mod start;
 mod stream;
-mod window;
+mod synced_group;
 
 pub use atomic::{read_checked, read_items, remove_temporaries, replace_atomically, replace_items};
-pub use damage::{ADVICE, Damage, Harm, OpenError, Proof};
+pub use damage::{ADVICE, Damage, DamageKind, OpenError, SyncEvidence};
 pub use disk::{Disk, DiskFile};
 pub use error::DiskFault;
 pub use identity::{Identity, IdentityError};
 pub use ids::{BootId, DiskId};
 pub use machine::{Location, MachineDisk, OpenDiskError, make_directory, open_private};
-pub use peers::{AdmitError, Admitted, PeerMemory, PeerRefused, check_start};
-pub use reached::Reached;
+pub use peers::{Admission, AdmitError, PeerMemory, PeerRefused, check_start};
 pub use record::{GroupPosition, OwnedRecord, Record, RecordRef};
 pub use recovery::TornTail;
-pub use start::{Past, STARTS_KEPT, Start};
+pub use start::{STARTS_KEPT, Start, StartHistory};
 pub use stream::{AppendError, OpenReport, RecordStream, StreamOptions};
+pub use synced_group::SyncedGroup;

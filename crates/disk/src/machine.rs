@@ -1,4 +1,4 @@
-//! A disk in the file system: a directory that one process uses at a time.
+//! A [`Disk`] backed by a directory that is locked by one process.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -56,7 +56,7 @@ impl Location {
     }
 }
 
-/// A file of a [`MachineDisk`]. Each sync also checks its location.
+/// A file of a [`MachineDisk`]. Each fsync also checks its location.
 #[derive(Debug)]
 struct LocatedFile(File, Location);
 
@@ -83,7 +83,7 @@ pub enum OpenDiskError {
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -96,7 +96,7 @@ impl MachineDisk {
             let path = path.clone();
             move |source| OpenDiskError::Io { action, path, source }
         };
-        make_directory(&path).map_err(failed("make data directory"))?;
+        make_directory(&path).map_err(failed("create data directory"))?;
         let directory = File::open(&path).map_err(failed("open data directory"))?;
         let location = Location::of(&directory, &path).map_err(failed("open data directory"))?;
         let lock = open_private(&path.join(LOCK_FILE))
@@ -110,7 +110,7 @@ impl MachineDisk {
 
     fn path_of(&self, name: &str) -> io::Result<PathBuf> {
         check_name(name)?;
-        // Otherwise a new file could end up on the mount point of the lost volume.
+        // Otherwise a new file could be created under the mount point of an unmounted volume.
         self.location.check()?;
         Ok(self.location.path.join(name))
     }
@@ -130,7 +130,7 @@ fn check_name(name: &str) -> io::Result<()> {
 
 /// Creates a directory and its missing parents, and makes the names durable by syncing the parents.
 /// The parent of an existing directory is synced too, because an earlier start may have been killed
-/// before this sync. An existing directory keeps its mode, because it may be a volume that belongs
+/// before this fsync. An existing directory keeps its mode, because it may be a volume that belongs
 /// to root.
 pub fn make_directory(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
@@ -145,8 +145,8 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made?,
         }
-        // As in `open_private`. Only root may do this, and it keeps the directory where the file
-        // system forbids it.
+        // Give the directory to the parent's owner, as `open_private` does. Only root can do this,
+        // and some file systems forbid it, so errors are ignored.
         let owner = fs::metadata(parent)?;
         if owner.uid() != 0 {
             let _forbidden = lchown(path, Some(owner.uid()), Some(owner.gid()));
@@ -155,12 +155,12 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
     match File::open(parent).and_then(|parent| parent.sync_all()) {
         // Ignore the error if the directory existed before. Some parents cannot be synced, because
         // this process lacks the permission or the file system does not support it.
-        Err(error) if was_there && is_not_to_be_synced(&error) => Ok(()),
+        Err(error) if was_there && is_sync_unsupported(&error) => Ok(()),
         synced => synced,
     }
 }
 
-fn is_not_to_be_synced(error: &io::Error) -> bool {
+fn is_sync_unsupported(error: &io::Error) -> bool {
     use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     // The root directory of macOS is read-only.
     matches!(error.kind(), PermissionDenied | InvalidInput | ReadOnlyFilesystem)
@@ -168,12 +168,12 @@ fn is_not_to_be_synced(error: &io::Error) -> bool {
 
 /// Opens a file of a data directory to read and write. Creates it with mode 0600 if it is missing.
 ///
-/// Root gives a new file to the user of the directory, because the daemon runs as this user after
-/// root has restored a backup or tried the daemon by hand. If the directory belongs to root, the
-/// file is shared with a group that may write there.
+/// When run as root, changes the owner of a new file to that of the directory. So the daemon can
+/// still open the file after root has restored a backup or run the daemon by hand. If root owns a
+/// group-writable directory, the file becomes group-writable too.
 pub fn open_private(path: &Path) -> io::Result<File> {
-    // `create_new` follows no link, so root never gives away a file that existed.
-    let file = match private(OpenOptions::new().create_new(true)).open(path) {
+    // `create_new` does not follow symlinks, so root never changes the owner of an existing file.
+    let file = match owner_only_options(OpenOptions::new().create_new(true)).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             return open_existing(path);
         }
@@ -191,10 +191,10 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Refuses a link to another user's file, because the daemon's user could otherwise make root
+/// Refuses a symlink to another user's file, because the daemon's user could otherwise make root
 /// overwrite any file.
 fn open_existing(path: &Path) -> io::Result<File> {
-    let file = private(&mut OpenOptions::new()).open(path)?;
+    let file = owner_only_options(&mut OpenOptions::new()).open(path)?;
     let (entry, opened) = (fs::symlink_metadata(path)?, file.metadata()?);
     let is_direct = (entry.dev(), entry.ino()) == (opened.dev(), opened.ino());
     if is_direct || entry.uid() == 0 || entry.uid() == opened.uid() {
@@ -204,7 +204,7 @@ fn open_existing(path: &Path) -> io::Result<File> {
     Err(io::Error::new(ErrorKind::PermissionDenied, why))
 }
 
-fn private(options: &mut OpenOptions) -> &mut OpenOptions {
+fn owner_only_options(options: &mut OpenOptions) -> &mut OpenOptions {
     options.read(true).write(true).mode(0o600)
 }
 
@@ -279,7 +279,7 @@ impl DiskFile for File {
     }
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
-        // Write zeros instead of only reserving space, because this makes later syncs faster. A
+        // Write zeros instead of only reserving space, because this makes later fsyncs faster. A
         // write into reserved space changes the file's extents, and fdatasync must then write these
         // too.
         let mut end = self.len()?;

@@ -16,8 +16,8 @@ pub(crate) const FILE: &str = "stream-manifest";
 const BYTES: usize = 48;
 
 /// The contents of the manifest. A new segment is made durable first. Then it becomes `newest`
-/// here, and only then it gets its first group. Older segments are removed only after `oldest` was
-/// raised here.
+/// here, and only then does it get its first group. Older segments are removed only after `oldest`
+/// was raised here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) disk_id: DiskId,
@@ -27,7 +27,7 @@ pub(crate) struct Manifest {
     pub(crate) synced: u64,
     /// How many times the stream has been opened. Each opening writes its number here before it
     /// appends a group.
-    pub(crate) life: u64,
+    pub(crate) open_count: u64,
 }
 
 impl Manifest {
@@ -41,16 +41,17 @@ impl Manifest {
             oldest: u64_at(&bytes, 16),
             newest: u64_at(&bytes, 24),
             synced: u64_at(&bytes, 32),
-            life: u64_at(&bytes, 40),
+            open_count: u64_at(&bytes, 40),
         };
-        if manifest.oldest > manifest.newest || manifest.life == u64::MAX {
-            return Err(Damage::whole_file(FILE, "its numbers contradict each other").into());
+        if manifest.oldest > manifest.newest || manifest.open_count == u64::MAX {
+            return Err(Damage::whole_file(FILE, "its fields are inconsistent").into());
         }
         Ok(Some(manifest))
     }
 
     pub(crate) fn replace(&self, disk: &dyn Disk) -> Result<(), DiskFault> {
-        let numbers = [self.oldest, self.newest, self.synced, self.life].map(u64::to_le_bytes);
+        let numbers =
+            [self.oldest, self.newest, self.synced, self.open_count].map(u64::to_le_bytes);
         replace_atomically(disk, FILE, &[&self.disk_id.0, numbers.as_flattened()].concat())
     }
 }

@@ -12,18 +12,18 @@
 //! restored from an old copy must be treated as lost.
 //!
 //! A copy of a disk that was made while the node ran lists the latest start, but has fewer records.
-//! Records are written in numbered groups, with one sync for each group. Each acknowledgement of a
+//! Records are written in numbered groups, with one fsync for each group. Each acknowledgement of a
 //! node carries the number of its newest synced group. Its peers remember this number
-//! ([`Reached`]). At every later start, the disk must have at least as many groups.
+//! ([`SyncedGroup`]). At every later start, the disk must have at least as many groups.
 //!
-//! A peer keeps the number in memory, so that no message waits for a sync. It writes the number to
-//! disk whenever it writes this file. The node decides how much of the number a crash may lose
-//! ([`PeerMemory::is_due`]). If a peer refuses a node because of the number, it writes the number
-//! first, so that it still refuses the node after a crash.
+//! A peer keeps the number in memory, so that no message waits for an fsync. It writes the number
+//! to disk whenever it writes this file. The caller decides how far the stored number may lag
+//! ([`PeerMemory::is_persist_due`]). If a peer refuses a node because of the number, it writes
+//! the number first, so that it still refuses the node after a crash.
 //!
 //! A disk lists only its last [`STARTS_KEPT`](crate::STARTS_KEPT) starts. If a peer remembers only
 //! an older start, it accepts the disk. Otherwise a node that restarted many times while it was cut
-//! off from this peer would be refused for ever. The disadvantage is that the peer also accepts an
+//! off from this peer would be refused forever. The disadvantage is that the peer also accepts an
 //! old copy that was started as often, if the copy had enough groups at each start that it lists.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,16 +37,17 @@ use crate::damage::{Damage, OpenError};
 use crate::disk::Disk;
 use crate::error::DiskFault;
 use crate::ids::BootId;
-use crate::reached::Reached;
-use crate::start::{Past, Start};
+use crate::start::{Start, StartHistory};
+use crate::synced_group::SyncedGroup;
 
 pub(crate) const FILE: &str = "peers";
 /// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and
-/// reached. The list of earlier starts ([`Past`]) follows; the incarnation determines its length.
+/// reached. The list of earlier starts ([`StartHistory`]) follows; the incarnation determines its
+/// length.
 const FIXED_BYTES: usize = 48;
 
-/// The durable memory of each peer's disk: its latest start and its newest synced group. It keeps
-/// an entry for each node that was admitted, until [`PeerMemory::forget_all_but`] is called.
+/// A durable record of each peer's disk: its latest start and its newest synced group. It keeps an
+/// entry for each node that was admitted, until [`PeerMemory::retain_members`] is called.
 #[derive(Debug)]
 pub struct PeerMemory {
     disk: Arc<dyn Disk>,
@@ -57,14 +58,14 @@ pub struct PeerMemory {
 #[derive(Debug)]
 struct Peer {
     start: Start,
-    reached: Reached,
+    reached: SyncedGroup,
     /// The value of `reached` in the file.
     persisted: u64,
 }
 
-/// The result when [`PeerMemory::admit`] accepts a peer.
+/// How [`PeerMemory::admit`] has accepted a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admitted {
+pub enum Admission {
     /// This start of the peer was already remembered.
     Known,
     /// The peer or its start was new. The start is now stored durably.
@@ -76,7 +77,7 @@ pub enum Admitted {
 pub enum PeerRefused {
     /// A smaller incarnation: an old copy of the disk.
     #[error(
-        "the disk of node {node_id} counts {presented} starts, but it counted {remembered} \
+        "the disk of node {node_id} reports {presented} starts, but reported {remembered} \
          before: this is an old copy; start node {node_id} on its original disk"
     )]
     OldIncarnation {
@@ -84,24 +85,24 @@ pub enum PeerRefused {
         node_id: NodeId,
         /// The incarnation that the peer reports now.
         presented: u64,
-        /// The largest incarnation that it ever reported.
+        /// The largest incarnation that the peer ever reported.
         remembered: u64,
     },
     /// A larger incarnation, but its list of earlier starts lacks a run that this node remembers:
-    /// an old copy of the disk, started often.
+    /// an old copy of the disk that was restarted many times.
     #[error(
-        "the disk of node {node_id} was started {presented} times, but it does not know its start \
+        "the disk of node {node_id} was started {presented} times, but has no record of its start \
          number {remembered}, with boot id {run}: this is an old copy; start node {node_id} on its \
          original disk"
     )]
-    OtherPast {
+    DivergedHistory {
         /// The peer.
         node_id: NodeId,
         /// The incarnation that the peer reports now.
         presented: u64,
-        /// The largest incarnation that it reported before.
+        /// The largest incarnation that the peer reported before.
         remembered: u64,
-        /// The run that had the remembered incarnation.
+        /// The boot id that was recorded for the remembered incarnation.
         run: BootId,
     },
     /// A later start that found fewer groups than the node had synced: an old copy of the disk,
@@ -114,9 +115,9 @@ pub enum PeerRefused {
     ShorterLog {
         /// The peer.
         node_id: NodeId,
-        /// The smallest number of groups at any start after the remembered one.
+        /// The shortest log, in record groups, that the peer recovered at any later start.
         presented: u64,
-        /// The newest group that it reported as synced.
+        /// The newest record group that the peer reported as synced.
         remembered: u64,
     },
     /// Another run in the same incarnation: two copies of one disk are running.
@@ -129,9 +130,9 @@ pub enum PeerRefused {
         node_id: NodeId,
         /// The incarnation that both runs report.
         incarnation: u64,
-        /// The run that the peer reports now.
+        /// The boot id that the peer reports now.
         presented: BootId,
-        /// The run that it reported before.
+        /// The boot id that the peer reported before.
         remembered: BootId,
     },
 }
@@ -142,44 +143,44 @@ pub enum AdmitError {
     /// The peer is refused.
     #[error(transparent)]
     Refused(#[from] PeerRefused),
-    /// The memory could not be made durable, now or earlier. So the peer is not admitted.
+    /// The peers file could not be written, now or earlier. So the peer is not admitted.
     #[error(transparent)]
     Fault(#[from] DiskFault),
 }
 
-/// Creates an empty memory. Call this before the identity file is created, so that a directory with
-/// an identity always has a memory too.
-pub(crate) fn make_empty(disk: &dyn Disk) -> Result<(), DiskFault> {
+/// Creates an empty peers file. Call this before creating the identity file, so that a directory
+/// with an identity always has both.
+pub(crate) fn create_empty(disk: &dyn Disk) -> Result<(), DiskFault> {
     replace_atomically(disk, FILE, &[])
 }
 
-/// Whether the file `name` is a memory without peers.
-pub(crate) fn is_empty_memory(disk: &dyn Disk, name: &str) -> Result<bool, OpenError> {
+/// Whether `name` is the peers file and has no entries.
+pub(crate) fn is_empty_file(disk: &dyn Disk, name: &str) -> Result<bool, OpenError> {
     Ok(name == FILE && read_checked(disk, FILE)?.is_some_and(|bytes| bytes.is_empty()))
 }
 
 impl PeerMemory {
-    /// Reads the memory. [`Identity::claim`](crate::Identity::claim) created it at the first start.
+    /// Reads the peers file. [`Identity::claim`](crate::Identity::claim) created it at the first
+    /// start.
     ///
     /// # Errors
-    /// [`OpenError`], also if the file is missing, because the node then does not know which peers
-    /// to refuse.
+    /// [`OpenError`]. A missing file is an error too, because the node then does not know which
+    /// peers to refuse.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let damaged = |what| Damage::whole_file(FILE, what);
         let missing = || damaged("it is missing, so this node does not know which peers to refuse");
-        let seen = decode(&read_checked(&*disk, FILE)?.ok_or_else(missing)?).ok_or_else(|| {
-            damaged("its last entry is incomplete, or an entry contradicts itself")
-        })?;
+        let seen = decode(&read_checked(&*disk, FILE)?.ok_or_else(missing)?)
+            .ok_or_else(|| damaged("its last entry is incomplete, or an entry is inconsistent"))?;
         Ok(Self { disk, seen, fault: None })
     }
 
     /// Admits or refuses a peer. A new start is durable on return. After a refusal, its reason is
     /// durable too, so that the peer is still refused after a crash.
-    pub fn admit(&mut self, node_id: NodeId, presented: Start) -> Result<Admitted, AdmitError> {
+    pub fn admit(&mut self, node_id: NodeId, presented: Start) -> Result<Admission, AdmitError> {
         self.check_fault()?;
         if let Some(seen) = self.seen.get(&node_id) {
             if seen.start == presented {
-                return Ok(Admitted::Known);
+                return Ok(Admission::Known);
             }
             let reached = seen.reached.get();
             if let Err(refused) = check_start(node_id, &seen.start, reached, &presented) {
@@ -190,13 +191,17 @@ impl PeerMemory {
             }
         }
         self.remember(node_id, presented)?;
-        Ok(Admitted::Remembered)
+        Ok(Admission::Remembered)
     }
 
     /// Records what an admitted peer reports about another node: a node never seen, or a later
-    /// start. Ignores a report that contradicts this memory. Returns whether the report was new. A
-    /// new report is durable on return.
-    pub fn hear(&mut self, node_id: NodeId, reported: Start) -> Result<bool, DiskFault> {
+    /// start. Ignores a report that contradicts the stored start. Returns whether the report was
+    /// new. A new report is durable on return.
+    pub fn record_reported_start(
+        &mut self,
+        node_id: NodeId,
+        reported: Start,
+    ) -> Result<bool, DiskFault> {
         self.check_fault()?;
         let known = self.seen.get(&node_id);
         let is_new = known.is_none_or(|known| {
@@ -210,20 +215,20 @@ impl PeerMemory {
         Ok(is_new)
     }
 
-    /// Every node seen or heard of, with its latest start.
+    /// Every known peer, with its latest start.
     pub fn seen(&self) -> impl Iterator<Item = (NodeId, &Start)> {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
-    /// The newest group that a node has synced, as far as known. Raise the number when the
-    /// node reports more. `None` for a node never seen.
-    pub fn reached(&self, node_id: NodeId) -> Option<&Reached> {
+    /// The newest group that a node has synced, as far as this node knows. Raise the number when
+    /// the node reports more. `None` for a node never seen.
+    pub fn reached(&self, node_id: NodeId) -> Option<&SyncedGroup> {
         self.seen.get(&node_id).map(|seen| &seen.reached)
     }
 
-    /// Whether a node has synced at least `groups` groups since the memory was last written.
-    /// Then write it with [`PeerMemory::persist`].
-    pub fn is_due(&self, node_id: NodeId, groups: u64) -> bool {
+    /// Whether a node has synced at least `groups` groups since the file was last written. If so,
+    /// call [`PeerMemory::persist`].
+    pub fn is_persist_due(&self, node_id: NodeId, groups: u64) -> bool {
         self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.persisted >= groups)
     }
 
@@ -237,14 +242,14 @@ impl PeerMemory {
 
     fn remember(&mut self, node_id: NodeId, start: Start) -> Result<(), DiskFault> {
         let before = self.seen.get(&node_id).map_or(0, |seen| seen.reached.get());
-        let reached = Reached::new(before.max(start.recovered));
+        let reached = SyncedGroup::new(before.max(start.recovered));
         self.seen.insert(node_id, Peer { start, reached, persisted: 0 });
         self.persist()
     }
 
-    /// Forgets all nodes that are not members. The change becomes durable when the memory is next
+    /// Forgets all nodes that are not members. The change becomes durable when the file is next
     /// written.
-    pub fn forget_all_but(&mut self, members: &BTreeSet<NodeId>) {
+    pub fn retain_members(&mut self, members: &BTreeSet<NodeId>) {
         self.seen.retain(|node_id, _| members.contains(node_id));
     }
 
@@ -271,22 +276,22 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
     while !bytes.is_empty() {
         let (fixed, rest) = bytes.split_at_checked(FIXED_BYTES)?;
         let incarnation = u64_at(fixed, 8);
-        let (past, rest) = rest.split_at_checked(Past::len_before(incarnation))?;
+        let (past, rest) = rest.split_at_checked(StartHistory::len_before(incarnation))?;
         let boot_id = BootId(array_at(fixed, 16));
         let (recovered, persisted) = (u64_at(fixed, 32), u64_at(fixed, 40));
-        let past = Past::read(incarnation, past).filter(|_| recovered <= persisted)?;
+        let past = StartHistory::read(incarnation, past).filter(|_| recovered <= persisted)?;
         let start = Start { incarnation, boot_id, recovered, past };
         seen.insert(
             NodeId(u64_at(fixed, 0)),
-            Peer { start, reached: Reached::new(persisted), persisted },
+            Peer { start, reached: SyncedGroup::new(persisted), persisted },
         );
         bytes = rest;
     }
     Some(seen)
 }
 
-/// Refuses every start of a node but the remembered one and later ones. `reached` is the newest
-/// group that the node had synced, as far as known.
+/// Checks that `presented` is the remembered start of a node, or a later one. `reached` is the
+/// newest group that the node had synced, as far as this node knows.
 pub fn check_start(
     node_id: NodeId,
     remembered: &Start,
@@ -304,7 +309,7 @@ pub fn check_start(
     }
     if presented.comes_after(remembered) == Some(false) {
         let (presented, remembered) = (presented.incarnation, incarnation);
-        return Err(PeerRefused::OtherPast { node_id, presented, remembered, run });
+        return Err(PeerRefused::DivergedHistory { node_id, presented, remembered, run });
     }
     let least = presented.least_recovered_after(remembered);
     if presented.incarnation > incarnation && least < reached {

@@ -9,7 +9,7 @@
 //! 16 sequence u64: this record's number in the stream, from 1, without gaps
 //! 24 group u64: its group's number, from 1, without gaps
 //! 32 synced u64: the last group known to be durable when this was written
-//! 40 life u64: how many times the stream had been opened
+//! 40 open_count u64: how many times the stream had been opened
 //! 48 remaining u32: number of records after this one in its group
 //! 52 CRC-32C of disk id, segment number, byte offset, and bytes 0..52
 //! 56 payload, padded with zeros to a multiple of eight
@@ -33,7 +33,7 @@ pub(crate) const SEAL: u8 = 255;
 /// One record to append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordRef<'a> {
-    /// What the payload is, `0..=RecordStream::KIND_MAX`.
+    /// The record type, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
     /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
     /// be empty.
@@ -44,7 +44,7 @@ pub struct RecordRef<'a> {
 /// [`RecordStream::append_group`](crate::RecordStream::append_group).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRecord {
-    /// What the payload is, `0..=RecordStream::KIND_MAX`.
+    /// The record type, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
     /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
     /// be empty.
@@ -54,7 +54,7 @@ pub struct OwnedRecord {
 /// One record read back at [`RecordStream::open`](crate::RecordStream::open).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Where its group starts. The record is kept until
+    /// Where the record's group starts. The record is kept until
     /// [`RecordStream::remove_segments_before`](crate::RecordStream::remove_segments_before) is
     /// called with a position in a later segment.
     pub position: GroupPosition,
@@ -81,7 +81,7 @@ pub(crate) struct Header {
     pub(crate) sequence: u64,
     pub(crate) group: u64,
     pub(crate) synced: u64,
-    pub(crate) life: u64,
+    pub(crate) open_count: u64,
     pub(crate) remaining: u32,
     /// The header's own checksum, an input of [`chain`].
     pub(crate) checksum: u32,
@@ -94,7 +94,7 @@ impl Header {
     }
 }
 
-/// The start value of all checksums in one segment, made from disk id and segment number.
+/// The seed of all checksums in one segment, derived from disk id and segment number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Salt(u32);
 
@@ -128,20 +128,21 @@ pub(crate) fn group_bytes(payload_lens: impl Iterator<Item = usize>) -> u64 {
     align_to_block(payload_lens.map(record_bytes).sum())
 }
 
-/// The numbers that run through a stream, as they are after its newest group.
+/// The counters and the chained checksum of a stream after its newest group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor {
     pub(crate) next_sequence: u64,
     pub(crate) last_group: u64,
     /// How many times the stream has been opened, including this time.
-    pub(crate) life: u64,
+    pub(crate) open_count: u64,
     /// See [`chain`].
     pub(crate) chain: u32,
 }
 
 impl Cursor {
     /// The cursor of a new stream.
-    pub(crate) const FIRST: Self = Self { next_sequence: 1, last_group: 0, life: 1, chain: 0 };
+    pub(crate) const FIRST: Self =
+        Self { next_sequence: 1, last_group: 0, open_count: 1, chain: 0 };
 }
 
 /// Encodes the group for `offset` of a segment into `buffer`, padded to whole blocks. Returns the
@@ -167,7 +168,7 @@ pub(crate) fn encode_group(
         // All groups before this one are durable, because a group is written only after the
         // previous one was synced.
         put(&mut header, 32, &cursor.last_group.to_le_bytes());
-        put(&mut header, 40, &cursor.life.to_le_bytes());
+        put(&mut header, 40, &cursor.open_count.to_le_bytes());
         put(&mut header, 48, &remaining.to_le_bytes());
         let checksum = salt.checksum(offset + buffer.len() as u64, &header[..52]);
         put(&mut header, 52, &checksum.to_le_bytes());
@@ -194,7 +195,7 @@ pub(crate) fn decode_header(bytes: &[u8], salt: Salt, offset: u64) -> Option<Hea
         sequence: u64_at(bytes, 16),
         group: u64_at(bytes, 24),
         synced: u64_at(bytes, 32),
-        life: u64_at(bytes, 40),
+        open_count: u64_at(bytes, 40),
         remaining: u32_at(bytes, 48),
         checksum: u32_at(bytes, 52),
     })

@@ -26,13 +26,14 @@
 //! * Everything after the last intact group is durably overwritten with zeros before a new group is
 //!   written. If a crash interrupts this, the next start removes the rest of the same group. It
 //!   does not report damage, because the leftover records do not name their own group as synced.
-//! * Each record says how many times the stream had been opened when it was written (`life`), and
-//!   all records of a group must agree. This helps if the overwriting fails: old records may then
-//!   remain on the disk, although reads return zeros.
+//! * Each record says how many times the stream had been opened when it was written (`open_count`),
+//!   and all records of a group must agree. This helps if the overwriting fails: old records may
+//!   then remain on the disk, although reads return zeros.
 
 use bytes::Bytes;
 
-use crate::damage::{Damage, Harm, OpenError, Proof};
+use crate::buffered_reader::BufferedReader;
+use crate::damage::{Damage, DamageKind, OpenError, SyncEvidence};
 use crate::disk::Disk;
 use crate::error::{DiskFault, could_not};
 use crate::ids::DiskId;
@@ -41,11 +42,10 @@ use crate::record::{
     Cursor, GroupPosition, HEADER_BYTES, Header, Record, SEAL, Salt, align_to_block, chain,
     decode_header, is_payload_of,
 };
-use crate::segment::{self, DATA_START, Head, MarkerBlock, file_name, newest_marker};
-use crate::window::Window;
+use crate::segment::{self, DATA_START, MarkerBlock, SegmentHeader, file_name, newest_marker};
 
 /// The result of reading a stream.
-pub(crate) struct Inspection {
+pub(crate) struct RecoveryScan {
     pub(crate) segments: Vec<u64>,
     /// Segments whose removal was interrupted.
     pub(crate) leftovers: Vec<u64>,
@@ -59,15 +59,15 @@ pub(crate) struct Inspection {
 pub struct TornTail {
     /// The segment file.
     pub file: String,
-    /// Where the group started; everything from here on was cut.
+    /// Where the group started; everything from here on was truncated.
     pub offset: u64,
-    /// The group's number in the stream; the next group gets it.
+    /// The group's number in the stream; the next append reuses this number.
     pub group: u64,
 }
 
 /// The newest segment, and the repair that it needs before it is used.
 pub(crate) struct Tail {
-    pub(crate) head: Head,
+    pub(crate) head: SegmentHeader,
     /// Where the records of this segment end.
     pub(crate) end: u64,
     pub(crate) cursor: Cursor,
@@ -83,35 +83,35 @@ pub(crate) fn inspect(
     disk: &dyn Disk,
     disk_id: DiskId,
     visit: &mut dyn FnMut(Record),
-) -> Result<Inspection, OpenError> {
+) -> Result<RecoveryScan, OpenError> {
     let manifest = Manifest::read(disk)?;
     if let Some(Manifest { disk_id: found, .. }) = manifest
         && found != disk_id
     {
-        return Err(foreign(manifest::FILE, disk_id, found));
+        return Err(foreign_disk_error(manifest::FILE, disk_id, found));
     }
     let (leftovers, segments) = segments_to_read(disk, manifest)?;
-    let mut found = Inspection { segments, leftovers, tail: None, torn: None };
-    let mut previous: Option<Walk> = None;
+    let mut found = RecoveryScan { segments, leftovers, tail: None, torn: None };
+    let mut previous: Option<SegmentReader> = None;
     for &number in &found.segments {
         let file = file_name(number);
-        let mut window = Window::new(disk, &file);
+        let mut window = BufferedReader::new(disk, &file);
         let first_blocks = window.read(0, DATA_START as usize)?;
         let head = check_head(&file, first_blocks, disk_id, number)?;
         if let Some(previous) = &previous {
-            check_continues(previous, &head)?;
+            check_segment_chain(previous, &head)?;
         }
-        let mut walk = Walk::start(head, first_blocks);
-        while let Some(group) = walk.next_group(&mut window)? {
-            walk.take(group, visit);
+        let mut reader = SegmentReader::start(head, first_blocks);
+        while let Some(group) = reader.next_group(&mut window)? {
+            reader.take(group, visit);
         }
         if number == *found.segments.last().expect("the loop has a segment") {
-            let last_used = walk.last_used(&mut window)?;
-            check_tail(later_record(&mut window, &walk, last_used)?, &walk, manifest)?;
-            found.torn = walk.torn(last_used);
-            found.tail = Some(walk.tail(last_used, manifest));
+            let last_used = reader.last_used(&mut window)?;
+            check_tail(find_later_record(&mut window, &reader, last_used)?, &reader, manifest)?;
+            found.torn = reader.torn_tail(last_used);
+            found.tail = Some(reader.tail(last_used, manifest));
         }
-        previous = Some(walk);
+        previous = Some(reader);
     }
     Ok(found)
 }
@@ -123,34 +123,40 @@ fn segments_to_read(
     manifest: Option<Manifest>,
 ) -> Result<(Vec<u64>, Vec<u64>), OpenError> {
     let names = disk.list().map_err(could_not("list", "the directory"))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| segment::parse_file_name(name)).collect();
     numbers.sort_unstable();
     let Some(manifest) = manifest else {
         // Without a manifest, only the first segment may exist, because it is created before the
         // manifest.
         return match numbers[..] {
             [] | [1] => Ok((Vec::new(), numbers)),
-            _ => Err(Damage::new(manifest::FILE, 0, Harm::Missing).into()),
+            _ => Err(Damage::new(manifest::FILE, 0, DamageKind::Missing).into()),
         };
     };
     let counted = numbers.split_off(numbers.partition_point(|number| *number < manifest.oldest));
     let newest = counted.last().map_or(manifest.newest, |last| manifest.newest.max(*last));
     let mut present = counted.iter();
     match (manifest.oldest..=newest).find(|number| present.next() != Some(number)) {
-        Some(missing) => Err(Damage::new(file_name(missing), 0, Harm::Missing).into()),
+        Some(missing) => Err(Damage::new(file_name(missing), 0, DamageKind::Missing).into()),
         None => Ok((numbers, counted)),
     }
 }
 
-fn foreign(file: &str, expected: DiskId, found: DiskId) -> OpenError {
+fn foreign_disk_error(file: &str, expected: DiskId, found: DiskId) -> OpenError {
     OpenError::ForeignDisk { file: file.to_owned(), expected, found }
 }
 
-fn check_head(file: &str, bytes: &[u8], disk_id: DiskId, number: u64) -> Result<Head, OpenError> {
-    match Head::decode(file, bytes)? {
-        head if head.disk_id != disk_id => Err(foreign(file, disk_id, head.disk_id)),
+fn check_head(
+    file: &str,
+    bytes: &[u8],
+    disk_id: DiskId,
+    number: u64,
+) -> Result<SegmentHeader, OpenError> {
+    match SegmentHeader::decode(file, bytes)? {
+        head if head.disk_id != disk_id => Err(foreign_disk_error(file, disk_id, head.disk_id)),
         head if head.segment != number => {
-            Err(Damage::new(file, 0, Harm::WrongSegment { found: head.segment }).into())
+            Err(Damage::new(file, 0, DamageKind::WrongSegment { found: head.segment }).into())
         }
         head => Ok(head),
     }
@@ -158,9 +164,9 @@ fn check_head(file: &str, bytes: &[u8], disk_id: DiskId, number: u64) -> Result<
 
 /// Checks that `head` belongs to the segment after `previous`. The head says where the previous
 /// segment ended when all of it was durable.
-fn check_continues(previous: &Walk, head: &Head) -> Result<(), Damage> {
+fn check_segment_chain(previous: &SegmentReader, head: &SegmentHeader) -> Result<(), Damage> {
     if previous.group + 1 < head.first_group {
-        return Err(previous.lost(Proof::NextSegment));
+        return Err(previous.lost_group_error(SyncEvidence::NextSegment));
     }
     let continues = head.first_sequence == previous.next_sequence
         && head.first_group == previous.group + 1
@@ -169,44 +175,46 @@ fn check_continues(previous: &Walk, head: &Head) -> Result<(), Damage> {
     if continues {
         return Ok(());
     }
-    let harm = Harm::Discontinued { previous: previous.head.segment };
-    Err(Damage::new(file_name(head.segment), 0, harm))
+    let kind = DamageKind::BrokenChain { previous: previous.head.segment };
+    Err(Damage::new(file_name(head.segment), 0, kind))
 }
 
 /// Applies the module's rules to the newest segment: fails if the missing group was durable.
 fn check_tail(
     later_record: Option<u64>,
-    walk: &Walk,
+    reader: &SegmentReader,
     manifest: Option<Manifest>,
 ) -> Result<(), Damage> {
-    let missing = walk.group + 1;
+    let missing = reader.group + 1;
     if let Some(offset) = later_record {
-        return Err(walk.lost(Proof::LaterRecord { offset }));
+        return Err(reader.lost_group_error(SyncEvidence::LaterRecord { offset }));
     }
-    if walk.marker.is_some_and(|(_, synced)| synced >= missing) {
-        return Err(walk.lost(Proof::SyncMarker));
+    if reader.marker.is_some_and(|(_, synced)| synced >= missing) {
+        return Err(reader.lost_group_error(SyncEvidence::SyncMarker));
     }
     match manifest {
-        Some(manifest) if manifest.synced >= missing => Err(walk.lost(Proof::Manifest)),
-        // A segment gets records only after the manifest lists it, so this manifest is an old copy.
-        Some(Manifest { newest, .. }) if walk.head.segment > newest && walk.has_groups() => {
-            Err(Damage::new(manifest::FILE, 0, Harm::OldManifest { newest }))
+        Some(manifest) if manifest.synced >= missing => {
+            Err(reader.lost_group_error(SyncEvidence::Manifest))
         }
-        None if walk.has_groups() => Err(Damage::new(manifest::FILE, 0, Harm::Missing)),
+        // A segment gets records only after the manifest lists it, so this manifest is an old copy.
+        Some(Manifest { newest, .. }) if reader.head.segment > newest && reader.has_groups() => {
+            Err(Damage::new(manifest::FILE, 0, DamageKind::OldManifest { newest }))
+        }
+        None if reader.has_groups() => Err(Damage::new(manifest::FILE, 0, DamageKind::Missing)),
         _ => Ok(()),
     }
 }
 
 /// Searches after the last intact group for a record that names the missing group as synced.
 /// Returns the offset of that record.
-fn later_record(
-    window: &mut Window<'_>,
-    walk: &Walk,
+fn find_later_record(
+    window: &mut BufferedReader<'_>,
+    reader: &SegmentReader,
     last_used: u64,
 ) -> Result<Option<u64>, DiskFault> {
-    let names_it = |header: Header| header.synced > walk.group;
-    for offset in (walk.end..last_used).step_by(8) {
-        if decode_header(window.read(offset, HEADER_BYTES)?, walk.salt, offset)
+    let names_it = |header: Header| header.synced > reader.group;
+    for offset in (reader.end..last_used).step_by(8) {
+        if decode_header(window.read(offset, HEADER_BYTES)?, reader.salt, offset)
             .is_some_and(names_it)
         {
             return Ok(Some(offset));
@@ -216,8 +224,8 @@ fn later_record(
 }
 
 /// Reads the groups of one segment in order.
-struct Walk {
-    head: Head,
+struct SegmentReader {
+    head: SegmentHeader,
     salt: Salt,
     /// See [`newest_marker`].
     marker: Option<(MarkerBlock, u64)>,
@@ -226,7 +234,7 @@ struct Walk {
     next_sequence: u64,
     group: u64,
     group_start: u64,
-    /// The checked bytes of the last intact group. After a failed sync, a second read could return
+    /// The checked bytes of the last intact group. After a failed fsync, a second read could return
     /// other bytes.
     last_group: Vec<u8>,
     chain: u32,
@@ -241,8 +249,8 @@ struct IntactRecord {
     payload: Bytes,
 }
 
-impl Walk {
-    fn start(head: Head, first_blocks: &[u8]) -> Self {
+impl SegmentReader {
+    fn start(head: SegmentHeader, first_blocks: &[u8]) -> Self {
         let salt = Salt::new(head.disk_id, head.segment);
         Self {
             salt,
@@ -275,7 +283,7 @@ impl Walk {
     /// All records of the next group. `None` if one of them is missing.
     fn next_group(
         &mut self,
-        window: &mut Window<'_>,
+        window: &mut BufferedReader<'_>,
     ) -> Result<Option<Vec<IntactRecord>>, DiskFault> {
         let (mut group, mut bytes) = (Vec::new(), Vec::new());
         let mut offset = self.end;
@@ -287,7 +295,8 @@ impl Walk {
             bytes.extend_from_slice(encoded);
             let belongs =
                 group.last().is_none_or(|IntactRecord { header: before, .. }: &IntactRecord| {
-                    header.life == before.life && header.remaining == before.remaining - 1
+                    header.open_count == before.open_count
+                        && header.remaining == before.remaining - 1
                 });
             let expected = header.group == self.group + 1
                 && header.synced == self.group
@@ -312,12 +321,12 @@ impl Walk {
     }
 
     /// The error for a group that was durable and is missing.
-    fn lost(&self, proof: Proof) -> Damage {
-        let harm = Harm::RecordLost { group: self.group + 1, proof };
-        Damage::new(file_name(self.head.segment), self.stopped_at, harm)
+    fn lost_group_error(&self, evidence: SyncEvidence) -> Damage {
+        let kind = DamageKind::RecordLost { group: self.group + 1, evidence };
+        Damage::new(file_name(self.head.segment), self.stopped_at, kind)
     }
 
-    fn torn(&self, last_used: u64) -> Option<TornTail> {
+    fn torn_tail(&self, last_used: u64) -> Option<TornTail> {
         (last_used > self.end).then(|| TornTail {
             file: file_name(self.head.segment),
             offset: self.end,
@@ -326,7 +335,7 @@ impl Walk {
     }
 
     /// The offset after the last byte that is not zero.
-    fn last_used(&self, window: &mut Window<'_>) -> Result<u64, DiskFault> {
+    fn last_used(&self, window: &mut BufferedReader<'_>) -> Result<u64, DiskFault> {
         let mut last_used = self.end;
         window.scan(self.end, |offset, piece| {
             if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
@@ -337,16 +346,16 @@ impl Walk {
     }
 
     fn tail(&self, last_used: u64, manifest: Option<Manifest>) -> Tail {
-        // Write the last group again, because its sync may have failed. Linux then treats the group
-        // as written although it is not on the disk. Only a new write makes the next sync include
-        // the group.
+        // Write the last group again, because its fsync may have failed. Linux then treats the
+        // group as written although it is not on the disk. Only a new write makes the next fsync
+        // include the group.
         let mut repair = self.last_group.clone();
         let repair_end = align_to_block(last_used);
         repair.resize((repair_end - self.group_start) as usize, 0);
         let next_marker = self.marker.map_or(MarkerBlock::FIRST, |(block, _)| block.other());
         let Self { head, end, next_sequence, group: last_group, chain, .. } = *self;
-        let life = manifest.map_or(1, |manifest| manifest.life + 1);
-        let cursor = Cursor { next_sequence, last_group, life, chain };
+        let open_count = manifest.map_or(1, |manifest| manifest.open_count + 1);
+        let cursor = Cursor { next_sequence, last_group, open_count, chain };
         Tail { head, end, cursor, next_marker, repair_offset: self.group_start, repair }
     }
 }

@@ -15,11 +15,11 @@
 //! segment continues the previous one.
 //!
 //! Block 0 is durable before the file gets its name, and is never written again. A marker says that
-//! every group up to `synced` is durable. It is written after each sync, and is not synced itself.
+//! every group up to `synced` is durable. It is written after each fsync, and is not synced itself.
 //! The two markers are written alternately, so that a torn write leaves the other one intact.
 
 use crate::bytes_le::{array_at, has_preamble, put, put_preamble, u32_at, u64_at};
-use crate::damage::{Damage, Harm, OpenError};
+use crate::damage::{Damage, DamageKind, OpenError};
 use crate::ids::DiskId;
 use crate::record::{BLOCK, Cursor, Salt};
 
@@ -35,14 +35,14 @@ pub(crate) fn file_name(segment: u64) -> String {
     format!("segment-{segment:020}")
 }
 
-pub(crate) fn number_of(name: &str) -> Option<u64> {
+pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     let number = name.strip_prefix("segment-")?.parse().ok()?;
     (file_name(number) == name).then_some(number)
 }
 
 /// Block 0: identifies a segment and links it to the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct SegmentHeader {
     pub(crate) disk_id: DiskId,
     pub(crate) segment: u64,
     pub(crate) first_sequence: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Head {
     pub(crate) previous_chain: u32,
 }
 
-impl Head {
+impl SegmentHeader {
     /// The head of a segment that continues the stream at `cursor`.
     pub(crate) fn new(disk_id: DiskId, segment: u64, previous_end: u64, cursor: Cursor) -> Self {
         let Cursor { next_sequence: first_sequence, chain: previous_chain, .. } = cursor;
@@ -78,7 +78,7 @@ impl Head {
             && bytes.len() as u64 >= DATA_START
             && crc32c::crc32c(&bytes[..68]) == u32_at(bytes, 68);
         if !is_intact {
-            return Err(Damage::new(file, 0, Harm::HeadUnreadable).into());
+            return Err(Damage::new(file, 0, DamageKind::HeaderUnreadable).into());
         }
         Ok(Self {
             disk_id: DiskId(array_at(bytes, 16)),

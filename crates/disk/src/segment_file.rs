@@ -5,7 +5,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{DiskFault, could_not};
 use crate::record::{BLOCK, GroupPosition, Salt};
 use crate::recovery::Tail;
-use crate::segment::{DATA_START, Head, MarkerBlock, encode_marker, file_name};
+use crate::segment::{DATA_START, MarkerBlock, SegmentHeader, encode_marker, file_name};
 
 pub(crate) struct SegmentFile {
     pub(crate) number: u64,
@@ -20,7 +20,11 @@ pub(crate) struct SegmentFile {
 
 impl SegmentFile {
     /// Creates a segment. After a crash it either has a durable head or does not exist.
-    pub(crate) fn create(disk: &dyn Disk, head: &Head, step_bytes: u64) -> Result<Self, DiskFault> {
+    pub(crate) fn create(
+        disk: &dyn Disk,
+        head: &SegmentHeader,
+        step_bytes: u64,
+    ) -> Result<Self, DiskFault> {
         let name = file_name(head.segment);
         let allocated = DATA_START + step_bytes.max(BLOCK);
         create_atomically(disk, &name, allocated, |file| file.write_at(0, &head.encode()))?;
@@ -30,7 +34,7 @@ impl SegmentFile {
         Ok(Self { number, salt, name, file, end, allocated, next_marker: MarkerBlock::FIRST })
     }
 
-    /// Opens the newest segment, and durably writes the repair that recovery prepared.
+    /// Opens the newest segment, and durably writes the repaired tail.
     pub(crate) fn reopen(disk: &dyn Disk, tail: Tail) -> Result<Self, DiskFault> {
         let name = file_name(tail.head.segment);
         let file = disk.open(&name).map_err(could_not("open", &name))?;
@@ -60,7 +64,7 @@ impl SegmentFile {
         GroupPosition { segment: self.number, offset: self.end }
     }
 
-    /// Appends a group with one write and one sync.
+    /// Appends a group with one write and one fsync.
     pub(crate) fn append(&mut self, group: &[u8], step_bytes: u64) -> Result<(), DiskFault> {
         let end = self.end + group.len() as u64;
         self.reserve(end, step_bytes)?;
@@ -71,7 +75,7 @@ impl SegmentFile {
     }
 
     /// Allocates space for a group before it is written, so that a full disk is noticed before any
-    /// byte of the group is written. The sync of the group also makes the allocation durable.
+    /// byte of the group is written. The fsync of the group also makes the allocation durable.
     fn reserve(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end <= self.allocated {
             return Ok(());
@@ -82,8 +86,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Like [`Self::reserve`], but syncs the new size at once. The sync of a later group is then
-    /// faster, because the file size stays the same.
+    /// Like [`Self::reserve`], but syncs the new size immediately. The fsync of a later group is
+    /// then faster, because the file size stays the same.
     pub(crate) fn extend(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end > self.allocated {
             self.reserve(end, step_bytes)?;
@@ -93,7 +97,7 @@ impl SegmentFile {
     }
 
     /// Writes a sync marker, which says that all groups up to `synced` are durable. Does not sync
-    /// the marker. The next sync includes it, and the operating system writes it back within
+    /// the marker. The next fsync includes it, and the operating system writes it back within
     /// seconds.
     pub(crate) fn write_marker(&mut self, synced: u64) -> Result<(), DiskFault> {
         let block = self.next_marker;

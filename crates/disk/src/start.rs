@@ -1,19 +1,19 @@
-//! Lists the latest starts of a disk. With this list, peers recognise an old copy of the disk.
+//! The start history of a disk, which lets peers detect an old copy of it.
 //!
 //! A counter of starts is not enough: if an old copy is started often, its counter passes every
 //! number that peers have seen. So a start also lists the runs before it. A peer that remembers a
 //! run of the real disk looks for it in this list. On a copy made before that run, the list has
 //! another run in its place.
 //!
-//! A copy that was made while the node ran lacks no start, but its record stream is shorter. So
-//! each start also says how many groups the stream had when the run opened it. Groups are numbered
-//! through the whole life of a disk, and a synced group is never removed from the end. So every
-//! later start of the disk finds at least as many groups as were synced before, and a copy finds
-//! fewer. A number is used twice only if the write of the group was interrupted, and such a group
-//! was never acknowledged.
+//! A copy that was made while the node ran has a complete start history, but its record stream is
+//! shorter. So each start also says how many groups the stream had when the run opened it. Groups
+//! are numbered through the whole life of a disk, and a synced group is never removed from the end.
+//! So every later start of the disk finds at least as many groups as were synced before, and a copy
+//! finds fewer. A number is used twice only if the write of the group was interrupted, and such a
+//! group was never acknowledged.
 //!
-//! Each run is listed by four bytes, a checksum of its boot id. That is enough against mistakes,
-//! but not against forgery.
+//! Each run is listed by four bytes, a checksum of its boot id. That is enough to detect mistakes,
+//! but not forgery.
 
 use crate::bytes_le::u64_at;
 use crate::ids::BootId;
@@ -36,26 +36,26 @@ pub struct Start {
     /// The number of the stream's newest group when this run opened the stream. [`Start::UNOPENED`]
     /// before that.
     pub recovered: u64,
-    /// The starts before this one.
-    pub past: Past,
+    /// The history of the disk's earlier starts.
+    pub past: StartHistory,
 }
 
-/// The runs of the last [`STARTS_KEPT`] starts of a disk, or of all if there were fewer.
+/// The history of a disk's last starts, at most [`STARTS_KEPT`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Past {
-    /// The oldest first.
+pub struct StartHistory {
+    /// The encoded runs, oldest first.
     runs: Vec<[u8; RUN_BYTES]>,
 }
 
-impl Past {
+impl StartHistory {
     /// Length in bytes of the list of starts before this incarnation.
     #[must_use]
     pub fn len_before(incarnation: u64) -> usize {
-        // At most 128, so it fits into any `usize`.
+        // At most 128, so it fits in any `usize`.
         incarnation.saturating_sub(1).min(STARTS_KEPT) as usize * RUN_BYTES
     }
 
-    /// Reads what [`Past::bytes`] returned. `None` if the length is not the one for this
+    /// Decodes the output of [`StartHistory::bytes`]. `None` if the length does not match this
     /// incarnation, or if the incarnation is 0.
     #[must_use]
     pub fn read(incarnation: u64, bytes: &[u8]) -> Option<Self> {
@@ -127,13 +127,14 @@ mod tests {
     /// common.
     fn start(incarnation: u64, shared: u64, copy: u64) -> Start {
         let run = |n| boot(if n <= shared { n } else { n | copy << 32 });
-        let past = (1..incarnation).fold(Past::default(), |past, n| past.and_then(run(n), n));
+        let past =
+            (1..incarnation).fold(StartHistory::default(), |past, n| past.and_then(run(n), n));
         let boot_id = run(incarnation);
         Start { incarnation, boot_id, recovered: incarnation, past }
     }
 
     #[test]
-    fn every_kept_start_is_known_and_one_further_back_is_not_told_from_another() {
+    fn only_starts_within_the_history_can_be_compared() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
             let told = (before >= 1_000 - STARTS_KEPT).then_some(true);
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_comes_after_the_starts_before_it_was_made_and_after_none_since() {
+    fn a_copy_lists_only_the_starts_before_it_was_made() {
         let copy = start(20, 7, 1);
         for before in 1..20 {
             let true_disk = start(before, 7, 2);
@@ -152,20 +153,20 @@ mod tests {
     }
 
     #[test]
-    fn a_past_has_one_length_for_each_incarnation() {
+    fn the_incarnation_determines_the_history_length() {
         for incarnation in [1, 2, 17, 128, 129, 130, 1_000] {
             let past = start(incarnation, u64::MAX, 0).past;
-            assert_eq!(Past::read(incarnation, past.bytes()), Some(past.clone()));
+            assert_eq!(StartHistory::read(incarnation, past.bytes()), Some(past.clone()));
             let longer = [past.bytes(), &[0]].concat();
-            assert_eq!(Past::read(incarnation, &longer), None);
+            assert_eq!(StartHistory::read(incarnation, &longer), None);
         }
-        assert_eq!(Past::read(3, &[0; 12]), None, "nothing is left out");
-        assert_eq!(Past::read(0, &[]), None);
-        assert_eq!(Past::len_before(u64::MAX), 1_536);
+        assert_eq!(StartHistory::read(3, &[0; 12]), None, "nothing is left out");
+        assert_eq!(StartHistory::read(0, &[]), None);
+        assert_eq!(StartHistory::len_before(u64::MAX), 1_536);
     }
 
     #[test]
-    fn the_least_that_was_found_counts_from_the_start_after_the_one_remembered() {
+    fn least_recovered_considers_only_starts_after_the_remembered_one() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
             let least = (before + 1).max(1_000 - STARTS_KEPT);

@@ -2,10 +2,10 @@
 //!
 //! Raft's votes, entries, truncations and purges share one stream, because Raft breaks if a vote
 //! and an entry become durable in the wrong order. Records are appended in groups. A group is one
-//! write and one sync, and it is written only after everything before it is synced. Recovery relies
-//! on this (see the module `recovery`).
+//! write and one fsync, and it is written only after everything before it is synced. Recovery
+//! relies on this (see the module `recovery`).
 //!
-//! After a failed write or sync, nothing more is written, and every later call returns the same
+//! After a failed write or fsync, nothing more is written, and every later call returns the same
 //! fault. Only a new process, which reads everything back, may continue.
 
 use std::fmt;
@@ -20,8 +20,8 @@ use crate::manifest::Manifest;
 use crate::record::{
     Cursor, GroupPosition, OwnedRecord, Record, RecordRef, SEAL, encode_group, group_bytes,
 };
-use crate::recovery::{Inspection, TornTail, inspect};
-use crate::segment::{Head, file_name};
+use crate::recovery::{RecoveryScan, TornTail, inspect};
+use crate::segment::{SegmentHeader, file_name};
 use crate::segment_file::SegmentFile;
 
 /// Largest buffer that is kept for encoding the next group. A larger one is freed after use.
@@ -47,7 +47,7 @@ impl StreamOptions {
     }
 }
 
-/// What [`RecordStream::open`] found.
+/// A summary of the recovery done by [`RecordStream::open`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenReport {
     /// Number of segments in use.
@@ -100,11 +100,12 @@ impl fmt::Debug for RecordStream {
 }
 
 impl RecordStream {
-    /// Largest kind that can be appended. The stream itself uses larger ones.
+    /// The largest record kind that can be appended. Larger values are reserved for internal
+    /// records.
     pub const KIND_MAX: u8 = 239;
     /// Largest payload of one record.
     pub const PAYLOAD_BYTES_MAX: usize = 256 << 20;
-    /// Most records of one group, including those of `carry`.
+    /// Maximum number of records in one group, including those from `carry`.
     pub const GROUP_RECORDS_MAX: usize = 1 << 24;
 
     /// Like [`Self::replay`], but returns the records.
@@ -129,13 +130,13 @@ impl RecordStream {
             records += 1;
             visit(record);
         };
-        let Inspection { segments, leftovers, tail, torn } =
+        let RecoveryScan { segments, leftovers, tail, torn } =
             inspect(&*disk, options.disk_id, &mut count)?;
         let oldest = segments.first().copied().unwrap_or(1);
         let (cursor, segment) = match tail {
             Some(tail) => (tail.cursor, SegmentFile::reopen(&*disk, tail)?),
             None => {
-                let head = Head::new(options.disk_id, 1, 0, Cursor::FIRST);
+                let head = SegmentHeader::new(options.disk_id, 1, 0, Cursor::FIRST);
                 (Cursor::FIRST, SegmentFile::create(&*disk, &head, options.step_bytes)?)
             }
         };
@@ -168,11 +169,11 @@ impl RecordStream {
     /// crash before that, the stream has either all of them or none.
     ///
     /// If the group is the first of a segment, the records of `carry` come before it. They are a
-    /// summary of everything appended before (vote, purge point, commit index), so that
-    /// older segments can be removed. [`RecordStream::open`] returns them like any others, so
-    /// replaying one twice must do no harm.
+    /// summary of everything appended before (vote, purge point, commit index), so that older
+    /// segments can be removed. [`RecordStream::open`] returns them like any others, so replaying
+    /// them must be idempotent.
     ///
-    /// With `seal`, an empty record follows in a group of its own, with its own sync. It proves
+    /// With `seal`, an empty record follows in a group of its own, with its own fsync. It proves
     /// that the records before it were synced. So recovery never treats damage to them as an
     /// interrupted write. A seal can also be written without `records`, but not into an empty
     /// stream.
@@ -186,7 +187,7 @@ impl RecordStream {
     ) -> Result<GroupPosition, AppendError> {
         records.iter().copied().try_for_each(check_bounds)?;
         if !records.is_empty() {
-            self.latching(|stream| stream.roll_if_full(records))?;
+            self.write_or_latch(|stream| stream.roll_if_full(records))?;
         }
         let carried = match self.segment.is_empty() && (seal || !records.is_empty()) {
             true => carry(),
@@ -195,9 +196,9 @@ impl RecordStream {
         let carried = carried.iter().map(|own| RecordRef { kind: own.kind, payload: &own.payload });
         carried.clone().try_for_each(check_bounds)?;
         let group: Vec<RecordRef<'_>> = carried.chain(records.iter().copied()).collect();
-        within("count", group.len() as u64, Self::GROUP_RECORDS_MAX as u64)?;
+        check_limit("count", group.len() as u64, Self::GROUP_RECORDS_MAX as u64)?;
         let position = self.segment.position();
-        self.latching(|stream| {
+        self.write_or_latch(|stream| {
             if !group.is_empty() {
                 stream.write_group(&group)?;
             }
@@ -216,10 +217,10 @@ impl RecordStream {
         let newest_needed = self.segment.number - u64::from(self.segment.is_empty());
         let oldest = position.segment.min(newest_needed);
         if oldest <= self.oldest {
-            return self.latching(|_| Ok(0));
+            return self.write_or_latch(|_| Ok(0));
         }
         let removed = self.oldest..oldest;
-        self.latching(|stream| {
+        self.write_or_latch(|stream| {
             stream.oldest = oldest;
             // The manifest must stop listing the segments before they are removed.
             stream.replace_manifest()?;
@@ -228,10 +229,10 @@ impl RecordStream {
         Ok(removed.end - removed.start)
     }
 
-    /// Allocates space if little is left, so that a later append does not have to do it. Call this
-    /// when the stream is idle.
+    /// Preallocates space if little is left, so that a later append does not have to do it. Call
+    /// this when the stream is idle.
     pub fn extend_ahead(&mut self) -> Result<(), DiskFault> {
-        self.latching(|stream| {
+        self.write_or_latch(|stream| {
             let options = stream.options;
             let ahead = stream.segment.end + options.step_bytes / 2;
             stream.segment.extend(ahead.min(options.segment_bytes), options.step_bytes)
@@ -240,7 +241,7 @@ impl RecordStream {
 
     /// Runs `write`. Once a write has failed, every later call returns the same fault without
     /// running `write`.
-    fn latching<T>(
+    fn write_or_latch<T>(
         &mut self,
         write: impl FnOnce(&mut Self) -> Result<T, DiskFault>,
     ) -> Result<T, DiskFault> {
@@ -256,7 +257,7 @@ impl RecordStream {
             return Ok(());
         }
         let next = self.segment.number + 1;
-        let head = Head::new(self.options.disk_id, next, self.segment.end, self.cursor);
+        let head = SegmentHeader::new(self.options.disk_id, next, self.segment.end, self.cursor);
         self.segment = SegmentFile::create(&*self.disk, &head, self.options.step_bytes)?;
         self.replace_manifest()
     }
@@ -278,13 +279,13 @@ impl RecordStream {
             oldest: self.oldest,
             newest: self.segment.number,
             synced: self.cursor.last_group,
-            life: self.cursor.life,
+            open_count: self.cursor.open_count,
         };
         manifest.replace(&*self.disk)
     }
 }
 
-fn within(field: &'static str, value: u64, limit: u64) -> Result<(), AppendError> {
+fn check_limit(field: &'static str, value: u64, limit: u64) -> Result<(), AppendError> {
     match value <= limit {
         true => Ok(()),
         false => Err(AppendError::OutOfBounds { field, value, limit }),
@@ -292,6 +293,10 @@ fn within(field: &'static str, value: u64, limit: u64) -> Result<(), AppendError
 }
 
 fn check_bounds(record: RecordRef<'_>) -> Result<(), AppendError> {
-    within("kind", record.kind.into(), RecordStream::KIND_MAX.into())?;
-    within("payload length", record.payload.len() as u64, RecordStream::PAYLOAD_BYTES_MAX as u64)
+    check_limit("kind", record.kind.into(), RecordStream::KIND_MAX.into())?;
+    check_limit(
+        "payload length",
+        record.payload.len() as u64,
+        RecordStream::PAYLOAD_BYTES_MAX as u64,
+    )
 }

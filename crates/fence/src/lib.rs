@@ -6,8 +6,9 @@
 //! any storage: a SQL table, a file format, a queue consumer.
 //!
 //! For each resource the storage keeps a high-water [`Mark`]: the highest (token, sequence) it has
-//! seen. A write brings its fencing token and a sequence number, which counts the writes under that
-//! token: 1, 2, 3. The sequence number lets the storage recognise a retry. [`Mark::admit`] decides:
+//! seen. A write carries its fencing token and a sequence number, which counts the writes under
+//! that token: 1, 2, 3. The sequence number lets the storage recognise a retry. [`Mark::admit`]
+//! decides:
 //!
 //! | the write's (token, sequence) | admission | the storage |
 //! |---|---|---|
@@ -76,7 +77,7 @@
 //!   and its write, and that update is lost.
 //! * Keeping the mark in memory. After a restart, a late write of a paused holder is accepted.
 //! * Serving from empty storage. After the loss of a volume, every old token is accepted.
-//! * Taking another write with the same token and sequence for a repeat. Store a checksum of the
+//! * Mistaking another write with the same token and sequence for a retry. Store a checksum of the
 //!   write with its answer, and refuse a write that differs.
 //! * Replying before the mark is durable, or making data and mark durable one after the other.
 //! * Checking the token on put, but not on delete, append, truncate or rename.

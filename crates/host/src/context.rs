@@ -4,21 +4,21 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use leasehold_access::rpcs::{Needs, Rpc};
-use leasehold_access::{Principal, Right, Rules, Scope};
+use leasehold_access::{Permission, Principal, Rules, Scope};
 use leasehold_limits::{Quota, QuotaPermit};
-use leasehold_net::Reloaded;
+use leasehold_net::Reloadable;
 use leasehold_types::{AccessRefusal, Caller, Fault, RESOURCE_NAME_BYTES_MAX, Source};
 
 use crate::accept::call::CallInfo;
 
-/// Who calls, from where, and what the client may do. All requests of a stream share one context.
+/// A client's identity, address and permissions. All requests of a stream share one context.
 #[derive(Clone, Debug)]
 pub struct Context {
     /// The client and its connection.
     pub call: CallInfo,
     /// The id of the cluster that the client expects, if a header of the call names one.
     pub expected_cluster: Option<String>,
-    pub(crate) rules: Option<Reloaded<Rules>>,
+    pub(crate) rules: Option<Reloadable<Rules>>,
 }
 
 impl Context {
@@ -27,31 +27,31 @@ impl Context {
         self.call.source
     }
 
-    /// The client that limits count for.
+    /// The caller that limits are charged to.
     pub fn caller(&self) -> Caller {
         self.call.source.caller
     }
 
-    /// The client as people know it: its principal and its address.
+    /// The client's principal and address, for display.
     pub fn client(&self) -> (&Principal, Option<IpAddr>) {
         (&self.call.principal, self.call.address)
     }
 
-    /// Checks the right that a call needs, and writes a refusal to the audit. `name` is the
-    /// resource or the prefix in the request, or empty.
+    /// Checks the permission that a call needs, and writes a refusal to the audit log. `name` is
+    /// the resource or the prefix in the request, or empty.
     pub fn authorize(&self, rpc: &Rpc, name: &str) -> Result<(), AccessRefusal> {
         match rpc.needs {
-            Needs::Resource(right) => self.require(right, Scope::Resource(name)),
-            Needs::Prefix(right) => self.require(right, Scope::Prefix(name)),
-            Needs::OfClaim(right) => self.require(right, Scope::Somewhere),
-            Needs::Server(right) => self.require(right, Scope::Server),
-            Needs::AnyRight => self.require(Right::Inspect, Scope::Anything),
+            Needs::Resource(permission) => self.require(permission, Scope::Resource(name)),
+            Needs::Prefix(permission) => self.require(permission, Scope::Prefix(name)),
+            Needs::OfClaim(permission) => self.require(permission, Scope::Somewhere),
+            Needs::Server(permission) => self.require(permission, Scope::Server),
+            Needs::AnyPermission => self.require(Permission::Inspect, Scope::Anything),
             Needs::Nothing(_) => self.authenticate(),
         }
     }
 
-    /// Fails if the bearer token that opened the call was revoked since, and writes that to the
-    /// audit. Its name may belong to another token now.
+    /// Fails if the bearer token that opened the call has since been revoked, and writes that to
+    /// the audit log. The principal may belong to another token now.
     pub fn authenticate(&self) -> Result<(), AccessRefusal> {
         let Some(rules) = self.rules.as_ref().filter(|_| self.call.bearer.is_some()) else {
             return Ok(());
@@ -62,42 +62,42 @@ impl Context {
     fn check_bearer(&self, rules: &Rules) -> Result<(), AccessRefusal> {
         let CallInfo { principal, bearer, .. } = &self.call;
         if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
-            let why = "the server's access file does not have it any more".to_owned();
+            let why = "the server's access file no longer lists it".to_owned();
             return Err(AccessRefusal::NotAuthenticated { why });
         }
         Ok(())
     }
 
-    /// Checks a right, and writes a refusal to the audit.
-    pub fn require(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
-        self.check(right, scope).map_err(|refusal| self.audit_refusal(refusal))
+    /// Checks a permission, and writes a refusal to the audit log.
+    pub fn require(&self, permission: Permission, scope: Scope<'_>) -> Result<(), AccessRefusal> {
+        self.check(permission, scope).map_err(|refusal| self.audit_refusal(refusal))
     }
 
-    /// Whether the client has a right that decides how much an answer shows.
-    pub fn may(&self, right: Right, resource: &str) -> bool {
-        self.check(right, Scope::Resource(resource)).is_ok()
+    /// Whether the client has a permission. Used to filter responses, so a denial is not audited.
+    pub fn may(&self, permission: Permission, resource: &str) -> bool {
+        self.check(permission, Scope::Resource(resource)).is_ok()
     }
 
-    /// The resources of the rules that give the client this right. `None` without an access file.
-    pub fn resources_with(&self, right: Right) -> Option<Vec<String>> {
-        Some(self.rules.as_ref()?.get().resources_of(&self.call.principal, right))
+    /// The resources of the rules that give the client this permission. `None` without an access
+    /// file.
+    pub fn resources_with(&self, permission: Permission) -> Option<Vec<String>> {
+        Some(self.rules.as_ref()?.get().resources_of(&self.call.principal, permission))
     }
 
-    fn check(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
-        let Some(rules) = self.rules.as_ref().map(Reloaded::get) else { return Ok(()) };
+    fn check(&self, permission: Permission, scope: Scope<'_>) -> Result<(), AccessRefusal> {
+        let Some(rules) = self.rules.as_ref().map(Reloadable::get) else { return Ok(()) };
         self.check_bearer(&rules)?;
         let principal = &self.call.principal;
-        if rules.deciding(principal, right, scope).is_some() {
+        if rules.matching_rule(principal, permission, scope).is_some() {
             return Ok(());
         }
         // The name was not checked yet, and can be as long as a message.
         let resource = scope.name().chars().take(RESOURCE_NAME_BYTES_MAX).collect();
-        let (principal, right) = (principal.to_string(), right.to_string());
-        Err(AccessRefusal::NotAllowed { principal, right, resource })
+        let (principal, permission) = (principal.to_string(), permission.to_string());
+        Err(AccessRefusal::NotAllowed { principal, permission, resource })
     }
 
-    /// Writes a line for the audit: a request was refused. If there are many such lines, they are
-    /// counted. Returns `reason`.
+    /// Logs a refused request to the audit log, subject to rate limiting. Returns `reason`.
     pub fn audit_refusal<E: Display>(&self, reason: E) -> E {
         let (principal, address) = self.identity();
         tracing::info!(target: "audit", %principal, address, %reason, "refused a request");
@@ -112,7 +112,7 @@ impl Context {
     /// Takes a permit for `count` items from a quota.
     ///
     /// # Errors
-    /// Those of [`Quota::take`].
+    /// See [`Quota::take`].
     pub fn take(&self, quota: &Quota, count: usize) -> Result<QuotaPermit, Fault> {
         quota.take(self.caller(), self.call.is_protected(), count)
     }

@@ -19,7 +19,7 @@ fn announced_bytes(bytes: &[u8]) -> Option<usize> {
     Some(ENVELOPE_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
 }
 
-/// Whether this is an envelope without flags, and its whole message.
+/// Whether `bytes` is exactly one complete message whose envelope has no flags.
 pub(crate) fn is_one_message(bytes: &[u8]) -> bool {
     bytes.first() == Some(&0) && announced_bytes(bytes) == Some(bytes.len())
 }
@@ -35,7 +35,8 @@ impl Messages {
         Self { body, buffer: BytesMut::new() }
     }
 
-    /// The flags and the message. `None` after the last message of a call that has succeeded.
+    /// Returns the next message with its envelope flags. `None` after the last message of a call
+    /// that has succeeded.
     pub(crate) async fn next(&mut self) -> Result<Option<(u8, Bytes)>, Status> {
         loop {
             if let Some(end) = announced_bytes(&self.buffer).filter(|it| *it <= self.buffer.len()) {

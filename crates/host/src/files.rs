@@ -1,4 +1,4 @@
-//! The limit of open files, and how many connections it allows.
+//! The open file limit, and how many connections it allows.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -9,10 +9,10 @@ const FILES_RESERVED: usize = 128;
 const CONNECTIONS_MIN: usize = 128;
 
 /// The soft limit where the hard limit is infinite. This is `OPEN_MAX` of macOS, as its
-/// setrlimit(2) advises. With an infinite soft limit, macOS would enforce a lower one in silence.
+/// setrlimit(2) advises. With an infinite soft limit, macOS would silently enforce a lower one.
 const FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 
-/// The limit of open files is too low for a daemon.
+/// The open file limit is too low for a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the limit of open files is {limit}, and at least {} are needed: raise it with `ulimit -n` or \
@@ -25,18 +25,18 @@ pub struct TooFewFiles {
 }
 
 /// The number of connections that this process can accept without running out of open files.
-pub fn connections_within_files() -> Result<usize, TooFewFiles> {
+pub fn max_connections_for_file_limit() -> Result<usize, TooFewFiles> {
     let limit = getrlimit(Resource::Nofile).current;
-    within(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX))
+    connections_for_limit(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX))
 }
 
-fn within(limit: usize) -> Result<usize, TooFewFiles> {
+fn connections_for_limit(limit: usize) -> Result<usize, TooFewFiles> {
     let connections = limit.saturating_sub(FILES_RESERVED);
     if connections < CONNECTIONS_MIN { Err(TooFewFiles { limit }) } else { Ok(connections) }
 }
 
-/// Raises the soft limit of open files to the hard limit, because the usual soft limit of 1,024 is
-/// too low for a daemon's connections. Returns the new soft limit, or `u64::MAX` if there is none.
+/// Raises the soft open file limit to the hard limit, because the usual soft limit of 1,024 is too
+/// low for a daemon's connections. Returns the new soft limit, or `u64::MAX` if there is none.
 pub fn raise_open_files() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: Some(highest_soft_limit(limit)), ..limit };
@@ -59,9 +59,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_kept_for_the_disk_and_a_limit_that_is_too_low_is_an_error_that_says_so() {
-        assert_eq!(within(1_024), Ok(896));
-        let error = within(255).expect_err("too low");
+    fn file_descriptors_are_reserved_and_a_low_limit_is_an_error() {
+        assert_eq!(connections_for_limit(1_024), Ok(896));
+        let error = connections_for_limit(255).expect_err("too low");
         assert!(error.to_string().contains("is 255, and at least 256"), "{error}");
     }
 

@@ -1,7 +1,7 @@
 //! Inflates gRPC requests that are compressed with gzip, before a service reads them.
 //!
 //! One kilobyte can inflate to a megabyte, and a megabyte of empty blocks takes seconds. tonic
-//! would do both without a pause, and a port counts only the bytes on the wire. So this module
+//! would do both without yielding, and a port counts only the bytes on the wire. So this module
 //! inflates in small steps, and charges the call for the memory and the work.
 
 use std::io::{self, Write};
@@ -26,15 +26,16 @@ use crate::envelope::{Messages, envelope};
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// The flag of a compressed message.
 const COMPRESSED: u8 = 1;
-/// The input of one step. It inflates to at most 260 KiB.
+/// The compressed bytes that are read per step. They inflate to at most 260 KiB.
 const STEP_BYTES: usize = 256;
 /// The memory of a decoder, without its output.
 const DECODER_BYTES: usize = 80 << 10;
 /// This much CPU time counts as one unit of work, like one received or inflated byte.
 const NANOSECONDS_PER_WORK: usize = 16;
 
-/// The same body without compression. `encoding` is the value of the header [`ENCODING`].
-pub(crate) fn inflated(
+/// Wraps a body so that its messages are decompressed. `encoding` is the value of the header
+/// [`ENCODING`].
+pub(crate) fn inflate_body(
     body: Body,
     encoding: Option<HeaderValue>,
     call: &Arc<Call>,
@@ -99,7 +100,8 @@ impl Inflater {
 
     /// Lets other tasks run. Meanwhile, `bytes` count as memory of the call.
     async fn pause(&mut self, bytes: usize) -> Result<(), Status> {
-        // The service would keep its first message meanwhile, which is decoded and not counted.
+        // While this task yields, the service would hold its first decoded message, whose memory is
+        // not charged.
         if self.largest > 0 && !self.call.is_answered() {
             return Err(Status::out_of_range("a unary call has only one message"));
         }
@@ -138,7 +140,7 @@ mod tests {
     fn request(data: impl Into<Bytes>) -> (OpenCall, Body) {
         let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
         let (body, encoding) = (Body::new(Full::new(data.into())), "gzip".parse().ok());
-        let body = inflated(body, encoding, &call, MESSAGE_BYTES).unwrap();
+        let body = inflate_body(body, encoding, &call, MESSAGE_BYTES).unwrap();
         (call, body)
     }
 

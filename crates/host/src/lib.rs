@@ -1,8 +1,8 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
-//! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), `gzip`, `connect` (HTTP/JSON), `monitor` (metrics and probes),
-//! then `log` with its parts `stderr` and `repeats`.
+//! Reading order: `config`, `port`, `security` (TLS), `protection` (access control), `context` (who
+//! sent a request), `gzip`, `connect` (HTTP/JSON), `monitor` (metrics and probes), then `log` with
+//! its parts `stderr` and `repeats`.
 //!
 //! Invariants:
 //! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log
@@ -10,7 +10,7 @@
 //! * **Clients cannot fill a disk with log lines.**
 
 mod accept;
-mod act;
+mod audit;
 mod common_services;
 mod config;
 mod connect;
@@ -36,7 +36,7 @@ pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
 pub use accept::source::Remote;
 pub use accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 pub use accept::work::requeue;
-pub use act::Act;
+pub use audit::AuditGuard;
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
@@ -44,7 +44,7 @@ pub use config::{
     load_config, parse_config, public_address, required,
 };
 pub use context::Context;
-pub use files::{TooFewFiles, connections_within_files, raise_open_files};
+pub use files::{TooFewFiles, max_connections_for_file_limit, raise_open_files};
 pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
 pub use monitor::config::{HttpSection, MonitorConfig, Prefixes};
 pub use monitor::http::HTTP_THREAD;
@@ -52,9 +52,9 @@ pub use monitor::scrape::{Histogram, Scrape, Timer};
 pub use monitor::{Daemon, DaemonKind, Monitor, MonitorError};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_files};
-pub use repeats::EVIDENCE;
+pub use repeats::INCIDENT;
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};
 pub use task::{TaskFailure, exit_on_panic, supervise};
-pub use tls::dates::{EndingCertificates, certificate_dates};
+pub use tls::dates::{ExpiringCertificates, certificate_dates};
 pub use tls::server::TlsServer;

@@ -12,7 +12,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{Layer, Registry, fmt};
 
-use crate::repeats::Repeats;
+use crate::repeats::RepeatFilter;
 use crate::stderr;
 
 /// What a process logs, and in which format.
@@ -74,7 +74,7 @@ fn parse(filter: &str) -> Result<Targets, BadField> {
 }
 
 /// Adds `LEVEL` or `MODULE=LEVEL`. `None` if the directive is neither. The parser of [`Targets`]
-/// would take a misspelt level for the name of a module.
+/// would mistake a misspelt level for the name of a module.
 fn add(targets: Targets, directive: &str) -> Option<Targets> {
     let level = |text: &str| if text.is_empty() { None } else { text.parse::<LevelFilter>().ok() };
     let Some((module, text)) = directive.split_once('=') else {
@@ -103,7 +103,7 @@ pub enum StartLogError {
 /// panics never wait for stderr.
 pub fn start_log(log: &LogConfig) -> Result<(), StartLogError> {
     let filter = parse(&log.filter)?;
-    let repeats = Repeats::default();
+    let repeats = RepeatFilter::default();
     let reporter = repeats.clone();
     let queue = stderr::start(move || reporter.report())?;
     // Events below this level are skipped before any layer sees them.

@@ -1,4 +1,4 @@
-//! What only Linux reports about this process.
+//! Process statistics that are only available on Linux.
 
 /// The resources that this process uses.
 pub(crate) struct Usage {
@@ -6,11 +6,11 @@ pub(crate) struct Usage {
     pub(crate) resident_bytes: f64,
 }
 
-/// `None` without the `/proc` of Linux.
+/// Reads `/proc`. Returns `None` if it is unavailable.
 pub(crate) fn usage() -> Option<Usage> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let (_, after_name) = stat.rsplit_once(") ")?;
-    // The fields have the numbers of proc_pid_stat(5).
+    // Fields are numbered as in proc_pid_stat(5).
     let field = |number: usize| after_name.split(' ').nth(number - 3)?.parse::<f64>().ok();
     Some(Usage {
         cpu_seconds: (field(14)? + field(15)?) / rustix::param::clock_ticks_per_second() as f64,

@@ -35,18 +35,18 @@ pub struct CannotListen {
     source: io::Error,
 }
 
-/// Listens on `address`, with TLS if there is a `tls`. An error names `key`, the config key of the
+/// Listens on `address`, with TLS if `tls` is set. An error names `key`, the config key of the
 /// address. Returns the actual address and the incoming connections.
 pub async fn listen(
     key: &'static str,
     address: SocketAddr,
     tls: Option<TlsServer>,
 ) -> Result<(SocketAddr, Incoming), CannotListen> {
-    listen_now(key, address, tls)
+    listen_sync(key, address, tls)
 }
 
-/// Like [`listen`], for the runtime that the caller has entered.
-pub(crate) fn listen_now(
+/// Like [`listen`], but synchronous. The caller must have entered a tokio runtime.
+pub(crate) fn listen_sync(
     key: &'static str,
     address: SocketAddr,
     tls: Option<TlsServer>,
@@ -63,7 +63,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// The incoming connections of a listener, with TLS if there is a `tls`.
+/// The incoming connections of a listener, with TLS if `tls` is set.
 pub fn incoming(port: TcpListener, tls: Option<TlsServer>) -> Incoming {
     let accepted = TcpIncoming::from(port)
         .with_nodelay(Some(true))
@@ -76,7 +76,7 @@ pub fn incoming(port: TcpListener, tls: Option<TlsServer>) -> Incoming {
     }
 }
 
-/// A port is no longer served.
+/// The error when the task that serves a port has exited.
 #[derive(Debug, thiserror::Error)]
 #[error("the port for {port} has stopped accepting connections")]
 pub struct PortEnded {
@@ -94,7 +94,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Starts to serve these connections with gRPC. A port for clients also serves HTTP/JSON.
+    /// Starts to serve these connections with gRPC. A client port also serves HTTP/JSON.
     pub fn open(
         name: &'static str,
         routes: Routes,
@@ -118,8 +118,8 @@ impl Port {
         PortEnded { port: self.name }
     }
 
-    /// Stops accepting connections and waits for the calls under way. Returns false if that takes
-    /// too long.
+    /// Stops accepting connections and waits for in-flight calls. Returns false if that takes too
+    /// long.
     pub async fn drain(mut self, within: Duration) -> bool {
         self.stopping.cancel();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()

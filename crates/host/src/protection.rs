@@ -1,11 +1,11 @@
-//! Who may use a server, and which grants are real: the files `access` and `grant_keys`.
+//! Access control and grant proofs, configured by the files `access` and `grant_keys`.
 
 use std::path::Path;
 
 use leasehold_access::rpcs::{self, Rpc};
-use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
+use leasehold_access::{BadRules, Grant, GrantKeys, Permission, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
-use leasehold_net::{CLUSTER_ID_HEADER, LoadError, Reloaded};
+use leasehold_net::{CLUSTER_ID_HEADER, LoadError, Reloadable};
 use leasehold_types::{
     AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ClusterId, FencingToken,
     GrantProof, LeaseKind, RequestId, ResourceName, Standing,
@@ -15,21 +15,21 @@ use tonic::Request;
 use crate::accept::call::CallInfo;
 use crate::context::Context;
 
-/// Who may use a lease node or a store, and the keys that prove grants. Cheap to clone. The default
-/// lets everybody do everything, and proves nothing.
+/// The access rules and grant keys of a node or store. Cheap to clone. The default allows
+/// everything and uses no proofs.
 #[derive(Clone, Debug, Default)]
 pub struct Protection {
-    /// The rules of the access file. Without them, everybody may do everything.
-    pub rules: Option<Reloaded<Rules>>,
-    /// Without keys, no grant is proven and no proof is checked.
-    pub grant_keys: Option<Reloaded<GrantKeys>>,
+    /// The rules of the access file. Without them, all requests are allowed.
+    pub rules: Option<Reloadable<Rules>>,
+    /// Without keys, proofs are neither issued nor checked.
+    pub grant_keys: Option<Reloadable<GrantKeys>>,
     /// Whether other machines can connect without TLS.
     pub accepts_plain_text: bool,
 }
 
 impl Protection {
-    /// Reads the access file and the keys, if there are any. Later versions of the files take
-    /// effect by themselves, if they are valid.
+    /// Reads the access file and the keys, if there are any. Valid changes to the files are
+    /// reloaded automatically.
     pub fn load(
         access: Option<&Path>,
         grant_keys: Option<&Path>,
@@ -42,7 +42,8 @@ impl Protection {
     /// The context of a gRPC request.
     pub fn context<T>(&self, request: &Request<T>) -> Context {
         let header = request.metadata().get(CLUSTER_ID_HEADER);
-        // A stream keeps the text. One byte more than the longest id still matches no cluster.
+        // Truncates the header, because a stream keeps it in memory. The extra byte ensures that an
+        // overlong id matches no cluster.
         let header = header.map(|it| &it.as_bytes()[..it.len().min(CLUSTER_ID_BYTES_MAX + 1)]);
         let expected_cluster = header.map(|it| String::from_utf8_lossy(it).into_owned());
         Context { expected_cluster, call: CallInfo::of(request), rules: self.rules.clone() }
@@ -91,8 +92,8 @@ impl Protection {
         self.check_proof(context, &[grant], &write.proof)
     }
 
-    /// Checks a read from a store. One with a token raises the high-water mark, so it needs the
-    /// right to write.
+    /// Checks a read from a store. A read with a token raises the high-water mark, so it needs the
+    /// permission to write.
     pub fn check_read(
         &self,
         context: &Context,
@@ -102,7 +103,7 @@ impl Protection {
     ) -> Result<(), AccessRefusal> {
         context.authorize(rpc, resource)?;
         let Some(token) = token else { return Ok(()) };
-        context.require(Right::Write, Scope::Resource(resource))?;
+        context.require(Permission::Write, Scope::Resource(resource))?;
         let grant = |is_shared| Grant { cluster_id, resource, token, is_shared };
         self.check_proof(context, &[grant(false), grant(true)], proof)
     }
@@ -115,8 +116,8 @@ impl Protection {
         grants: &[Grant<'_>],
         proof: &[u8],
     ) -> Result<(), AccessRefusal> {
-        let Some(keys) = self.grant_keys.as_ref().map(Reloaded::get) else { return Ok(()) };
-        let proof = GrantProof::if_given(proof).ok().flatten();
+        let Some(keys) = self.grant_keys.as_ref().map(Reloadable::get) else { return Ok(()) };
+        let proof = GrantProof::from_optional(proof).ok().flatten();
         match proof.is_some_and(|proof| grants.iter().any(|grant| keys.confirm(grant, &proof))) {
             true => Ok(()),
             false => Err(context.audit_refusal(AccessRefusal::BadProof { token: grants[0].token })),
@@ -134,15 +135,15 @@ pub fn check_files(access: Option<&Path>, grant_keys: Option<&Path>) -> Result<(
     Ok(())
 }
 
-fn load_rules(file: &Path) -> Result<Reloaded<Rules>, LoadError> {
-    Reloaded::load(vec![file.to_owned()], |contents: &[Vec<u8>]| {
+fn load_rules(file: &Path) -> Result<Reloadable<Rules>, LoadError> {
+    Reloadable::load(vec![file.to_owned()], |contents: &[Vec<u8>]| {
         let rules = Rules::read(&contents[0])?;
         let digest = rules.digest();
-        tracing::info!(target: "audit", digest, "these access rules are valid now");
+        tracing::info!(target: "audit", digest, "loaded the access rules");
         Ok::<_, BadRules>(rules)
     })
 }
 
-fn load_keys(file: &Path) -> Result<Reloaded<GrantKeys>, LoadError> {
-    Reloaded::load(vec![file.to_owned()], |contents: &[Vec<u8>]| GrantKeys::read(&contents[0]))
+fn load_keys(file: &Path) -> Result<Reloadable<GrantKeys>, LoadError> {
+    Reloadable::load(vec![file.to_owned()], |contents: &[Vec<u8>]| GrantKeys::read(&contents[0]))
 }

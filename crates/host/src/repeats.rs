@@ -1,14 +1,13 @@
-//! A filter that counts repeated log lines instead of writing them all.
+//! A rate limiter for repeated log lines.
 //!
-//! Two lines count as repeated if they come from the same place in the source code and name the
-//! same peer, principal or prefix. In each time window, the first few are written. At its
-//! end, one line says how many others were left out. Each window in which lines are left out is
-//! followed by one of twice the length.
+//! Lines count as repeats if they have the same call site and the same peer, principal or prefix.
+//! The first few in each time window are written, and a summary at its end counts the rest. The
+//! window doubles in length for as long as lines are suppressed.
 //!
-//! The acts of operators ([`ACT`]) are never left out, because an audit needs each of them.
+//! Audit lines of admin operations ([`ADMIN_OPERATION`]) are never suppressed.
 //!
-//! Lines below the level `info` are never left out, because an operator turns them on to see every
-//! line.
+//! Lines below the level `info` are never suppressed, because an operator turns them on to see
+//! every line.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,31 +22,31 @@ use tracing::{Event, Level, Subscriber, callsite};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// The name of all log lines about acts of operators.
-pub(crate) const ACT: &str = "act";
-/// The name of the log lines about lost leases and stale tokens. They are left out only in a flood,
-/// because no other record of these events survives a crash.
-pub const EVIDENCE: &str = "evidence";
+/// The event name of audit lines for admin operations.
+pub(crate) const ADMIN_OPERATION: &str = "act";
+/// The name of the log lines about lost leases and stale tokens. They are suppressed only in a
+/// flood, because no other record of these events survives a crash.
+pub const INCIDENT: &str = "incident";
 /// How many lines of one kind are written in one window.
 const LINES_MAX: u32 = 5;
-const EVIDENCE_LINES_MAX: u32 = 10_000;
+const INCIDENT_LINES_MAX: u32 = 10_000;
 const WINDOW_MIN: Duration = Duration::from_secs(10);
 const WINDOW_MAX: Duration = Duration::from_secs(600);
-/// Peers that are counted separately, for each place in the source. All others share one count,
-/// because an attacker can name any number of peers.
+/// How many peers are counted separately per call site. All others share one count, because an
+/// attacker can name any number of peers.
 const PEERS_MAX: usize = 16;
 
-/// The filter. Cheap to clone; all clones share one table.
+/// Suppresses repeated log lines. Cheap to clone; all clones share one table.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repeats(Arc<Mutex<Table>>);
+pub(crate) struct RepeatFilter(Arc<Mutex<Table>>);
 
-impl Repeats {
-    /// Logs how many lines were left out in the windows that have ended. Returns the time until the
-    /// next open window ends.
+impl RepeatFilter {
+    /// Logs how many lines were suppressed in the windows that have ended. Returns the time until
+    /// the next open window ends.
     pub(crate) fn report(&self) -> Option<Duration> {
         let now = MachineClock.read().monotonic;
         let (sums, next) = self.0.lock().end_windows(now);
-        for Sum { lines, over, level, message } in sums {
+        for Summary { lines, over, level, message } in sums {
             let over = over.as_secs();
             match level {
                 Level::ERROR => {
@@ -60,18 +59,18 @@ impl Repeats {
     }
 }
 
-impl<S: Subscriber> Layer<S> for Repeats {
+impl<S: Subscriber> Layer<S> for RepeatFilter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let metadata = event.metadata();
         let is_own = metadata.target() == module_path!();
-        if *metadata.level() > Level::INFO || is_own || metadata.name() == ACT {
+        if *metadata.level() > Level::INFO || is_own || metadata.name() == ADMIN_OPERATION {
             return true;
         }
         // Done before the table is locked, because formatting a field may itself log a line.
         let mut line = Line::default();
         event.record(&mut line);
-        let lines_max = if metadata.name() == EVIDENCE { EVIDENCE_LINES_MAX } else { LINES_MAX };
-        let kind = Kind { callsite: metadata.callsite(), peer: line.peer, lines_max };
+        let lines_max = if metadata.name() == INCIDENT { INCIDENT_LINES_MAX } else { LINES_MAX };
+        let kind = LineKey { callsite: metadata.callsite(), peer: line.peer, lines_max };
         let now = MachineClock.read().monotonic;
         self.0.lock().admit(kind, now, *metadata.level(), line.message)
     }
@@ -104,9 +103,9 @@ impl Visit for Line {
     }
 }
 
-/// What repeated lines have in common.
+/// The key by which repeated lines are grouped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Kind {
+struct LineKey {
     callsite: callsite::Identifier,
     peer: Option<u64>,
     lines_max: u32,
@@ -123,9 +122,9 @@ struct Window {
     message: String,
 }
 
-/// The number of lines left out in a window, with an example.
+/// The number of lines suppressed in a window, with an example.
 #[derive(Debug, PartialEq, Eq)]
-struct Sum {
+struct Summary {
     lines: u64,
     over: Duration,
     level: Level,
@@ -133,11 +132,11 @@ struct Sum {
 }
 
 #[derive(Debug, Default)]
-struct Table(HashMap<Kind, Window>);
+struct Table(HashMap<LineKey, Window>);
 
 impl Table {
     /// Counts a line, and returns whether to write it.
-    fn admit(&mut self, mut kind: Kind, now: Duration, level: Level, message: String) -> bool {
+    fn admit(&mut self, mut kind: LineKey, now: Duration, level: Level, message: String) -> bool {
         if !self.0.contains_key(&kind) {
             let others = self.0.keys().filter(|other| other.callsite == kind.callsite).count();
             kind.peer = kind.peer.filter(|_| others < PEERS_MAX);
@@ -160,10 +159,9 @@ impl Table {
         has_room
     }
 
-    /// Ends the windows whose time is over. Returns how many lines each of them left out, and the
-    /// time until the next window ends. Starts a new, longer window for each kind of line that was
-    /// left out, and forgets the other kinds.
-    fn end_windows(&mut self, now: Duration) -> (Vec<Sum>, Option<Duration>) {
+    /// Closes expired windows. Returns a summary for each, and the time until the next window
+    /// expires. A kind of line that was suppressed gets a longer window; other kinds are forgotten.
+    fn end_windows(&mut self, now: Duration) -> (Vec<Summary>, Option<Duration>) {
         let mut sums = Vec::new();
         self.0.retain(|_, window| {
             let over = now.saturating_sub(window.since);
@@ -173,7 +171,7 @@ impl Table {
             let lines = std::mem::take(&mut window.left_out);
             if lines > 0 {
                 let (level, message) = (window.level, window.message.clone());
-                sums.push(Sum { lines, over, level, message });
+                sums.push(Summary { lines, over, level, message });
             }
             (window.since, window.written) = (now, 0);
             window.length = (window.length * 2).min(WINDOW_MAX);
@@ -192,9 +190,9 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    struct Place;
+    struct TestCallsite;
 
-    impl Callsite for Place {
+    impl Callsite for TestCallsite {
         fn set_interest(&self, _: tracing::subscriber::Interest) {}
 
         fn metadata(&self) -> &tracing::Metadata<'_> {
@@ -202,12 +200,12 @@ mod tests {
         }
     }
 
-    fn kind(peer: Option<u64>) -> Kind {
-        static PLACE: Place = Place;
-        Kind { callsite: callsite::Identifier(&PLACE), peer, lines_max: LINES_MAX }
+    fn kind(peer: Option<u64>) -> LineKey {
+        static PLACE: TestCallsite = TestCallsite;
+        LineKey { callsite: callsite::Identifier(&PLACE), peer, lines_max: LINES_MAX }
     }
 
-    fn written(table: &mut Table, kind: &Kind, at: Duration, lines: usize) -> usize {
+    fn written(table: &mut Table, kind: &LineKey, at: Duration, lines: usize) -> usize {
         let admit = |_: &usize| table.admit(kind.clone(), at, Level::WARN, "refused".to_owned());
         (0..lines).filter(admit).count()
     }
@@ -220,7 +218,7 @@ mod tests {
             assert_eq!(written(&mut table, &kind(None), now, 1_000), 5);
             assert_eq!(table.end_windows(now), (vec![], Some(window * SECOND)));
             now += window * SECOND;
-            let sum = Sum {
+            let sum = Summary {
                 lines: 995,
                 over: window * SECOND,
                 level: Level::WARN,
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_noisy_peer_hides_no_other_and_a_stranger_cannot_name_new_ones_for_ever() {
+    fn peers_are_rate_limited_separately_and_their_number_is_bounded() {
         let mut table = Table::default();
         assert_eq!(written(&mut table, &kind(Some(1)), SECOND, 1_000), 5);
         assert_eq!(written(&mut table, &kind(Some(2)), SECOND, 1_000), 5);

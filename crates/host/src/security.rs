@@ -1,4 +1,4 @@
-//! How a port is protected: the sections `[tls]` and `[peer_tls]`.
+//! The TLS settings of a port: the sections `[tls]` and `[peer_tls]`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,14 +22,14 @@ pub struct TlsSection {
     plain_text: Option<bool>,
 }
 
-/// How a port is protected.
+/// The TLS and client authentication settings of a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortSecurity {
     /// The files for TLS. `None`: no connection is encrypted.
     pub tls: Option<TlsFiles>,
     /// Whether clients must present a certificate.
     pub certificate_needed: bool,
-    /// Who may connect. `None`: everybody whose certificate is valid.
+    /// The principals that may connect. `None` allows any valid certificate.
     pub allowed: Option<Vec<Pattern>>,
     /// Whether connections without TLS are accepted.
     pub plain_text: bool,
@@ -87,8 +87,8 @@ impl TlsSection {
 }
 
 impl PortSecurity {
-    /// The section that gives this protection to the port at `listen`. It leaves out the implied
-    /// `plain_text` of a local port, because a copy of that line would later open a public port.
+    /// Converts back to a config section for the port at `listen`. Omits the implied `plain_text`
+    /// of a local port, because a copy of that line would later open a public port.
     pub fn section(&self, listen: SocketAddr) -> TlsSection {
         let TlsFiles { certificate, key, ca } = self.tls.clone().unwrap_or_default();
         let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();
@@ -116,7 +116,7 @@ impl PortSecurity {
         self.tls.as_ref().map(load).transpose()
     }
 
-    /// The client side, for connections to others that are protected in the same way.
+    /// The client side of TLS, for connecting to peers with the same settings.
     pub fn connector(&self) -> Result<Option<TlsConnector>, LoadError> {
         let connector =
             self.tls.as_ref().map(|files| TlsConnector::load(files, None)).transpose()?;
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_section_is_refused_with_what_is_missing() {
+    fn an_incomplete_section_is_refused_with_the_missing_key() {
         for (text, missing) in [
             ("certificate = 'a'", "key"),
             ("key = 'a'", "certificate"),

@@ -1,6 +1,6 @@
 //! A bounded queue of lines for stderr, and the thread that writes them.
 //!
-//! A write to stderr can fail (full disk, closed pipe) or block for ever (a pipe whose reader has
+//! A write to stderr can fail (full disk, closed pipe) or block forever (a pipe whose reader has
 //! stopped). Only the writer thread is affected. It counts the lines that are lost, and logs the
 //! count when writing works again.
 
@@ -12,8 +12,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 
-/// Capacity of the queue, in bytes. Lines that do not fit are lost. The lines of 10,000 leases that
-/// expire together fit.
+/// Capacity of the queue, in bytes. Lines that do not fit are lost. This is enough for 10,000
+/// leases that expire together.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 
 /// How long a process that exits waits for its last lines to be written.
@@ -22,7 +22,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// The queue of this process. Before [`start`], lines are written directly.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
-/// Writes a line to stderr, for people. Never fails, and never blocks once the log was started.
+/// Writes a human-readable line to stderr. Never fails, and never blocks once the log was started.
 pub fn say(line: &str) {
     match QUEUE.get() {
         Some(queue) => queue.push(format!("{line}\n").as_bytes()),
@@ -229,12 +229,12 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Passes each write to the test, which decides the result.
-    struct Asked {
+    struct ScriptedWriter {
         writes: mpsc::Sender<String>,
         answers: mpsc::Receiver<io::Result<usize>>,
     }
 
-    impl Write for Asked {
+    impl Write for ScriptedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.writes
                 .send(String::from_utf8_lossy(bytes).into_owned())
@@ -247,15 +247,16 @@ mod tests {
         }
     }
 
-    fn asked() -> (Queue, mpsc::Receiver<String>, mpsc::Sender<io::Result<usize>>) {
+    fn scripted_queue() -> (Queue, mpsc::Receiver<String>, mpsc::Sender<io::Result<usize>>) {
         let ((writes, written), (answer, answers)) = (mpsc::channel(), mpsc::channel());
-        let queue = Queue::start(Asked { writes, answers }, || None).expect("a thread starts");
+        let queue =
+            Queue::start(ScriptedWriter { writes, answers }, || None).expect("a thread starts");
         (queue, written, answer)
     }
 
     #[test]
-    fn a_line_waits_for_nobody_while_stderr_blocks_and_what_does_not_fit_is_counted() {
-        let (queue, written, answer) = asked();
+    fn logging_does_not_block_on_stderr_and_counts_dropped_lines() {
+        let (queue, written, answer) = scripted_queue();
         queue.push(b"first\n");
         assert_eq!(written.recv().expect("the thread writes"), "first\n");
         let line = [b"x".repeat(999), b"\n".to_vec()].concat();
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn lines_are_lost_while_stderr_fails_and_a_torn_line_is_ended_first() {
-        let (queue, written, answer) = asked();
+        let (queue, written, answer) = scripted_queue();
         queue.push(b"one\ntwo\n");
         written.recv().expect("the thread writes");
         answer.send(Ok(5)).expect("the thread waits for it");
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_flush_ends_although_stderr_blocks() {
-        let (queue, written, _answer) = asked();
+        let (queue, written, _answer) = scripted_queue();
         queue.push(b"first\n");
         written.recv().expect("the thread writes");
         queue.flush(Duration::from_millis(1));

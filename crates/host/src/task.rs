@@ -8,22 +8,20 @@ use futures_util::FutureExt;
 
 use crate::stderr::FlushOnDrop;
 
-/// A core task has ended although the process was not asked to stop. The process must end too.
+/// A core task has ended although the process was not asked to stop. The process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the task {task:?} {how}; this is a bug: start the process again, and report it with the log"
-)]
+#[error("the task {task:?} {how}; this is a bug: restart the process, and report it with the log")]
 pub struct TaskFailure {
     /// The task's name.
     pub task: &'static str,
-    /// How it ended.
+    /// How the task ended.
     pub how: String,
 }
 
 impl TaskFailure {
     /// The failure of a task that returned.
     pub fn returned(task: &'static str) -> Self {
-        Self { task, how: "ended by itself".to_owned() }
+        Self { task, how: "exited unexpectedly".to_owned() }
     }
 }
 
@@ -45,7 +43,7 @@ pub fn exit_on_panic(spared: &'static [&'static str]) {
     panic::set_hook(Box::new(move |info| {
         log(info);
         if !thread::current().name().is_some_and(|name| spared.contains(&name)) {
-            tracing::error!("this is a bug: start the process again, and report it with the log");
+            tracing::error!("this is a bug: restart the process, and report it with the log");
             drop(FlushOnDrop);
             process::exit(1);
         }
@@ -62,7 +60,7 @@ mod tests {
     #[tokio::test]
     async fn a_failure_names_the_task_and_says_how_it_ended() {
         let ended = supervise("hub", async {}).await;
-        assert!(ended.to_string().starts_with("the task \"hub\" ended by itself; "), "{ended}");
+        assert!(ended.to_string().starts_with("the task \"hub\" exited"), "{ended}");
         assert_eq!(supervise("hub", async { panic!("a bug") }).await.how, "panicked");
     }
 

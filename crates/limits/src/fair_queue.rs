@@ -9,7 +9,7 @@
 //! job's connection would have. Between two callers, the bytes of all their connections count. So
 //! a flood costs the flooding client its own requests.
 //!
-//! Deliberately absent: priorities (use several queues) and timeouts.
+//! Out of scope: priorities (use several queues) and timeouts.
 
 use std::collections::VecDeque;
 
@@ -28,12 +28,12 @@ const IDLE_CALLERS_MAX: usize = 64;
 
 /// The jobs of a connection, of a caller or of the whole queue, and their total bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Used {
+struct Usage {
     jobs: usize,
     bytes: usize,
 }
 
-impl Used {
+impl Usage {
     fn add(&mut self, bytes: usize) {
         self.jobs += 1;
         self.bytes += bytes;
@@ -67,14 +67,14 @@ struct Node<T> {
 struct List {
     first: usize,
     last: usize,
-    used: Used,
+    used: Usage,
 }
 
 #[derive(Debug, Default)]
 struct Connections {
     /// Connections with jobs; the first has the next turn.
     order: VecDeque<u64>,
-    used: Used,
+    used: Usage,
 }
 
 /// A bounded queue that serves callers round-robin, and also the connections of each caller.
@@ -87,7 +87,7 @@ pub struct FairQueue<T> {
     order: VecDeque<Caller>,
     /// Bytes that were served in the current turn.
     served: usize,
-    used: Used,
+    used: Usage,
     jobs_max: Limit,
     bytes_max: Limit,
 }
@@ -101,7 +101,7 @@ impl<T> FairQueue<T> {
             callers: HashMap::new(),
             order: VecDeque::new(),
             served: 0,
-            used: Used::default(),
+            used: Usage::default(),
             jobs_max,
             bytes_max,
         }
@@ -119,15 +119,15 @@ impl<T> FairQueue<T> {
 
     /// The limit that another job would exceed, and its caller if the limit is only that caller's.
     fn exceeded(&self, caller: Caller, bytes: usize) -> Option<(Limit, Option<Caller>)> {
-        let own = self.callers.get(&caller).map_or(Used::default(), |caller| caller.used);
+        let own = self.callers.get(&caller).map_or(Usage::default(), |caller| caller.used);
         match own.exceeds(bytes, self.jobs_max.share(), self.bytes_max.share()) {
             Some(share) => Some((share, Some(caller))),
             None => Some((self.used.exceeds(bytes, self.jobs_max, self.bytes_max)?, None)),
         }
     }
 
-    /// Whether only one connection has jobs.
-    pub fn is_of_one_source(&self) -> bool {
+    /// Whether all queued jobs come from one connection.
+    pub fn has_single_source(&self) -> bool {
         self.lists.len() == 1
     }
 
@@ -146,8 +146,8 @@ impl<T> FairQueue<T> {
         while let Some((limit, of_caller)) = self.exceeded(source.caller, bytes) {
             let sizes = self.callers.iter().map(|(caller, other)| (other.used.bytes, *caller));
             let victim = of_caller.or_else(|| sizes.max().map(|(_, caller)| caller));
-            match victim.and_then(|victim| self.longest_of(victim)) {
-                Some(longest) if self.has_more(longest, source, bytes) => {
+            match victim.and_then(|victim| self.largest_connection_of(victim)) {
+                Some(longest) if self.has_more_bytes_than(longest, source, bytes) => {
                     let (newest, _) = self.remove(longest, self.lists[&longest].last);
                     displaced.push((newest, limit.exceeded()));
                 }
@@ -187,7 +187,7 @@ impl<T> FairQueue<T> {
         Some(job)
     }
 
-    /// The bytes of all jobs, and of those of one caller.
+    /// The total queued bytes, and the queued bytes of `caller`.
     pub fn bytes(&self, caller: Caller) -> (usize, usize) {
         (self.used.bytes, self.callers.get(&caller).map_or(0, |own| own.used.bytes))
     }
@@ -231,7 +231,7 @@ impl<T> FairQueue<T> {
         taken
     }
 
-    /// All connections with jobs. They are sorted, so that a simulation can be repeated.
+    /// All connections with jobs. They are sorted, so that simulations are deterministic.
     fn sources(&self) -> Vec<Source> {
         let mut sources: Vec<Source> = self.lists.keys().copied().collect();
         sources.sort_unstable();
@@ -272,7 +272,7 @@ impl<T> FairQueue<T> {
                 list.last = node;
             }
             None => {
-                self.lists.insert(source, List { first: node, last: node, used: Used::default() });
+                self.lists.insert(source, List { first: node, last: node, used: Usage::default() });
                 let connections = self.callers.entry(source.caller).or_default();
                 if connections.order.is_empty() {
                     self.order.push_back(source.caller);
@@ -327,7 +327,7 @@ impl<T> FairQueue<T> {
         }
     }
 
-    fn account(&mut self, source: Source, change: impl Fn(&mut Used)) {
+    fn account(&mut self, source: Source, change: impl Fn(&mut Usage)) {
         change(&mut self.used);
         if let Some(list) = self.lists.get_mut(&source) {
             change(&mut list.used);
@@ -337,14 +337,14 @@ impl<T> FairQueue<T> {
         }
     }
 
-    fn longest_of(&self, caller: Caller) -> Option<Source> {
+    fn largest_connection_of(&self, caller: Caller) -> Option<Source> {
         let connections = self.callers.get(&caller)?.order.iter();
         let sources = connections.map(|connection| Source { caller, connection: *connection });
         sources.max_by_key(|source| self.lists.get(source).map(|list| list.used.bytes))
     }
 
     /// Whether `longest` has more bytes in the queue than `source` would have with a further job.
-    fn has_more(&self, longest: Source, source: Source, bytes: usize) -> bool {
+    fn has_more_bytes_than(&self, longest: Source, source: Source, bytes: usize) -> bool {
         let bytes_of = |it: Source| match longest.caller == source.caller {
             true => self.lists.get(&it).map_or(0, |list| list.used.bytes),
             false => self.callers.get(&it.caller).map_or(0, |caller| caller.used.bytes),
@@ -389,11 +389,11 @@ mod tests {
         put(&mut queue, only, 9);
         let expected: Vec<_> = (0..9).map(|number| (only, number)).collect();
         assert_eq!(take(&mut queue, 100), expected);
-        assert!(queue.is_empty() && queue.used == Used::default());
+        assert!(queue.is_empty() && queue.used == Usage::default());
     }
 
     #[test]
-    fn a_request_waits_for_one_turn_of_each_connection_beside_its_own() {
+    fn a_request_waits_one_turn_per_other_connection() {
         let mut queue = queue(10_000);
         (1..=9).for_each(|connection| drop(put(&mut queue, source(1, connection), 500)));
         put(&mut queue, source(1, 10), 1);
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_waits_for_one_turn_of_each_other_caller_however_many_connections_that_has() {
+    fn each_caller_gets_one_turn_regardless_of_its_connection_count() {
         let mut queue = queue(10_000);
         (1..=100).for_each(|connection| drop(put(&mut queue, source(1, connection), 40)));
         put(&mut queue, source(2, 101), 9);
@@ -423,8 +423,8 @@ mod tests {
         };
         let own = "this client has reached the limit of";
         let all = "all clients together have reached the limit of";
-        let jobs = "queued commands (`queue_commands_max`); try again shortly";
-        let bytes = "bytes of queued commands (`queue_bytes_max`); try again shortly";
+        let jobs = "queued commands (`queue_commands_max`); retry shortly";
+        let bytes = "bytes of queued commands (`queue_bytes_max`); retry shortly";
         assert_eq!(refusal(1, 10), format!("{own} 5 {jobs}"));
         assert_eq!(refusal(10, 10), format!("{all} 10 {jobs}"));
         assert_eq!(refusal(1, 300), format!("{own} 500 {bytes}"));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_floods_loses_its_newest_job_to_one_of_its_own_address() {
+    fn a_flooding_connection_loses_its_newest_job_to_another_at_the_same_address() {
         let mut queue = queue(10);
         put(&mut queue, source(1, 1), 5);
         assert_eq!(put(&mut queue, source(1, 2), 2), [(source(1, 1), 4), (source(1, 1), 3)]);
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_is_served_first_of_its_connection_and_in_order() {
+    fn requeued_jobs_go_to_the_front_of_their_connection_in_order() {
         let mut queue = queue(10);
         let only = source(1, 1);
         put(&mut queue, only, 5);
@@ -480,11 +480,11 @@ mod tests {
         queue.serve_part(TURN_BYTES);
         assert_eq!(queue.front().map(|(by, _)| *by), Some(small));
         assert_eq!(queue.take_next(), Some((small, 0)));
-        assert_eq!(queue.used, Used { jobs: 1, bytes: 9 * TURN_BYTES });
+        assert_eq!(queue.used, Usage { jobs: 1, bytes: 9 * TURN_BYTES });
     }
 
     #[test]
-    fn a_queue_without_room_takes_what_must_not_be_refused() {
+    fn an_unbounded_push_succeeds_on_a_full_queue() {
         let mut queue = queue(10);
         let only = source(1, 1);
         assert!(queue.has_room(only, JOB));
@@ -516,7 +516,7 @@ mod tests {
     /// After each of many random operations, compares the counts with the jobs that are in the
     /// queue.
     #[test]
-    fn whatever_is_done_the_counts_are_those_of_the_jobs_in_the_queue() {
+    fn counts_match_the_queued_jobs_after_random_operations() {
         let mut random = 7_u64;
         let mut next = |below: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -530,7 +530,7 @@ mod tests {
                 4..7 => drop(queue.take_next()),
                 _ => drop(queue.take_all(|(_, job)| job % 7 == 0)),
             }
-            let used = queue.nodes.iter().fold(Used::default(), |mut used, (_, node)| {
+            let used = queue.nodes.iter().fold(Usage::default(), |mut used, (_, node)| {
                 used.add(node.bytes);
                 used
             });

@@ -28,7 +28,7 @@ struct State {
     is_closed: bool,
 }
 
-/// A permit of the semaphore, given back when this is dropped.
+/// A semaphore permit, released on drop.
 #[derive(Debug)]
 pub struct Permit(Arc<Shared>);
 
@@ -43,7 +43,7 @@ impl FairSemaphore {
     /// Waits for a permit.
     ///
     /// # Errors
-    /// [`Fault::QueueFull`] if the queue is full, or the half that one caller can fill.
+    /// [`Fault::QueueFull`] if the queue is full, or if the caller has filled its half.
     /// [`Fault::ShuttingDown`] after [`Self::close`].
     pub async fn acquire(&self, source: Source) -> Result<Permit, Fault> {
         let mut displaced = Vec::new();
@@ -62,14 +62,14 @@ impl FairSemaphore {
             permit
         };
         for (waiter, full) in displaced {
-            // Fails only if the waiter has gone.
+            // Fails only if the waiter was dropped.
             let _ = waiter.send(Err(full));
         }
         permit.await.unwrap_or(Err(Fault::ShuttingDown))
     }
 
     /// Refuses new calls. Waits until the calls that are already in the queue have had their
-    /// permits, and all permits were given back.
+    /// permits, and all permits have been released.
     pub async fn close(&self) {
         self.0.state.lock().is_closed = true;
         while self.0.state.lock().free < self.0.permits {
@@ -90,8 +90,8 @@ impl Drop for Permit {
             next
         };
         match next {
-            // If this waiter has just gone, its permit is dropped at once and goes to the next
-            // waiter.
+            // If this waiter was just cancelled, its permit is dropped immediately and goes to the
+            // next waiter.
             Some(next) => drop(next.send(Ok(Self(self.0.clone())))),
             None => self.0.is_empty.notify_one(),
         }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_on_one_connection_lets_another_in_after_one_of_its_own() {
+    async fn a_flooding_connection_delays_another_by_only_one_permit() {
         let semaphore = FairSemaphore::new(1, READS_WAITING.with(100));
         let inside = semaphore.acquire(source(1, 1)).await.expect("is free");
         let (entered, mut order) = tokio::sync::mpsc::unbounded_channel();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_caller_fills_half_of_the_waiting_room() {
+    async fn one_caller_fills_at_most_half_of_the_wait_queue() {
         let semaphore = FairSemaphore::new(1, READS_WAITING.with(4));
         let _inside = semaphore.acquire(source(1, 1)).await.expect("is free");
         let waiting = |by| {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_semaphore_lets_those_out_who_had_a_place() {
+    async fn a_closed_semaphore_still_serves_queued_waiters() {
         let semaphore = FairSemaphore::new(1, READS_WAITING.with(4));
         let inside = semaphore.acquire(source(1, 1)).await.expect("is free");
         let waiting = tokio::spawn({

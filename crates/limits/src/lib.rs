@@ -1,12 +1,12 @@
-//! What a client may make a daemon keep or do: one [`table`] of named limits, and the primitives
-//! that enforce them.
+//! Bounds the memory and work that a client can cause: one [`table`] of named limits, and the
+//! primitives that enforce them.
 //!
 //! * [`Quota`]: how many things are open at one time. A [`Pool`] evicts where a quota refuses.
 //! * [`FairQueue`]: how much work waits, and whose work is next. [`FairSemaphore`] is built on it.
 //! * [`Rate`]: how many requests come within a second.
 //!
-//! Each primitive counts for a [`Caller`](leasehold_types::Caller), and its errors name the limit.
-//! To add a limit, add a row to the table and pass it to a primitive.
+//! Each primitive counts per [`Caller`](leasehold_types::Caller), and its errors name the limit. To
+//! add a limit, add a row to the table and pass it to a primitive.
 //!
 //! Not in this crate: the limits of the replicated state, such as `claims_max`. They are settings
 //! of `leasehold-core`, because all nodes must apply the same ones.

@@ -13,18 +13,18 @@ pub struct Limit {
     pub(crate) unit: &'static str,
     /// The smallest and the largest value that an operator may configure.
     pub(crate) range: (usize, usize),
-    /// Whether the limit is for one caller, and not for all callers together.
+    /// Whether the limit applies per caller rather than globally.
     pub(crate) per_caller: bool,
 }
 
 impl Limit {
-    /// The same limit with another value.
+    /// Returns a copy of this limit with another value.
     #[must_use]
     pub const fn with(self, value: usize) -> Self {
         Self { value, ..self }
     }
 
-    /// The same limit with a value from a config file.
+    /// Returns a copy of this limit with a value from a config file.
     ///
     /// # Errors
     /// [`BadField`] if the table does not allow the value.
@@ -39,7 +39,7 @@ impl Limit {
         Self { value: self.value.div_ceil(2), per_caller: true, ..self }
     }
 
-    /// The facts for an error which says that this limit was reached.
+    /// The error details for a request that hits this limit.
     pub fn reached(self) -> LimitReached {
         let (name, unit) = (self.name.into(), self.unit.into());
         LimitReached { name, limit: self.value as u64, unit, per_caller: self.per_caller }

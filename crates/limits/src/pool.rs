@@ -1,4 +1,4 @@
-//! A counting limit that refuses nobody, but evicts.
+//! A counting limit that evicts existing permits instead of refusing new ones.
 //!
 //! A holder needs a connection and a session before it can show that it has a lease. So the server
 //! must admit every new one, and end others to make room.
@@ -15,35 +15,37 @@ use tokio::sync::oneshot;
 use crate::limit::Limit;
 use crate::quota::Counts;
 
-/// How much a connection or a session is worth. The lowest priority is evicted first.
+/// The eviction priority of a connection or session. The lowest priority is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// It does nothing.
+    /// Not in use.
     Idle,
-    /// It is in use, but has shown no live claim.
+    /// In use, but not known to have a live claim.
     Busy,
-    /// It has shown a live claim.
+    /// Known to have a live claim.
     Holder,
 }
 
-/// Holders are evicted only if less than this part of the candidates are no holders.
-const NEWCOMERS_PART: usize = 8;
-/// This part of the candidates is evicted at once, so that the amortized cost is constant.
-const EVICTED_PART: usize = 64;
+/// Holders are evicted only if fewer than 1/N of the candidates are non-holders.
+const HEADROOM_DIVISOR: usize = 8;
+/// Each eviction removes 1/N of the candidates, so that the amortized cost is constant.
+const EVICTION_DIVISOR: usize = 64;
 
 /// Chooses what to evict when a limit is reached: at least one of the candidates, if there is any.
 ///
-/// Holders stay, unless they have more than seven eighths. A newcomer needs the rest, because
-/// otherwise the next newcomer would evict it before its first renewal. The caller with the most
-/// candidates loses first, and within it the connection with the most, then the oldest connection.
+/// Holders are spared unless they make up more than 7/8 of the candidates. The rest is headroom, so
+/// that a new client is not evicted before its first renewal. Victims come first from the caller
+/// with the most candidates, then from its connection with the most, then from the oldest
+/// connection.
 pub fn choose_victims(mut candidates: Vec<(Source, Priority, u64)>) -> impl Iterator<Item = u64> {
     let all = candidates.len();
     let others = candidates.iter().filter(|(_, priority, _)| *priority != Priority::Holder).count();
-    let of_holders = others * NEWCOMERS_PART < all;
+    let of_holders = others * HEADROOM_DIVISOR < all;
     candidates.retain(|(_, priority, _)| (*priority == Priority::Holder) == of_holders);
     candidates.sort_unstable_by_key(|(source, _, key)| (*source, Reverse(*key)));
-    // Each candidate is ranked by how many its connection and its caller keep without it. So one
-    // eviction cannot take everything from a caller that is only a little larger than the next.
+    // A candidate's rank is the number of candidates that its connection and its caller would have
+    // left. So one eviction cannot take everything from a caller that is only a little larger than
+    // the next.
     let mut ranked = Vec::with_capacity(candidates.len());
     for of_caller in candidates.chunk_by(|a, b| a.0.caller == b.0.caller) {
         let connections = of_caller.chunk_by(|a, b| a.0 == b.0);
@@ -54,7 +56,7 @@ pub fn choose_victims(mut candidates: Vec<(Source, Priority, u64)>) -> impl Iter
         ranked.extend(own.iter().enumerate().map(|(kept, (_, it))| (Reverse(kept), it.1, it.2)));
     }
     ranked.sort_unstable();
-    ranked.into_iter().take(all.div_ceil(EVICTED_PART)).map(|(_, _, key)| key)
+    ranked.into_iter().take(all.div_ceil(EVICTION_DIVISOR)).map(|(_, _, key)| key)
 }
 
 /// A counting limit, of which one caller gets at most half. At the limit, a new permit replaces
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_evicts_its_own_permits_and_each_learns_the_limit() {
+    fn a_flooding_caller_evicts_its_own_permits_with_a_limit_error() {
         for flooder in [source(1, 2), source(2, 2)] {
             let pool = Pool::new(SESSIONS.with(10), STREAMS_PER_CLIENT);
             let mut idle = pool.take(source(1, 1));

@@ -1,4 +1,4 @@
-//! A counting limit that a few callers cannot exhaust.
+//! A shared quota that a small number of callers cannot exhaust.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 
 use crate::limit::Limit;
 
-/// The part of a quota that is reserved for holders.
-const RESERVE_PART: usize = 32;
+/// 1/N of a quota is reserved for lease holders.
+const RESERVE_DIVISOR: usize = 32;
 
 /// A counting limit, of which each caller gets a [share](share_of). Requests above it fail
 /// immediately. Clones share the count.
 ///
-/// A 32nd is a reserve for clients that hold a lease. It has shares of its own, because an attacker
-/// with the holder's address can have used up the ordinary share.
+/// 1/32 of the quota is reserved for lease holders. The reserve has separate per-caller shares,
+/// because an attacker at the holder's address may have used up the ordinary share.
 #[derive(Clone, Debug)]
 pub struct Quota {
     all: Limit,
@@ -86,7 +86,7 @@ impl Quota {
             counts.add(caller, count);
             Ok(())
         };
-        let (max, reserved) = (self.all.value, self.all.value / RESERVE_PART);
+        let (max, reserved) = (self.all.value, self.all.value / RESERVE_DIVISOR);
         let counts = match add(&mut ordinary, max, max - reserved) {
             Ok(()) => &self.ordinary,
             Err(_) if is_holder && add(&mut reserve, reserved, reserved).is_ok() => &self.reserve,

@@ -1,4 +1,4 @@
-//! A rate limit for each caller.
+//! A per-caller rate limit.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::limit::Limit;
 
-/// A limit of the requests that one caller may make within a second. The value 0 is no limit.
+/// Limits each caller's requests per second. 0 means unlimited.
 #[derive(Debug)]
 pub struct Rate {
     limit: Limit,
@@ -23,7 +23,7 @@ struct Window {
 }
 
 impl Rate {
-    /// A rate limit that has counted nothing yet.
+    /// Creates a rate limiter.
     pub fn new(limit: Limit) -> Self {
         Self { limit, window: Mutex::default() }
     }
@@ -56,7 +56,7 @@ mod tests {
     use crate::table::REQUESTS_PER_CLIENT;
 
     #[test]
-    fn each_client_has_its_requests_in_each_second() {
+    fn the_rate_limit_applies_per_client_and_per_second() {
         let (start, limit) = (Instant::now(), REQUESTS_PER_CLIENT.with(2));
         let count = |rate: &Rate, caller, ms| {
             rate.count(Caller::from_number(caller), || start + Duration::from_millis(ms))

@@ -1,5 +1,5 @@
-//! The table of limits. A row has the name, the value, what is counted, and for whom: for one
-//! `CALLER` or for `ALL` together. The row of a setting also has the values that are allowed.
+//! The table of limits. Each row gives a name, a default, a unit and a scope: per `CALLER`, or for
+//! `ALL` callers together. Configurable limits also give their allowed range.
 //!
 //! `config/leasehold.toml` and `config/store.toml` explain the settings to operators.
 
@@ -98,24 +98,25 @@ node_limits! {
     WAITING_CALLS waiting_calls_max = 20_000, "waiting Acquire calls", ALL, 1 => MANY;
     SESSIONS sessions_max = 10_000, "open sessions", ALL, 1 => MANY;
     WATCHES watches_max = 22_000, "open watches", ALL, 1 => MANY;
-    /// Waiting Acquire calls, sessions and watches are each counted alone.
+    /// Applies separately to waiting Acquire calls, sessions and watches.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
     REQUESTS_PER_CLIENT requests_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
-    /// The prefixes have equal shares. Expired and forced leases have another 20th.
+    /// Split equally between the configured prefixes. An extra 5% is kept for expired and
+    /// force-released leases.
     HISTORY_RECORDS history_records_max = 200_000, "ended leases in the history", ALL, 0 => MANY;
     // Fixed sizes. Tests make them small to fill the buffers.
     =>
-    /// Renewals do not count.
+    /// Renewals do not count towards this limit.
     SESSION_ATTEMPTS session_attempts_max = 4_096, "unanswered requests on one session", CALLER;
     SESSION_RENEWALS session_renewals_max = 64, "unanswered renewals on one session", CALLER;
-    /// Above it, a client learns of a change with its next renewal.
+    /// Above this limit, events are not pushed: a client sees a change at its next renewal.
     SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL;
     EVENTS_RETAINED events_retained_max = 100_000, "events for watches", ALL;
     BATCH_COMMANDS batch_commands_max = 4_096, "commands in one batch", ALL;
     /// The largest command must fit: a renewal of 5,000 request ids.
     BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL;
-    /// Four keep disk and network busy at the same time.
+    /// Four batches keep both the disk and the network busy.
     BATCHES_IN_FLIGHT batches_in_flight_max = 4, "batches in flight", ALL;
     /// Renewals have a queue of their own, with the same limits.
     QUEUE_COMMANDS queue_commands_max = 65_536, "queued commands", ALL;
@@ -129,12 +130,12 @@ limits! {
         "open calls on one connection", CALLER;
     /// A renewal of 5,000 request ids must fit.
     MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER;
-    /// Its value follows from the node's timeouts.
+    /// The value is derived from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
-    /// It holds while the log has more than `snapshots.bytes`.
+    /// Applies while the log is larger than `snapshots.bytes`.
     LOG_BYTES_KEPT log_bytes_kept_max = 16 * MIB, "bytes of the log before a snapshot", ALL;
-    /// Sessions and waiting calls count. The oldest one loses its subscription.
+    /// Counts sessions and waiting calls. At the limit, the oldest subscription is dropped.
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }
 
@@ -151,30 +152,32 @@ limits! {
 // The settings of a store, and its fixed limits.
 limits! {
     OF_STORES:
-    /// Small and large writes, of calls and of streams, each have a queue of this size.
+    /// The size of each write queue: small and large writes are queued separately, as are unary and
+    /// streamed ones.
     STORE_QUEUE queue_max = 4_096, "queued requests", ALL;
-    /// It is needed because the store keeps a high-water mark for each resource.
+    /// Bounds the number of high-water marks, of which the store keeps one per resource.
     STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;
-    /// 0: only the share of `resources_max`.
+    /// With 0, a client is limited only by its share of `resources_max`.
     STORE_RESOURCES_PER_CLIENT resources_per_client_max = 0, "resources", CALLER, 0 => usize::MAX;
-    /// Keys and values count. 0: no limit.
+    /// Counts keys and values. 0 means unlimited.
     STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
     STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
-    /// Measured after the write. In PostgreSQL an append of one byte copies the whole value, and
-    /// all other requests wait meanwhile.
+    /// Counts the size of the values after the write. In PostgreSQL an append of one byte copies
+    /// the whole value, and all other requests wait meanwhile.
     STORE_WRITTEN_BYTES written_bytes_max = 16 * MIB, "bytes in the values of one write", CALLER;
     /// A write has up to 3 MiB of data, plus its encoding.
     STORE_MESSAGE_BYTES message_bytes_max = 4 * MIB, "bytes in one message", CALLER;
-    /// The system's limit on open files can lower it.
+    /// Lowered if the open file limit is too small.
     STORE_CONNECTIONS connections_max = 10_000, "open connections", ALL;
-    /// Further calls wait in the client.
+    /// Above this limit, the client queues further calls.
     STORE_STREAMS_PER_CONNECTION streams_per_connection_max = 256,
         "open calls on one connection", CALLER;
     STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
-    /// For all queues together. Up to this limit, each stream may add one write to a full queue.
+    /// Applies to all write queues together. Up to this limit, each stream may add one write to a
+    /// full queue.
     STORE_BACKLOG_BYTES backlog_bytes_max = 128 * MIB, "bytes of queued requests", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
-    /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.
+    /// Each backup pins a database snapshot on disk, and uses a few megabytes of memory.
     STORE_BACKUPS backups_max = 4, "running backups", ALL;
 }
 
@@ -182,24 +185,25 @@ limits! {
 limits! {
     OF_PORTS:
     CONNECTION_BYTES connection_bytes_max = 32 * MIB,
-        "bytes of unfinished requests and unread answers on one connection", CALLER;
-    /// Reflection keeps a copy of each request in its answer. A smaller limit would not hold,
-    /// because a port checks only messages that go beyond one HTTP/2 frame.
+        "bytes of unfinished requests and unread responses on one connection", CALLER;
+    /// Reflection keeps a copy of each request in its response. A smaller limit could not be
+    /// enforced, because a port checks only messages that go beyond one HTTP/2 frame.
     COMMON_MESSAGE_BYTES message_bytes_max = 16 * KIB,
         "bytes in one message for health checks or reflection", CALLER;
-    /// It holds while the address has had its share of work. A session then also handles only this
-    /// many commands before other tasks run.
+    /// Applies while the client's address exceeds its share of CPU time. A session then also yields
+    /// after this many commands.
     BURST_ITEMS burst_items_max = 32, "renewed claims a second on one connection", CALLER;
-    /// Three times as many as the largest valid request has. A parsed value takes up to 800 bytes.
+    /// Three times the number of values in the largest valid request. A parsed value takes up to
+    /// 800 bytes.
     JSON_VALUES json_values_max = 16_000, "values in one JSON request", CALLER;
-    JSON_WAITING json_waiting_max = 4_096, "large messages that wait for their conversion", ALL;
+    JSON_WAITING json_waiting_max = 4_096, "large messages queued for JSON conversion", ALL;
     PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
 }
 
-// The fixed limits of a port for HTTP.
+// The fixed limits of an HTTP port.
 limits! {
     OF_HTTP_PORTS:
     HTTP_CONNECTIONS http_connections_max = 64, "open connections for HTTP", ALL;
-    /// The head has this much, and so has the body.
+    /// Applies separately to the headers and to the body.
     HTTP_REQUEST_BYTES http_request_bytes_max = 64 * KIB, "bytes in one HTTP request", CALLER;
 }

@@ -1,4 +1,4 @@
-//! Makes the gRPC connections of clients and peers.
+//! Opens the gRPC connections of clients and peers.
 //!
 //! A [`Connector`] uses TCP in production, and the [`Runtime`] for tasks and timers is tokio. A
 //! simulator replaces network and runtime, and all other code stays the same.
@@ -6,7 +6,7 @@
 //! Not in this crate: accepting connections, the choice of the node, and retries.
 
 mod dial;
-mod reloaded;
+mod reload;
 mod runtime;
 mod stream;
 mod tls;
@@ -15,12 +15,12 @@ pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
     TlsConnector, channel, endpoint, for_cluster,
 };
-pub use dial::names::{no_answer, slow_look_up};
-pub use reloaded::{LoadError, Reloaded};
+pub use dial::names::{describe_slow_lookup, no_answer};
+pub use reload::{LoadError, Reloadable};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::config::{
     BadTls, CertificatesInUse, LoadedTls, TlsFiles, certificates_from_pem, load_tls,
     provider as tls_provider,
 };
-pub use tls::dates::keep_valid_ca;
+pub use tls::dates::check_ca_replacement;

@@ -20,7 +20,7 @@ pub trait Runtime: Debug + Send + Sync + 'static {
 }
 
 impl dyn Runtime {
-    /// Waits until `time`. Without a time it waits for ever, so that `select!` skips its branch.
+    /// Waits until `time`. With `None` it waits forever, so that `select!` skips its branch.
     pub async fn sleep_until_some(&self, time: Option<Instant>) {
         match time {
             Some(time) => self.sleep_until(time).await,

@@ -1,8 +1,8 @@
-//! One type for the connections of every network.
+//! A common trait for TCP, TLS and simulated connections.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The bytes of a connection.
+/// A bidirectional byte stream.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for C {}

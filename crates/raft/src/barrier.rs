@@ -56,8 +56,8 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
     }
 
     /// Gets a read point by committing a pulse, an entry without client commands.
-    pub(crate) async fn through_the_log(&self) -> Result<LogId, Fault> {
-        let (reply, proposal) = Proposal::promised();
+    pub(crate) async fn commit_pulse(&self) -> Result<LogId, Fault> {
+        let (reply, proposal) = Proposal::with_reply();
         self.queue.submit(Command::Pulse, Source::NODE, Origin::Peer, Duration::ZERO, reply)?;
         // After `NoLeader` the caller retries. That is safe even if the outcome is unknown, because
         // a second pulse does no harm.
@@ -80,13 +80,13 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
                 wire::log_id_from_wire(at).map_err(|_| self.replica.no_leader())
             }
             Some(Outcome::Fault(fault)) => Err(fault_from_wire(&fault)),
-            // No answer. After `NoLeader` the caller retries, which is safe because reading changes
-            // nothing.
+            // No response. After `NoLeader` the caller retries, which is safe because reading
+            // changes nothing.
             None => Err(self.replica.no_leader()),
         }
     }
 
-    async fn once(&self) -> Result<LogId, Fault> {
+    async fn fetch_read_point(&self) -> Result<LogId, Fault> {
         match self.replica.leader_view.now() {
             LeaderView::Leading { .. } => self.as_leader().await,
             LeaderView::Following { leader } => self.ask_leader(&leader).await,
@@ -99,7 +99,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
     pub(crate) async fn serve(self: Arc<Self>, mut waiting: mpsc::Receiver<BarrierWaiter>) {
         let mut round = Vec::new();
         while waiting.recv_many(&mut round, WAITERS_MAX).await > 0 {
-            let outcome = self.pass_one().await;
+            let outcome = self.run_round().await;
             for waiter in round.drain(..) {
                 // An error only means that the caller has stopped waiting.
                 let _ = waiter.send(outcome.clone());
@@ -109,12 +109,12 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
 
     /// Gets a read point, with retries until the deadline. Waits until the log is applied up to
     /// that point.
-    async fn pass_one(&self) -> Result<(), Fault> {
+    async fn run_round(&self) -> Result<(), Fault> {
         let Replica { latencies, timing, progress, .. } = &*self.replica;
         let deadline = RT::Instant::now() + timing.barrier_deadline;
         let is_in_time = || RT::Instant::now() < deadline + latencies.allowance();
         let point = loop {
-            match self.once().await {
+            match self.fetch_read_point().await {
                 Err(Fault::NoLeader { .. }) if is_in_time() => {
                     RT::sleep(timing.heartbeat / 2).await
                 }

@@ -14,9 +14,9 @@ use self::timing::Timing;
 /// A member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The id of its disk. The node id is a part of it.
+    /// The member's disk id, from which its node id is derived.
     pub disk_id: DiskId,
-    /// The name by which people know it.
+    /// The member's human-readable name.
     pub name: Name,
     /// The address that clients connect to.
     pub client_address: Address,
@@ -46,14 +46,13 @@ impl Member {
     }
 }
 
-/// The first members of a new cluster, and the state with which it begins. A list of members
-/// becomes a `ClusterInit` without a state.
+/// The initial members and state of a new cluster. A `Vec<Member>` converts to it, with the default
+/// state.
 #[derive(Clone, Debug)]
 pub struct ClusterInit {
     /// The first members. The node that initialises the cluster must be one of them.
     pub members: Vec<Member>,
-    /// `None` for a state without claims, with the settings of the node's config and tokens from 1
-    /// on.
+    /// The initial state. `None` means an empty state with this node's settings and first token 1.
     pub state: Option<LeaseState>,
 }
 
@@ -69,12 +68,12 @@ impl From<Vec<Member>> for ClusterInit {
 pub struct Limits {
     /// The limits that an operator sets. This crate uses those for batches and queues.
     pub configured: NodeLimits,
-    /// On a follower: batches that are forwarded to the leader and not yet answered.
+    /// Maximum number of batches that a follower has in flight to the leader.
     pub forwards_in_flight_max: usize,
     /// Bytes of one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// Bytes of the largest message that a peer may send. At least one append of 1 MiB plus one
-    /// batch. The answers to a batch of renewals must fit too: 5,000 claims can take 3 MiB.
+    /// batch. The responses to a batch of renewals must fit too: 5,000 claims can take 3 MiB.
     pub message_bytes_max: usize,
     /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags
     /// further gets an error.
@@ -83,11 +82,10 @@ pub struct Limits {
     pub segment_bytes: u64,
     /// A segment file grows by this many bytes at a time, which are filled with zeros in advance.
     pub segment_step_bytes: u64,
-    /// This node saves how far each peer's log was synced, to recognise a peer that runs on an old
-    /// copy of its disk. It saves a peer's position again after this many groups; a group is what
-    /// one disk sync writes. After a restart of this node, a copy that is fewer groups old can go
-    /// unnoticed. At a thousand groups a second, the default saves one small file every four
-    /// seconds.
+    /// How often the synced log position of a peer is persisted, in groups (one group per fsync).
+    /// The position is used to detect a peer on an old copy of its disk. After this node restarts,
+    /// a copy that lags by fewer groups can go unnoticed. At 1,000 groups a second, the default
+    /// writes one small file every four seconds.
     pub groups_unsaved_max: u64,
 }
 
@@ -119,12 +117,12 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// When to take a snapshot, and how much of the log to keep after it. Each node lowers `entries`
-/// and `bytes` by a random part of up to a quarter.
+/// and `bytes` by a random jitter of up to a quarter.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnapshotPolicy {
-    /// Take a snapshot when this many entries were applied since the last snapshot. Every
-    /// 200,000 claims add the same number.
+    /// Take a snapshot when this many entries were applied since the last snapshot. The threshold
+    /// grows by this value for every 200,000 claims.
     pub entries: u64,
     /// Take a snapshot when the log in memory exceeds this many bytes.
     pub bytes: u64,
@@ -143,7 +141,7 @@ impl Default for SnapshotPolicy {
 pub struct NodeConfig {
     /// The name of the cluster that this node initialises. The rest of the cluster's id is random.
     pub cluster_name: Name,
-    /// The name by which people know this node.
+    /// This node's human-readable name.
     pub name: Name,
     /// The address at which clients reach this node.
     pub client_address: Address,
@@ -155,7 +153,7 @@ pub struct NodeConfig {
     pub limits: Limits,
     /// When snapshots are taken.
     pub snapshots: SnapshotPolicy,
-    /// Where syncs and snapshot encoding run.
+    /// Where fsyncs and snapshot encoding run.
     pub execution: Execution,
     /// The settings of a cluster that this node initialises, unless the
     /// [`ClusterInit`](crate::ClusterInit) has others.

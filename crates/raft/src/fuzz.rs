@@ -62,8 +62,9 @@ pub fn forward_fault(message: pb::ForwardFault) -> (Fault, pb::ForwardFault) {
 /// Joins the chunks of a snapshot.
 pub fn gather(chunks: Vec<pb::SnapshotChunk>, size_max: u64) -> Result<(pb::Vote, Bytes), String> {
     let chunks = stream::iter(chunks.into_iter().map(Ok)).boxed();
-    let gathered =
-        crate::node::handler::gather(chunks, size_max).now_or_never().expect("nothing to wait for");
+    let gathered = crate::node::handler::assemble_snapshot(chunks, size_max)
+        .now_or_never()
+        .expect("nothing to wait for");
     gathered.map(|(vote, bytes)| (wire::vote_to_wire(&vote), bytes)).map_err(text)
 }
 
@@ -95,12 +96,12 @@ pub fn recover(disk: Arc<dyn Disk>, options: StreamOptions) -> Result<RecoveredL
     })
 }
 
-/// Decodes a snapshot into its head and its state. Before the initialisation there is no state.
+/// Decodes a snapshot into its head and its state. Before initialisation there is no state.
 pub fn open_snapshot(bytes: Bytes) -> Result<(pb::SnapshotHead, Option<LeaseState>), String> {
     let in_one_line = |error: snapshot::BadSnapshot| leasehold_types::with_causes(&error);
     let document = Document::open(bytes).map_err(in_one_line)?;
     let state = document.restore().map_err(in_one_line)?;
-    Ok((snapshot::head_of(&document.meta), state))
+    Ok((snapshot::meta_to_head(&document.meta), state))
 }
 
 /// Encodes a snapshot.

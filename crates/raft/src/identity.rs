@@ -1,4 +1,4 @@
-//! Says which cluster this node belongs to.
+//! Tracks which cluster this node belongs to.
 //!
 //! The cluster's id and secret are in every log entry that lists the members. The first of these
 //! entries is the first entry of the log. So a node belongs to a cluster from the moment when it
@@ -10,8 +10,8 @@ use leasehold_types::ClusterId;
 
 use crate::library::types::{ClusterKey, Membership};
 
-/// This node belongs to another cluster than a list of members. That can only happen if two
-/// clusters took it in at the same moment.
+/// A membership entry names a different cluster than this node's. This can only happen if two
+/// clusters added the node concurrently.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "this node belongs to cluster {own:?}, but was made a member of {listed:?}; empty its \
@@ -28,9 +28,9 @@ pub(crate) struct OtherCluster {
 pub struct ClusterIdentity(Arc<OnceLock<Arc<ClusterKey>>>);
 
 impl ClusterIdentity {
-    /// Takes the cluster from a list of members.
+    /// Sets the cluster from a membership entry, or checks that it matches.
     pub(crate) fn learn(&self, members: &Membership) -> Result<(), OtherCluster> {
-        let Some(listed) = ClusterKey::of(members) else { return Ok(()) };
+        let Some(listed) = ClusterKey::from_members(members) else { return Ok(()) };
         match self.0.get_or_init(|| listed.clone()) {
             own if own == listed => Ok(()),
             own => Err(OtherCluster { own: own.id.clone(), listed: listed.id.clone() }),

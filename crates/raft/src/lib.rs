@@ -19,7 +19,7 @@
 //! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term
 //!   in which it was stamped.
 //! * **Durable before acknowledged.** A vote, an append or a snapshot is acknowledged only when it
-//!   is on disk. A failed sync stops the node.
+//!   is on disk. A failed fsync stops the node.
 //! * **A node that lost its data must not vote.** In every call between nodes, each side checks the
 //!   identity of the other side's disk.
 //! * **Linearizable reads do not depend on clocks.** A majority confirms the leader before each
@@ -48,17 +48,17 @@ mod replica;
 mod secret;
 mod state_machine;
 mod status;
-mod watched;
+mod watch;
 
 pub use config::execution::Execution;
 pub use config::timing::Timing;
 pub use config::{ClusterInit, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use identity::ClusterIdentity;
 pub use leasehold_api::pb::peer::v1 as pb;
-pub use membership::{CatchingUp, CommittedMembers, MembersChange};
+pub use membership::{CommittedMembers, LaggingLearner, MembersChange};
 pub use node::Node;
 pub use node::start::{Runtime, StartError};
-pub use offline::read_stopped;
+pub use offline::read_offline_state;
 pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
 pub use peer::calls::LinkTest;
@@ -67,4 +67,4 @@ pub use peer::{grpc, transport};
 pub use propose::proposal::{Outcomes, Proposal};
 pub use state_machine::change::{AppliedBatch, Change};
 pub use status::{NodeFailure, NodeStatus, Role};
-pub use watched::{SenderGone, Watched};
+pub use watch::{Subscriber, WatchClosed};

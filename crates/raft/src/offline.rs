@@ -10,23 +10,25 @@ use openraft::entry::EntryPayload;
 
 use crate::library::types::{ClusterKey, Membership};
 use crate::log::recover;
-use crate::node::start::{StartError, misfit, storage};
+use crate::node::start::{StartError, snapshot_mismatch, storage};
 use crate::state_machine::apply_to_copy;
 use crate::state_machine::snapshot::SnapshotFile;
 
-/// The snapshot and the log lack the entries between them.
+/// There is a gap between the snapshot and the log.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the log begins after entry {purged}, but the snapshot ends before it")]
 struct EntriesMissing {
     purged: u64,
 }
 
-/// The cluster and the state of a stopped node. All entries of its log are applied, also those that
-/// were never committed, because a majority without this node may have committed them. Changes
-/// nothing on the disk.
+/// The cluster and the state of a stopped node. All entries of its log are applied, including
+/// uncommitted ones, because a majority without this node may have committed them. Changes nothing
+/// on the disk.
 ///
 /// Returns `None` if the node belongs to no cluster.
-pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseState)>, StartError> {
+pub fn read_offline_state(
+    disk: &Arc<dyn Disk>,
+) -> Result<Option<(ClusterId, LeaseState)>, StartError> {
     let Some(disk_id) = Identity::disk_id(&**disk).map_err(storage)? else { return Ok(None) };
     let (mut state, mut members, mut applied) = (None, Membership::default(), None);
     if let Some((document, _)) = SnapshotFile::new(disk.clone()).load().map_err(storage)? {
@@ -36,7 +38,7 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
     }
     let log = recover::read(&**disk, disk_id).map_err(storage)?;
     if let Some(purged) = log.purged().filter(|purged| Some(*purged) > applied) {
-        return Err(misfit(&EntriesMissing { purged: purged.index }));
+        return Err(snapshot_mismatch(&EntriesMissing { purged: purged.index }));
     }
     for entry in log.range(applied.next_index()..) {
         apply_to_copy(&mut state, entry).map_err(storage)?;
@@ -44,5 +46,5 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
             members = listed.clone();
         }
     }
-    Ok(ClusterKey::of(&members).map(|cluster| cluster.id.clone()).zip(state))
+    Ok(ClusterKey::from_members(&members).map(|cluster| cluster.id.clone()).zip(state))
 }

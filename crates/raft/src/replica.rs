@@ -22,7 +22,7 @@ use crate::peer::transport::{Lane, PeerFault, rpc};
 use crate::state_machine::StateMachine;
 use crate::state_machine::progress::Progress;
 use crate::status::Failure;
-use crate::watched::Watched;
+use crate::watch::Subscriber;
 
 pub(crate) type Raft<RT> = openraft::Raft<Types<RT>, StateMachine>;
 
@@ -30,7 +30,7 @@ pub(crate) type Raft<RT> = openraft::Raft<Types<RT>, StateMachine>;
 pub(crate) struct Replica<RT: AsyncRuntime> {
     pub(crate) raft: Raft<RT>,
     pub(crate) log: LogReader,
-    pub(crate) progress: Watched<Progress>,
+    pub(crate) progress: Subscriber<Progress>,
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) directory: Directory,
     pub(crate) leader_view: LeaderWatch<RT>,
@@ -38,7 +38,7 @@ pub(crate) struct Replica<RT: AsyncRuntime> {
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) timing: Timing,
     pub(crate) failure: Failure,
-    pub(crate) stop: Watched<bool>,
+    pub(crate) stop: Subscriber<bool>,
 }
 
 impl<RT: AsyncRuntime> Replica<RT> {
@@ -51,7 +51,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// A member of the log's list, at its current addresses.
+    /// A member from the log, at its current addresses.
     pub(crate) fn member(&self, record: &MemberRecord) -> Member {
         self.directory.member(&record.member)
     }
@@ -63,8 +63,8 @@ impl<RT: AsyncRuntime> Replica<RT> {
         others.map(|(_, record)| self.member(record)).collect()
     }
 
-    /// The voter with the highest priority and then the longest log, among those that answer this
-    /// leader, could win an election, and are `fit`.
+    /// Picks the target of a leadership transfer, by priority and then by log length. Considers
+    /// only reachable voters that could win an election and that `fit` accepts.
     pub(crate) fn successor(
         &self,
         metrics: &Metrics<RT>,
@@ -73,19 +73,20 @@ impl<RT: AsyncRuntime> Replica<RT> {
         let reached = metrics.replication.as_ref()?;
         let trust = self.timing.election_max + self.latencies.allowance();
         let priority = |id| self.latencies.priority(id);
-        let is_well = |id| self.quorum.silence(id) < trust && priority(id) != Some(Priority::UNFIT);
+        let is_healthy =
+            |id| self.quorum.silence(id) < trust && priority(id) != Some(Priority::UNFIT);
         let voters = metrics.membership_config.voter_ids();
-        let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_well(*id));
+        let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_healthy(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
         logs.max_by_key(|(log, id)| (priority(*id), *log, Reverse(self.quorum.silence(*id))))
             .map(|(_, id)| id)
     }
 
-    /// Starts to hand the leadership over, if this node leads.
+    /// Starts a leadership transfer, if this node leads.
     ///
-    /// From then on, the consensus library refuses all requests, and cannot take that back. So this
-    /// node steps down if the successor has not taken over after [`Timing::hand_over`]. An ordinary
-    /// election follows, which this node may win.
+    /// From then on, the consensus library refuses all requests, and the transfer cannot be
+    /// aborted. So this node steps down if the successor has not taken over after
+    /// [`Timing::hand_over`]. An ordinary election follows, which this node may win.
     pub(crate) fn hand_over(&self, successor: NodeId) {
         let LeaderView::Leading { term } = self.leader_view.now() else { return };
         let own_vote = Vote::new_committed(term, self.own().node_id());
@@ -97,16 +98,16 @@ impl<RT: AsyncRuntime> Replica<RT> {
             if RT::timeout(timeout, metrics.wait_until(|now| now.vote != own_vote)).await.is_ok() {
                 return;
             }
-            tracing::warn!(%successor, "no news from the successor: this leader steps down");
-            // A leader steps down by voting. A slow successor can still get this vote, after the
-            // usual comparison of the logs.
+            tracing::warn!(%successor, "the leadership transfer timed out; stepping down");
+            // Step down by voting in the next term. A slow successor can still get this vote, after
+            // the usual comparison of the logs.
             let mut request = VoteRequest::new(Vote::new(term + 1, successor), log.last());
             request.leadership_transfer_from = Some(own_vote);
             let _ = raft.vote(request).await;
         }));
     }
 
-    /// Asks a node which members it knows. A node of another cluster refuses the call.
+    /// Probes a node. A node of another cluster refuses the call.
     pub(crate) async fn introduce_to(
         &self,
         node: &Member,

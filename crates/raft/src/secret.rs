@@ -1,9 +1,9 @@
 //! A shared secret that authenticates the members of a cluster to each other.
 //!
-//! 16 random bytes are generated at the initialisation, and written into every log entry that lists
-//! the members. A node proves that it knows them without sending them (`peer/grpc/handshake.rs`).
+//! 16 random bytes are generated at initialisation, and written into every log entry that lists the
+//! members. A node proves that it knows them without sending them (`peer/grpc/handshake.rs`).
 //!
-//! Refusals, answers to clients and log lines never show the secret. Without TLS, it can still be
+//! Refusals, responses to clients and log lines never show the secret. Without TLS, it can still be
 //! read from the entries and snapshots that travel between two members.
 
 use std::fmt;
@@ -18,7 +18,7 @@ pub(crate) struct ClusterSecret(pub(crate) [u8; 16]);
 
 impl ClusterSecret {
     /// Generates a random secret for a new cluster.
-    pub(crate) fn draw<RT: AsyncRuntime>() -> Self {
+    pub(crate) fn generate<RT: AsyncRuntime>() -> Self {
         let mut bytes = [0; 16];
         RT::thread_rng().fill_bytes(&mut bytes);
         Self(bytes)
@@ -48,12 +48,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_another_each_time() {
-        assert_ne!(ClusterSecret::draw::<TokioRuntime>(), ClusterSecret::draw::<TokioRuntime>());
+    fn generated_secrets_differ() {
+        assert_ne!(
+            ClusterSecret::generate::<TokioRuntime>(),
+            ClusterSecret::generate::<TokioRuntime>()
+        );
     }
 
     #[test]
-    fn a_secret_is_shown_to_nobody() {
+    fn debug_output_hides_the_secret() {
         let secret = ClusterSecret([7; 16]);
         assert_eq!(format!("{secret:?}"), "ClusterSecret");
     }

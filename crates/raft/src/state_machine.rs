@@ -32,12 +32,12 @@ use crate::library::types::{
     StoredMembership, Types,
 };
 use crate::log::store::LogReader;
-use crate::watched::Publisher;
+use crate::watch::Publisher;
 
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, SnapshotData>;
 
-/// `apply` lets other tasks run after this many entries, events and renewals. A long replay would
-/// otherwise delay heartbeats, and all its events would wait in the feed.
+/// `apply` yields after this many entries, events and renewals. A long replay would otherwise delay
+/// heartbeats, and all its events would wait in the feed.
 const WORK_PER_TURN: usize = 1_024;
 
 /// The lease state, and its position in the log.
@@ -118,7 +118,7 @@ impl StateMachine {
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
                 if self.state.is_none() {
-                    self.state = initial_state(&members).map_err(broken)?;
+                    self.state = initial_state(&members).map_err(io_error)?;
                 }
                 self.membership = StoredMembership::new(Some(log_id), members);
             }
@@ -154,7 +154,7 @@ impl StateMachine {
         if batch.version > state.version() {
             tracing::info!(
                 version = %batch.version,
-                "all members read a new version of the data, so the log uses it now"
+                "all members support a new data version, so the log uses it now"
             );
         }
         let applied = state.apply_batch(&batch);
@@ -169,9 +169,9 @@ impl StateMachine {
         Ok((EntryOutcomes(applied.outcomes), change))
     }
 
-    /// At the first entry of a leadership, records the lease time and this node's clock. The clock
-    /// is read after the entry was applied, because a late reading can only make leases longer, but
-    /// an early one could end them too early.
+    /// At the first entry of a term, records the lease time and this node's clock. The clock is
+    /// read after the entry was applied, because a late reading can only make leases longer, but an
+    /// early one could end them too early.
     fn set_anchor(&mut self, term: u64) {
         if self.anchor.is_none_or(|anchor| anchor.term < term) {
             let at = self.state.as_ref().map(LeaseState::now).unwrap_or_default();
@@ -252,10 +252,10 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         let old = self.state.take();
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
             drop(old);
-            let (opened, document) = data.read().map_err(broken)?;
-            let (state, meta) = (opened.restore().map_err(broken)?, opened.meta);
-            identity.learn(meta.last_membership.membership()).map_err(broken)?;
-            file.store(&meta, &document).map_err(broken)?;
+            let (opened, document) = data.read().map_err(io_error)?;
+            let (state, meta) = (opened.restore().map_err(io_error)?, opened.meta);
+            identity.learn(meta.last_membership.membership()).map_err(io_error)?;
+            file.store(&meta, &document).map_err(io_error)?;
             Ok((meta, state))
         };
         let (meta, state) = self.execution.run::<RT, _, _>(install).await??;
@@ -273,7 +273,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     }
 }
 
-/// Writes a snapshot of the state as it was when the builder was created. `apply` may go on
+/// Writes a snapshot of the state as it was when the builder was created. `apply` may continue
 /// meanwhile.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder {
@@ -293,14 +293,16 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder {
             let stored = file.store(&meta, &document);
             stored.map(|()| Snapshot { meta, snapshot: SnapshotData::Stored(file) })
         };
-        self.execution.run::<RT, _, _>(build).await?.map_err(broken)
+        self.execution.run::<RT, _, _>(build).await?.map_err(io_error)
     }
 }
 
-/// The state with which a cluster began. Every list of its members contains it. `None` for an empty
-/// list.
+/// The state with which a cluster began. Every membership entry contains it. `None` for an empty
+/// membership.
 pub(crate) fn initial_state(members: &Membership) -> Result<Option<LeaseState>, DecodeError> {
-    ClusterKey::of(members).map(|cluster| LeaseState::restore(&cluster.initial_state)).transpose()
+    ClusterKey::from_members(members)
+        .map(|cluster| LeaseState::restore(&cluster.initial_state))
+        .transpose()
 }
 
 /// Applies an entry to a copy of the state, and publishes nothing.
@@ -316,6 +318,6 @@ pub(crate) fn apply_to_copy(
     Ok(())
 }
 
-pub(crate) fn broken(error: impl std::error::Error) -> io::Error {
+pub(crate) fn io_error(error: impl std::error::Error) -> io::Error {
     io::Error::other(leasehold_types::with_causes(&error))
 }

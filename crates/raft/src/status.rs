@@ -7,35 +7,35 @@ use leasehold_host::TaskFailure;
 use leasehold_types::{FencingToken, LeaseTime, NodeId, Revision};
 
 use crate::config::Member;
-use crate::watched::{Publisher, watched};
+use crate::watch::{Publisher, watch_channel};
 
 /// The status of a node, as of its last update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// This node's id.
     pub node_id: NodeId,
-    /// Its role in the cluster.
+    /// The node's Raft role.
     pub role: Role,
     /// The leader, as far as this node knows. It may be this node itself.
     pub leader: Option<Member>,
     /// The node's current Raft term.
     pub term: u64,
-    /// Last index of its log.
+    /// The last index of the log.
     pub last_log_index: Option<u64>,
-    /// Last index applied to its state.
+    /// The last applied log index.
     pub applied_index: Option<u64>,
-    /// Last index covered by its snapshot.
+    /// The last log index that the snapshot covers.
     pub snapshot_index: Option<u64>,
-    /// Revision of its state.
+    /// Revision of the applied state.
     pub revision: Revision,
-    /// Lease time of its state: the replicated clock by which leases expire.
+    /// Lease time of the applied state: the replicated clock by which leases expire.
     pub at: LeaseTime,
-    /// The number of claims in its state: leases, and requests that wait for a lease.
+    /// The number of claims: waiting, held or in lock-delay.
     pub claims: u64,
-    /// The last fencing token issued in its state.
+    /// The last fencing token issued, according to the applied state.
     pub last_token: Option<FencingToken>,
-    /// On the leader: whether a majority answered lately. On a follower:
-    /// whether it knows a leader.
+    /// On the leader: whether a majority answered recently. On a follower: whether it knows a
+    /// leader.
     pub has_quorum: bool,
     /// Whether this node accepts requests now. A leader must have applied an entry of its term, and
     /// a majority must answer it. A follower must know the leader.
@@ -51,16 +51,16 @@ pub struct NodeStatus {
 /// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Role {
-    /// It belongs to no cluster yet, or does not vote.
+    /// The node belongs to no cluster yet, or does not vote.
     #[default]
     Learner,
-    /// It replicates the log of the leader.
+    /// The node replicates the log of the leader.
     Follower,
-    /// It has started an election and asks the others for their votes.
+    /// The node has started an election and is requesting votes.
     Candidate,
-    /// It leads.
+    /// The node is the leader.
     Leader,
-    /// It was shut down or has failed.
+    /// The node was shut down or has failed.
     Stopped,
 }
 
@@ -74,7 +74,7 @@ pub enum NodeFailure {
         /// The disk's error.
         why: String,
     },
-    /// The cluster goes on without this node.
+    /// The node was removed from its cluster.
     #[error(
         "this node was removed from its cluster; to add it again, stop it, empty its data \
          directory, start it, and run `leasehold cluster add`"
@@ -91,7 +91,7 @@ pub(crate) struct Failure(Arc<Publisher<Option<NodeFailure>>>);
 
 impl Failure {
     pub(crate) fn none() -> Self {
-        Self(Arc::new(watched(None).0))
+        Self(Arc::new(watch_channel(None).0))
     }
 
     /// Records a failure. Only the first one is kept, because later ones are often its

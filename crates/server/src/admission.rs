@@ -1,15 +1,14 @@
-//! Admission: whether this node takes a request, and when it is the request's turn.
+//! Admission control: decides whether this node accepts a request, and when to serve it.
 //!
 //! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
-//! another cluster, it lacks the right, the node is stopping, or the caller is above
-//! `requests_per_client_max`. Renewals, releases and cancels need no right and have no rate, so
-//! that a holder can always keep or end its lease. Each session, watch and waiting call needs a
-//! *permit*. At the limit, a new session evicts another one, and the other two are refused. Costly
-//! work waits for its *turn*.
+//! another cluster, it lacks the permission, the node is stopping, or the caller is above
+//! `requests_per_client_max`. Renewals, releases and cancels need no permission and are not
+//! rate-limited, so that a holder can always keep or end its lease. Each session, watch and waiting
+//! call needs a *permit*. At the limit, a new session evicts another one, and the other two are
+//! refused. Costly work waits for its *turn*.
 //!
-//! An admitted request can still have a bad field, or find a queue full: that of its session, of
-//! the proposer, or for a turn. Connections, memory and the size of messages are limits of the
-//! port.
+//! An admitted request can still fail validation, or find a full queue in its session, in the
+//! proposer, or while waiting for a turn. The port limits connections, memory and message size.
 
 use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
@@ -23,27 +22,27 @@ use leasehold_raft::{Node, NodeStatus};
 use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault};
 use tokio_util::sync::CancellationToken;
 
-/// Reads that are processed at one time. With more, each of them would take longer.
-const READS_AT_ONCE: usize = 64;
-/// Large answers that are built at one time. A page of a list can take a megabyte of memory.
-const LARGE_ANSWERS_AT_ONCE: usize = 2;
+/// The maximum number of concurrent reads. More would only increase their latency.
+const CONCURRENT_READS: usize = 64;
+/// How many large responses are built concurrently. A page of a list can take a megabyte of memory.
+const CONCURRENT_LARGE_RESPONSES: usize = 2;
 /// The memory of a waiting call, in addition to that of any call.
 const WAITING_BYTES: usize = 4 << 10;
-/// The same for a watch.
+/// The additional memory of a watch.
 const WATCH_BYTES: usize = 6 << 10;
 
-/// Which checks a call gets after those of its cluster and its right.
+/// The admission checks for a call, beyond those of cluster id and permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// A stopping node refuses it, and it counts towards `requests_per_client_max`.
+    /// Refused during shutdown, and counted towards `requests_per_client_max`.
     RateLimited,
-    /// A stopping node refuses it.
+    /// Refused during shutdown.
     WhileRunning,
-    /// Even a node that is stopping, or was removed, answers.
+    /// Served even by a stopping or removed node.
     Always,
 }
 
-/// The limits of a node for its clients, and what each caller uses of them.
+/// A node's client limits, and each caller's usage.
 pub(crate) struct Admission {
     node: Node,
     stopping: CancellationToken,
@@ -54,7 +53,7 @@ pub(crate) struct Admission {
     waiting_calls: Quota,
     /// Without a permit, the waiting claim of a disconnected client stays until it expires.
     pub(crate) withdrawals: Quota,
-    /// A session without a permit goes on, but does not push the events of further claims.
+    /// A session without a permit continues, but does not push the events of further claims.
     pub(crate) subscriptions: Quota,
     pub(crate) read_turns: FairSemaphore,
     pub(crate) large_answer_turns: FairSemaphore,
@@ -74,15 +73,15 @@ impl Admission {
             waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
             withdrawals: Quota::new(limits.waiting_calls_max(), limits.waiting_calls_max()),
             subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
-            read_turns: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
-            large_answer_turns: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
-            // The quota of watches limits this queue.
+            read_turns: FairSemaphore::new(CONCURRENT_READS, READS_WAITING),
+            large_answer_turns: FairSemaphore::new(CONCURRENT_LARGE_RESPONSES, READS_WAITING),
+            // The watch quota already bounds the length of this queue.
             watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
         }
     }
 
     /// Admits a request for the resource or prefix `name`. This comes before the check of its
-    /// fields, so that a client without the right learns nothing from an error.
+    /// fields, so that a client without the permission learns nothing from an error.
     pub(crate) fn admit(
         &self,
         context: &Context,
@@ -117,7 +116,7 @@ impl Admission {
         Err(Fault::NodeRemoved { others: others.join(",") })
     }
 
-    /// Fails if a client expects another cluster than this node's.
+    /// Fails if a client expects a cluster other than this node's.
     fn refuse_other_cluster(&self, expected: &str) -> Result<(), Fault> {
         // Without a cluster, the node could join another one while the call waits for a leader.
         let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
@@ -149,17 +148,20 @@ impl Admission {
         Ok(permit)
     }
 
-    /// Waits until this call may build a large answer. Its turn lasts until the answer begins.
-    pub(crate) async fn turn_for_large_answer(&self, context: &Context) -> Result<(), Fault> {
-        let turn = context.call.permit_to_answer(&self.large_answer_turns).await?;
+    /// Waits until this call may build a large response. Its turn lasts until the response begins.
+    pub(crate) async fn wait_for_large_response_turn(
+        &self,
+        context: &Context,
+    ) -> Result<(), Fault> {
+        let turn = context.call.acquire_response_permit(&self.large_answer_turns).await?;
         context.call.keep_until_answered(turn);
         Ok(())
     }
 
-    /// Waits until this call may answer a command. Only a renewal of several claims waits, while
-    /// its address is bursting, because the log renews claims faster than a node can answer them.
-    /// `behind` is the number of claims in further renewals that wait with this one.
-    pub(crate) async fn turn_for_outcome(
+    /// Waits for the turn to respond to a command. Only multi-claim renewals from an address over
+    /// its work budget wait, because the log renews claims faster than a node can send responses.
+    /// `behind` is the number of claims in the renewals queued after this one.
+    pub(crate) async fn wait_for_response_turn(
         context: &Context,
         answer: &Answer,
         behind: usize,
@@ -173,7 +175,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Each limit for permits, with the number that are taken.
+    /// Each permit limit and its current usage.
     pub(crate) fn usage(&self) -> [(Limit, usize); 4] {
         let Self { watches, waiting_calls, subscriptions, sessions, .. } = self;
         [watches.usage(), waiting_calls.usage(), subscriptions.usage(), sessions.usage()]

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use leasehold_api::pb::admin::v1::BackupResponse;
 use leasehold_disk::{Disk, MachineDisk};
-use leasehold_raft::read_stopped;
+use leasehold_raft::read_offline_state;
 
 use crate::calls::admin::backup_to_wire;
 use crate::error::ServeError;
 
-/// What the admin service's call `Backup` would answer if the node ran and had a majority. Changes
-/// nothing in the directory. `None` if the node belongs to no cluster.
+/// The offline equivalent of the `Backup` RPC. Changes nothing in the directory. `None` if the node
+/// belongs to no cluster.
 ///
 /// # Errors
 /// [`ServeError::OpenDisk`] if the node runs, [`ServeError::Read`] if its data is damaged.
-pub fn backup_of_stopped(data_dir: &Path) -> Result<Option<BackupResponse>, ServeError> {
+pub fn offline_backup(data_dir: &Path) -> Result<Option<BackupResponse>, ServeError> {
     let disk: Arc<dyn Disk> = Arc::new(MachineDisk::open(data_dir)?);
-    let state = read_stopped(&disk).map_err(ServeError::Read)?;
+    let state = read_offline_state(&disk).map_err(ServeError::Read)?;
     Ok(state.map(|(cluster_id, state)| backup_to_wire(cluster_id.to_string(), &state.freeze())))
 }

@@ -2,7 +2,7 @@
 //!
 //! A client's request passes through a dozen tasks. If the node had only one thread, heartbeats
 //! would wait behind the messages of all clients. With separate threads, a flood of client messages
-//! delays only the answers to clients: the leader stays the leader, and commits go on.
+//! delays only the responses to clients: the leader stays the leader, and commits continue.
 
 use std::{io, thread};
 
@@ -14,7 +14,7 @@ const NAME: &str = "leasehold-clients";
 /// request cannot stop every node.
 pub const CLIENT_THREADS: &[&str] = &[NAME, leasehold_host::HTTP_THREAD];
 /// After this many tasks, a thread takes one from tokio's global queue. The tasks that carry the
-/// cluster's answers are in that queue, because another thread wakes them. With tokio's default,
+/// cluster's responses are in that queue, because another thread wakes them. With tokio's default,
 /// they would wait for seconds during a flood of client messages.
 const TASKS_PER_ANSWER: u32 = 2;
 
@@ -27,8 +27,8 @@ pub(crate) struct ClientThreads {
 
 impl ClientThreads {
     pub(crate) fn start(threads: usize) -> io::Result<Self> {
-        // The scheduler for one thread runs tasks in the order in which they were woken, so many
-        // answers share a write. The other one runs a connection right after each of its answers.
+        // The current-thread scheduler runs tasks in wake order, so many responses share one socket
+        // write. The multi-thread scheduler would run the connection task after every response.
         let mut builder = match threads {
             1 => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),

@@ -1,4 +1,4 @@
-//! What the monitor asks of a node: its readiness, the use of its limits, and its metrics.
+//! Reports a node's readiness, limit usage and metrics to the monitor.
 
 use std::time::Duration;
 
@@ -70,13 +70,18 @@ impl Daemon for Pipeline {
         self.monitor.export_last_backup(scrape);
         let (status, measured) = (self.node.status(), self.node.measurements());
         let leads = status.role == Role::Leader && status.serving;
-        scrape.gauge("is_leader", "Whether this node leads, with a majority", leads.into());
+        scrape.gauge("is_leader", "1 if this node is the leader and has a majority", leads.into());
         let answers =
             |id: &&NodeId| measured.peers.get(id).is_none_or(|it| it.answers && !it.disk_hangs);
         let (answering, voters) =
             (status.voters.iter().filter(answers).count(), status.voters.len());
         let spare = leads.then(|| ([], answering.saturating_sub(voters / 2 + 1) as f64));
-        scrape.gauges("spare_voters", "How many more voters may fail", [], spare);
+        scrape.gauges(
+            "spare_voters",
+            "Voters that can fail without losing the majority",
+            [],
+            spare,
+        );
         // During a replacement, two members can have one name.
         let mut peers: Vec<_> =
             measured.peers.values().map(|it| ([it.name.as_str()], it)).collect();
@@ -84,15 +89,20 @@ impl Daemon for Pipeline {
         peers.dedup_by_key(|(name, _)| *name);
         let (peers, by) = (|| peers.iter().copied(), ["peer"]);
         let lags = peers().filter_map(|(name, it)| Some((name, it.lag.filter(|_| leads)? as f64)));
-        scrape.gauges("peer_lag_entries", "Entries of the leader that a member lacks", by, lags);
+        scrape.gauges(
+            "peer_lag_entries",
+            "Log entries by which a member trails the leader",
+            by,
+            lags,
+        );
         let reachable = peers().map(|(name, it)| (name, it.answers.into()));
-        scrape.gauges("peer_reachable", "Whether a member answers this node", by, reachable);
+        scrape.gauges("peer_reachable", "1 if the member responds to this node", by, reachable);
         let round_trips = peers().map(|(name, it)| (name, it.round_trips.clone()));
-        scrape.add("peer_round_trip_seconds", "Round trips to a member", by, round_trips);
-        let help = "The time from the proposal of a batch to its outcomes";
+        scrape.add("peer_round_trip_seconds", "Round-trip time to each member", by, round_trips);
+        let help = "Latency from proposing a batch of commands to receiving its results";
         scrape.histogram("commit_seconds", help, &measured.commits);
         let election_min = self.timing.election_min.as_secs_f64();
-        scrape.gauge("election_min_seconds", "The setting timing.election_min", election_min);
+        scrape.gauge("election_min_seconds", "Configured timing.election_min", election_min);
         self.recorder.export(scrape);
     }
 }

@@ -1,11 +1,11 @@
 //! Ends the waiting claims of clients that have disconnected. Otherwise a dead process would get
-//! the lease, and close the resource for its ttl and its lock-delay.
+//! the lease, and block the resource for its ttl and its lock-delay.
 //!
 //! The node cannot know whether the client has died or moved to another node. So the state machine
 //! decides: the claim ends only if it still waits, and if its last request came on the closed
 //! connection. A request that was still in the log at the disconnect keeps the claim, because it
-//! can be applied after its own repeat on a new connection. Such a claim expires with its ttl, as
-//! it does after any failure here.
+//! can be applied after its own retry on a new connection. Such a claim expires with its ttl, as it
+//! does after any failure here.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use leasehold_types::{RequestId, Revision};
 
 use crate::pipeline::Pipeline;
 
-/// The time in which a living client reaches another node, on a quick network.
+/// The time that a live client needs to reconnect to another node on a fast network.
 const RECONNECT: Duration = Duration::from_secs(2);
 /// The round trips and fsyncs that a new connection and its first request take.
 const LATENCIES_PER_RECONNECT: u32 = 8;

@@ -1,4 +1,4 @@
-//! Why a node does not serve.
+//! Errors that stop a node or prevent its start.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ pub enum ServeError {
     /// A file for TLS or for the access rules cannot be used any more.
     #[error(transparent)]
     Load(#[from] leasehold_net::LoadError),
-    /// The limit of open files is too low.
+    /// The open file limit is too low.
     #[error(transparent)]
     Files(#[from] leasehold_host::TooFewFiles),
     /// The threads for clients cannot be started.

@@ -1,5 +1,5 @@
 //! Publishes the leader and the members to sessions, and the node's readiness to health checks.
-//! Also tells the recorder of each change of the leader.
+//! Also reports each leader change to the recorder.
 //!
 //! A node's status changes with every batch, but its leader and the members rarely do. One task
 //! follows the status, so that sessions wake up only for them.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1::lease_service_server::SERVICE_NAME as SERVICE;
 use leasehold_host::end_health_checks;
-use leasehold_raft::{Member, Node, NodeStatus, Watched};
+use leasehold_raft::{Member, Node, NodeStatus, Subscriber};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
@@ -40,9 +40,9 @@ pub(crate) async fn follow(
 ) {
     let (mut status, mut reported, mut recorded) = (node.watch_status(), None, None);
     loop {
-        let now = look(&mut status, &cluster);
+        let now = publish_status(&mut status, &cluster);
         {
-            // A node without a cluster lacks no leader.
+            // Time before the node joins a cluster does not count as leaderless.
             let NodeStatus { leader, term, members, .. } = &*status.borrow();
             let known = Some(leader.as_ref().map(|leader| (leader.node_id(), *term)));
             if !members.is_empty() && std::mem::replace(&mut recorded, known) != known {
@@ -69,7 +69,10 @@ pub(crate) async fn follow(
     }
 }
 
-fn look(status: &mut Watched<NodeStatus>, cluster: &watch::Sender<Cluster>) -> ServingStatus {
+fn publish_status(
+    status: &mut Subscriber<NodeStatus>,
+    cluster: &watch::Sender<Cluster>,
+) -> ServingStatus {
     let status = status.borrow_and_update();
     cluster.send_if_modified(|current| {
         let changed = current.leader != status.leader || current.members != status.members;

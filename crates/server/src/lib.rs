@@ -34,7 +34,7 @@ mod serve;
 mod start;
 mod waiting;
 
-pub use backup::backup_of_stopped;
+pub use backup::offline_backup;
 pub use client_threads::CLIENT_THREADS;
 pub use config::{Config, TimingSection, WrittenSettings};
 pub use error::ServeError;

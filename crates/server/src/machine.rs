@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use crate::config::Config;
 use crate::error::ServeError;
 
-/// What a node uses of its machine, except incoming connections ([`Listeners`]).
-/// A simulator passes its own.
+/// The operating system services that a node uses, except incoming connections ([`Listeners`]). A
+/// simulator passes its own.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// The storage for durable files.
@@ -24,11 +24,11 @@ pub struct Machine {
     pub boot: BootId,
     /// The clocks that the node reads.
     pub clock: Arc<dyn Clock>,
-    /// Makes the connections to other nodes.
+    /// Opens connections to other nodes.
     pub connector: Arc<dyn Connector>,
     /// Runs the tasks and timers of the node.
     pub runtime: Runtime,
-    /// Where blocking work runs, for example disk syncs.
+    /// Where blocking work runs, for example disk fsyncs.
     pub execution: Execution,
 }
 

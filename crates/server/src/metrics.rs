@@ -20,7 +20,7 @@ use crate::history::{History, end_of_lease};
 /// The reasons of `ends_total`. The last one is for a claim that left the queue without a lease.
 const ENDS: [&str; 4] = ["released", "expired", "forced", "gave_up"];
 
-/// The numbers of one group of resources.
+/// The metrics of one resource group.
 #[derive(Clone, Debug)]
 struct Group {
     leases: i64,
@@ -35,13 +35,13 @@ struct Group {
 struct Counts {
     groups: Vec<Group>,
     /// The leases and waiters were counted in the state at this revision, so only later events
-    /// change them. `None` while a count is under way.
+    /// change them. `None` while a count is in progress.
     counted_at: Option<Revision>,
-    /// The timely ones, and the late ones.
+    /// The number of timely and of late renewals.
     renewals: [u64; 2],
     last_leader: Option<NodeId>,
     leader_changes: u64,
-    /// The time without a leader so far, and the start of the present one.
+    /// The total time without a leader, and the start of the current leaderless period.
     leaderless: (Duration, Option<Instant>),
 }
 
@@ -71,7 +71,7 @@ impl Recorder {
         Arc::new(Self { node, monitor, history, counts })
     }
 
-    /// `lost_until`: the hub has lost the changes up to this revision.
+    /// Records a change. If `lost_until` is set, the hub has missed changes up to that revision.
     pub(crate) fn on_change(self: &Arc<Self>, change: &Change, lost_until: Option<Revision>) {
         self.history.on_change(change, lost_until);
         match change {
@@ -83,7 +83,7 @@ impl Recorder {
         }
     }
 
-    /// Counts the claims anew, because their events up to `revision` are missing.
+    /// Counts the claims again, because their events up to `revision` are missing.
     pub(crate) fn on_gap(self: &Arc<Self>, revision: Revision) {
         if self.counts.lock().counted_at.take_if(|counted| *counted < revision).is_none() {
             return;
@@ -128,7 +128,7 @@ impl Recorder {
         }
     }
 
-    /// Records which leader this node knows from now on.
+    /// Records a leader change, or the loss of the leader.
     pub(crate) fn on_leader(&self, leader: Option<&Member>, term: u64) {
         self.history.on_leader(leader, term);
         let (counts, now) = (&mut *self.counts.lock(), self.node.runtime().now());
@@ -149,28 +149,28 @@ impl Recorder {
         let known = || groups().filter(|_| counts.counted_at.is_some());
         let by = ["prefix"];
         let leases = known().map(|(prefix, it)| (prefix, it.leases as f64));
-        scrape.gauges("leases", "Leases that are held", by, leases);
+        scrape.gauges("leases", "Leases currently held", by, leases);
         let waiters = known().map(|(prefix, it)| (prefix, it.waiters as f64));
-        scrape.gauges("waiters", "Claims that wait in a queue", by, waiters);
+        scrape.gauges("waiters", "Claims currently waiting in a queue", by, waiters);
         let grants = groups().map(|(prefix, it)| (prefix, it.grants));
-        scrape.counters("grants", "Leases that this node has granted as the leader", by, grants);
+        scrape.counters("grants", "Leases granted while this node was the leader", by, grants);
         let ends = groups().flat_map(|([prefix], it)| {
             ENDS.map(|reason| [prefix, reason]).into_iter().zip(it.ends)
         });
-        let help = "Claims that this node has ended as the leader";
+        let help = "Claims that ended while this node was the leader, by reason";
         scrape.counters("ends", help, ["prefix", "reason"], ends);
         let waits = groups().map(|(prefix, it)| (prefix, it.waits.clone()));
-        scrape.add("wait_seconds", "Lease time from a claim to its grant", by, waits);
+        scrape.add("wait_seconds", "Wait before a grant, in lease time", by, waits);
         let holds = groups().map(|(prefix, it)| (prefix, it.holds.clone()));
-        scrape.add("held_seconds", "Lease time from a grant to the end of its lease", by, holds);
+        scrape.add("held_seconds", "How long leases were held, in lease time", by, holds);
         let renewals = [["false"], ["true"]].into_iter().zip(counts.renewals);
-        let help = "Renewed leases; late ones had less than a third of their ttl left";
+        let help = "Lease renewals; a renewal is late if less than a third of the ttl was left";
         scrape.counters("renewals", help, ["late"], renewals);
         let changes = counts.leader_changes as f64;
-        scrape.counter("leader_changes", "Changes of the leader that this node has seen", changes);
+        scrape.counter("leader_changes", "Leader changes seen by this node", changes);
         let (total, since) = counts.leaderless;
         let total = total + since.map_or(Duration::ZERO, |since| self.node.runtime().now() - since);
-        let help = "The time in which this node knew no leader";
+        let help = "Total time during which this node had no known leader";
         scrape.counter("leaderless_seconds", help, total.as_secs_f64());
     }
 }

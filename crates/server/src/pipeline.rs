@@ -1,4 +1,4 @@
-//! The one path of every request.
+//! The pipeline that every request passes through.
 //!
 //! ```text
 //! transport -> Context -> before_log -> log -> after_log -> encode -> count -> transport
@@ -6,13 +6,13 @@
 //! ```
 //!
 //! [`Pipeline::command`] shows these steps for a unary call. A session calls the same functions,
-//! but has many commands in the log at a time. Reads, streams and the calls of operators are
-//! admitted and counted in the same way, by [`Pipeline::call`].
+//! but has many commands in the log at a time. Reads, streams and admin calls are admitted and
+//! counted in the same way, by [`Pipeline::call`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_access::Right;
+use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
@@ -35,19 +35,19 @@ use crate::leadership::Cluster;
 use crate::metrics::Recorder;
 use crate::waiting::WaitingRoom;
 
-/// The request message of a call that is no [`LeaseCommand`], with the rules for that call.
+/// The request message of a call that is not a [`LeaseCommand`], with the rules for that call.
 pub(crate) trait Call: Send + Sized {
-    /// The right that the call needs.
+    /// The permission that the call needs.
     const RPC: Rpc;
     const POLICY: Policy = Policy::WhileRunning;
     type Response;
 
-    /// The resource or the prefix for which the right is needed.
+    /// The resource or the prefix for which the permission is needed.
     fn name(&self) -> &str {
         ""
     }
 
-    /// For a call whose right depends on its fields.
+    /// Override this if the required permission depends on the request's fields.
     fn rpc(&self) -> Rpc {
         Self::RPC
     }
@@ -62,12 +62,12 @@ pub(crate) trait Call: Send + Sized {
 
 /// A request that is one command in the log. A unary call or a session carries it.
 pub(crate) trait LeaseCommand: Send + Sized {
-    /// As [`Call::RPC`].
+    /// See [`Call::RPC`].
     const RPC: Rpc;
     const POLICY: Policy = Policy::WhileRunning;
     type Response;
 
-    /// As [`Call::name`].
+    /// See [`Call::name`].
     fn name(&self) -> &str {
         ""
     }
@@ -75,7 +75,7 @@ pub(crate) trait LeaseCommand: Send + Sized {
     /// Checks the fields.
     fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField>;
 
-    /// `None` if the answer is one for another command.
+    /// Builds the response. Returns `None` if `answer` belongs to another kind of command.
     fn encode(answer: &Answer, revision: Revision) -> Option<Self::Response>;
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Answers a unary call that is one command.
+    /// Serves a unary call by committing one command to the log.
     pub(crate) async fn command<C: LeaseCommand>(
         &self,
         context: Context,
@@ -120,7 +120,7 @@ impl Pipeline {
         answer
     }
 
-    /// Answers any other call.
+    /// Serves a call that is not a [`LeaseCommand`].
     pub(crate) async fn call<C: Call>(
         self: &Arc<Self>,
         context: Context,
@@ -136,8 +136,8 @@ impl Pipeline {
         answer
     }
 
-    /// Admits a request, checks its fields, and makes its command. This is synchronous, so that one
-    /// request of a session cannot make the others wait.
+    /// Admits a request, checks its fields, and builds its command. This is synchronous, so that
+    /// one request of a session cannot make the others wait.
     pub(crate) fn before_log<C: LeaseCommand>(
         &self,
         context: &Context,
@@ -158,11 +158,12 @@ impl Pipeline {
         self.after_log(context, outcome, by_token, 0, |_, _| {}).await
     }
 
-    /// Makes an outcome fit for its client, or turns it into its refusal.
+    /// Prepares an outcome for its client by adding proofs and hiding secrets, or returns its
+    /// refusal.
     ///
     /// `by_token` is from [`renewed_by_token`], and `behind` is for
-    /// [`Admission::turn_for_outcome`]. `on_claim` gets each live claim before anything is hidden,
-    /// and whether the client has presented its request id.
+    /// [`Admission::wait_for_response_turn`]. `on_claim` gets each live claim before anything is
+    /// hidden, and whether the client has presented its request id.
     pub(crate) async fn after_log(
         &self,
         context: &Context,
@@ -174,7 +175,7 @@ impl Pipeline {
         if claims_in(&mut outcome.answer).next().is_some() {
             context.call.protect_connection();
         }
-        Admission::turn_for_outcome(context, &outcome.answer, behind).await?;
+        Admission::wait_for_response_turn(context, &outcome.answer, behind).await?;
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
         for (at, claim) in claims_in(&mut outcome.answer) {
             on_claim(claim, at >= by_token);
@@ -182,11 +183,11 @@ impl Pipeline {
                 self.withdraw_if_forbidden(context, &claim.resource, claim.request);
             }
             if at < by_token {
-                // The client did not present the request id, which is the key to the claim.
+                // The client did not present the request id, which gives control of the claim.
                 claim.request = RequestId::HIDDEN;
             }
-            if claim.is_foreign && !context.may(Right::Inspect, claim.resource.as_str()) {
-                // Tokens are easy to guess.
+            if claim.is_foreign && !context.may(Permission::Inspect, claim.resource.as_str()) {
+                // Redacts the claim's names, because anyone could guess the token.
                 claim.resource = ResourceName::new(HIDDEN_NAME)?;
                 claim.holder = Holder::new(HIDDEN_NAME)?;
             }
@@ -196,13 +197,13 @@ impl Pipeline {
             Answer::Refused(refusal @ Refusal::NotOwner { .. }) => {
                 Err(context.audit_refusal(refusal).into())
             }
-            Answer::Refused(refusal) => Err(hide_other_lease(context, refusal).into()),
+            Answer::Refused(refusal) => Err(redact_other_lease(context, refusal).into()),
             Answer::Forbidden(resource) => {
                 context.authorize(&rpcs::ACQUIRE, resource.as_str())?;
                 let (principal, resource) =
                     (context.call.principal.to_string(), resource.to_string());
-                let right = "set another client's note on".to_owned();
-                let refusal = AccessRefusal::NotAllowed { principal, right, resource };
+                let permission = "set another client's note on".to_owned();
+                let refusal = AccessRefusal::NotAllowed { principal, permission, resource };
                 Err(context.audit_refusal(refusal).into())
             }
             _ => Ok(outcome),
@@ -222,7 +223,7 @@ impl Pipeline {
     }
 
     /// Ends a waiting claim if its client may not hold the resource any more. Does not wait for the
-    /// outcome: after a failure, the next renewal tries it again, or the claim expires.
+    /// outcome: after a failure, the next renewal retries, or the claim expires.
     pub(crate) fn withdraw_if_forbidden(
         &self,
         context: &Context,
@@ -243,7 +244,7 @@ impl Pipeline {
         self.node.propose(context.source(), Command::Withdraw { request, silent_after: None })
     }
 
-    /// The number of a request's connection, from an offset that differs for each node and start.
+    /// Tags a request's connection: its number plus an offset that differs per node and restart.
     pub(crate) fn connection_tag(&self, context: &Context) -> ConnectionTag {
         let offset = self.node.own().node_id().0 ^ self.incarnation.wrapping_mul(0x9E37_79B9);
         ConnectionTag(offset.wrapping_add(context.source().connection) as u32)
@@ -255,9 +256,9 @@ impl Pipeline {
     }
 }
 
-/// Removes from a refusal what it says about a lease that the client may not inspect.
-fn hide_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
-    let is_hidden = |resource: &ResourceName| !context.may(Right::Inspect, resource.as_str());
+/// Redacts a refusal's details about a lease that the client may not inspect.
+fn redact_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
+    let is_hidden = |resource: &ResourceName| !context.may(Permission::Inspect, resource.as_str());
     match &mut refusal {
         Refusal::Held { resource, by } if is_hidden(resource) => *by = None,
         Refusal::WrongResource { actual, .. } => drop(actual.take_if(|it| is_hidden(it))),
@@ -266,7 +267,7 @@ fn hide_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
     refusal
 }
 
-/// How many claims a command names by their tokens. They come first in the answer to a renewal.
+/// How many claims a command names by their tokens. They come first in the response to a renewal.
 pub(crate) fn renewed_by_token(command: &Command) -> usize {
     match command {
         Command::Renew(renew) => renew.tokens.len(),
@@ -274,7 +275,7 @@ pub(crate) fn renewed_by_token(command: &Command) -> usize {
     }
 }
 
-/// The live claims in an answer, each with its position in the request.
+/// The live claims in a response, each with its position in the request.
 fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnswer)> {
     let (one, renewed) = match answer {
         Answer::Claim(claim) => (Some((0, claim)), &mut [][..]),
@@ -290,7 +291,8 @@ pub(crate) fn encode<C: LeaseCommand>(outcome: &Outcome) -> Result<C::Response, 
     C::encode(&outcome.answer, outcome.revision).ok_or_else(|| unexpected(&outcome.answer))
 }
 
-/// The error for an answer that does not fit its command. Only a bug causes it.
+/// The error for a result that does not match its command. Only a bug causes it.
 pub(crate) fn unexpected(answer: &impl std::fmt::Debug) -> Problem {
-    Fault::OutcomeUnknown { why: format!("the answer does not fit the command: {answer:?}") }.into()
+    Fault::OutcomeUnknown { why: format!("the result does not match the command: {answer:?}") }
+        .into()
 }

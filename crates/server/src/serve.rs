@@ -1,4 +1,4 @@
-//! Starts a node, runs it, and shuts it down in order.
+//! Starts a node, runs it, and shuts it down gracefully.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::client_threads::ClientThreads;
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::machine::{Listeners, Machine};
-use crate::start::{Running, start};
+use crate::start::{RunningNode, start};
 
 /// How long a stopping node waits for the open calls of clients.
 pub const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -18,14 +18,14 @@ pub const DRAIN_MAX: Duration = Duration::from_secs(5);
 const PEERS_DRAIN: Duration = Duration::from_secs(1);
 /// How long to wait for the shutdown of a failed node, which may never complete because of the
 /// failure.
-const FAILED_STOPS: Duration = Duration::from_secs(2);
+const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new
-/// requests, and waits up to [`DRAIN_MAX`] for the calls under way. Open streams end with an error
+/// requests, and waits up to [`DRAIN_MAX`] for in-flight calls. Open streams end with an error
 /// status.
 ///
-/// A node that was removed from its cluster refuses all requests until `shutdown`. It does not end
-/// by itself, because a service manager would restart it again and again.
+/// A node that was removed from its cluster refuses all requests until `shutdown`. It does not
+/// exit, because a service manager would restart it in a loop.
 ///
 /// # Errors
 /// [`ServeError`] if the node does not start, or stops because of a failure.
@@ -98,7 +98,7 @@ fn run(
     })
 }
 
-impl Running {
+impl RunningNode {
     /// Waits until the node, a background task or a port has failed.
     async fn failed(&mut self) -> ServeError {
         tokio::select! {
@@ -117,7 +117,7 @@ impl Running {
         tracing::error!(error = error as &dyn std::error::Error, "stopping after a failure");
         self.monitor.begin_stop();
         self.stopping.token().cancel();
-        if tokio::time::timeout(FAILED_STOPS, self.node.shutdown()).await.is_err() {
+        if tokio::time::timeout(FAILED_STOP_TIMEOUT, self.node.shutdown()).await.is_err() {
             tracing::warn!("the failed node did not stop in time");
         }
     }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use leasehold_disk::{Disk, Identity};
 use leasehold_host::{
     DaemonKind, Incoming, Monitor, Port, PortOptions, Protection, Routes, TaskFailure,
-    common_services, connections_within_files, supervise,
+    common_services, max_connections_for_file_limit, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, STREAMS_PER_CONNECTION};
 use leasehold_raft::{Change, Limits, Node, NodeConfig, StartError, grpc};
@@ -37,7 +37,7 @@ const PEER_CONNECTIONS_MAX: usize = 96;
 const PEER_STREAMS_MAX: usize = 256;
 
 /// A node that serves its two ports.
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub(crate) node: Node,
     pub(crate) clients: Port,
     pub(crate) peers: Port,
@@ -55,7 +55,7 @@ pub(crate) async fn start(
     listeners: Listeners,
     threads: &ClientThreads,
     monitor: Arc<Monitor>,
-) -> Result<Running, ServeError> {
+) -> Result<RunningNode, ServeError> {
     let connections_max = client_connections_max(config)?;
     let accepts_plain_text =
         config.tls.is_open(config.client_listen) || config.peer_tls.is_open(config.peer_listen);
@@ -86,17 +86,18 @@ pub(crate) async fn start(
 
     let stopping = CancellationToken::new();
     let (health, routes) = common_services();
-    let shown = Shown { monitor: monitor.clone(), history: history.clone(), health };
+    let observability =
+        Observability { monitor: monitor.clone(), history: history.clone(), health };
     let (pipeline, background) =
-        pipeline(&node, incarnation, replay, config, &stopping, protection, shown);
+        pipeline(&node, incarnation, replay, config, &stopping, protection, observability);
     let mut tasks = JoinSet::new();
     tasks.spawn(supervise("ticks", monitor.watch_thread("consensus")));
     tasks.spawn_on(supervise("ticks", monitor.watch_thread("clients")), &threads.runtime);
     let warning = config.written_settings.clone().warn_of_differences(node.clone());
     tasks.spawn(warning.then(|()| std::future::pending()));
     let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
-    // These two wake the tasks of clients, which is cheap on their own thread. The others must go
-    // on during a flood of client messages.
+    // These two tasks run on the client thread, where waking client tasks is cheap. The other tasks
+    // must keep running during a flood of client messages.
     tasks.spawn_on(hub, &threads.runtime);
     tasks.spawn_on(relay, &threads.runtime);
     others.into_iter().for_each(|task| drop(tasks.spawn(task)));
@@ -110,7 +111,7 @@ pub(crate) async fn start(
         peer = %config.peer_listen,
         "listening"
     );
-    Ok(Running {
+    Ok(RunningNode {
         node,
         clients,
         peers,
@@ -121,7 +122,8 @@ pub(crate) async fn start(
     })
 }
 
-/// Records this start on the disk. Returns the start of the consensus node, and its incarnation.
+/// Records this start on the disk. Returns a future that starts the consensus node, and its
+/// incarnation.
 pub(crate) fn start_node(
     config: &Config,
     machine: Machine,
@@ -131,7 +133,7 @@ pub(crate) fn start_node(
     let identity = Identity::claim(&*disk, fresh_disk, boot)
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
     let incarnation = identity.start.incarnation;
-    let timing = config.timing.of_raft();
+    let timing = config.timing.to_raft_timing();
     let limits = Limits::from(&config.limits);
     let transport = grpc::transport(connector, &timing, &limits);
     let node_config = NodeConfig {
@@ -155,7 +157,7 @@ fn replay(changes: broadcast::Receiver<Change>, config: &Config, history: Arc<Hi
 }
 
 fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
-    let keepalive = config.timing.of_raft().keepalive;
+    let keepalive = config.timing.to_raft_timing().keepalive;
     let options = PortOptions {
         connections_max: PEER_CONNECTIONS_MAX,
         streams_per_connection_max: PEER_STREAMS_MAX,
@@ -169,9 +171,9 @@ fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
     Port::open("peers", Routes::default().add_service(service), connections, options)
 }
 
-/// The configured limit of client connections, or fewer if the limit of open files requires it.
+/// The configured limit of client connections, or fewer if the open file limit requires it.
 fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
-    let possible = connections_within_files()? - PEER_CONNECTIONS_MAX;
+    let possible = max_connections_for_file_limit()? - PEER_CONNECTIONS_MAX;
     let configured = config.limits.connections_max;
     if possible < configured {
         tracing::info!(
@@ -184,10 +186,10 @@ fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
 }
 
 /// A background task and its name.
-type Background = (&'static str, BoxFuture<'static, ()>);
+type BackgroundTask = (&'static str, BoxFuture<'static, ()>);
 
-/// The parts through which operators see a node.
-struct Shown {
+/// The observability components of a node.
+struct Observability {
     monitor: Arc<Monitor>,
     history: Arc<History>,
     health: HealthReporter,
@@ -201,8 +203,8 @@ fn pipeline(
     config: &Config,
     stopping: &CancellationToken,
     protection: Protection,
-    Shown { monitor, history, health }: Shown,
-) -> (Arc<Pipeline>, [Background; 4]) {
+    Observability { monitor, history, health }: Observability,
+) -> (Arc<Pipeline>, [BackgroundTask; 4]) {
     let (relayed, relay) = node.relayed();
     let recorder = Recorder::new(node.clone(), monitor.clone(), history.clone());
     let of_hub = recorder.clone();
@@ -211,7 +213,7 @@ fn pipeline(
     recorder.on_gap(*hub.reached().borrow());
     // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
     // client tries another node.
-    let timeout = config.timing.of_raft().proposal_deadline;
+    let timeout = config.timing.to_raft_timing().proposal_deadline;
     let (waiting_room, waiting_task) = WaitingRoom::new(node.clone(), timeout);
     let (cluster_sender, cluster) = watch::channel(Cluster::from(&node.status()));
     let leadership = leadership::follow(
@@ -239,7 +241,7 @@ fn pipeline(
         cluster,
         admission: Admission::new(node.clone(), stopping.clone(), &config.limits),
         timing: config.timing.clone(),
-        leaderless_max: config.timing.of_raft().barrier_deadline,
+        leaderless_max: config.timing.to_raft_timing().barrier_deadline,
         confirmed_at: node.runtime().now().into(),
         cluster_name: config.cluster_name.clone(),
         incarnation,
@@ -250,8 +252,8 @@ fn pipeline(
     (pipeline, background)
 }
 
-/// The services of a running node for clients, for a simulator that carries the calls itself.
-/// `changes` must be subscribed before the node starts. The caller runs the background tasks.
+/// The client services of a running node, for a simulator with its own transport. `changes` must be
+/// subscribed before the node starts. The caller runs the background tasks.
 pub fn lease_service(
     node: Node,
     changes: broadcast::Receiver<Change>,
@@ -262,8 +264,9 @@ pub fn lease_service(
     let monitor = Monitor::new(DaemonKind::Node, prefixes, node.clock().clone());
     let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
     let replay = replay(changes, config, history.clone());
-    let shown = Shown { monitor, history, health: health_reporter().0 };
+    let observability = Observability { monitor, history, health: health_reporter().0 };
     let never = CancellationToken::new();
-    let (pipeline, background) = pipeline(&node, 1, replay, config, &never, protection, shown);
+    let (pipeline, background) =
+        pipeline(&node, 1, replay, config, &never, protection, observability);
     (with_services(Routes::default(), pipeline), background.map(|(_, task)| task))
 }

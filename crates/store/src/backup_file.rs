@@ -1,4 +1,4 @@
-//! The file of a backup.
+//! The backup file format.
 //!
 //! A backup has all values as they were at one moment, but no high-water marks. Marks that are set
 //! after the backup would be lost anyway, so a restored store has a floor instead, which refuses
@@ -15,7 +15,7 @@ use leasehold_api::{seal, unseal};
 
 /// The first line of a file of `leasehold data backup`.
 pub const HEAD: &[u8] = b"leasehold data backup 1\n";
-/// No part is longer, because a part ends after a megabyte, and a value has at most one.
+/// The maximum size of a part. A part ends after 1 MiB, and its last value adds at most 1 MiB.
 const PART_BYTES_MAX: usize = 4 << 20;
 
 /// The bytes of one part in the file.
@@ -29,13 +29,13 @@ pub fn encode_backup_part(part: &pb::BackupResponse) -> Vec<u8> {
 pub(crate) enum BadBackup {
     #[error("it cannot be read")]
     Read(#[from] io::Error),
-    #[error("it was not made by `leasehold data backup`, or by a newer version")]
+    #[error("it was not made by `leasehold data backup`, or needs a newer version")]
     Foreign,
-    #[error("it ends too early: the backup was interrupted, or the file was cut")]
+    #[error("it ends too early: the backup was interrupted, or the file was truncated")]
     Cut,
     #[error("it is damaged in or after byte {0}")]
     Damaged(u64),
-    #[error("it has {found} keys, but says that they are {expected}")]
+    #[error("it has {found} keys, but its trailer says {expected}")]
     KeyCount { found: u64, expected: u64 },
 }
 

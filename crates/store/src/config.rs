@@ -20,19 +20,19 @@ use serde::{Deserialize, Serialize};
 use crate::engine::redb::open::Options;
 use crate::engine::{PostgresConfig, postgres};
 
-/// Where the data is.
+/// The storage engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineConfig {
-    /// In the data directory.
+    /// An embedded database in the data directory.
     Embedded,
-    /// In a PostgreSQL database.
+    /// An external PostgreSQL database.
     Postgres(PostgresConfig),
 }
 
-/// A checked configuration. Every value is within its limits.
+/// A validated configuration. Every value is within its limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Where the data is.
+    /// The storage engine.
     pub engine: EngineConfig,
     /// The directory of the database. If it is missing, the store creates it. Empty if the engine
     /// needs none.
@@ -57,13 +57,13 @@ pub struct Config {
     pub verify_on_open: bool,
     /// Threads of the async runtime, which the program's main function creates.
     pub runtime_threads: usize,
-    /// The file that says who may do what. `None`: everybody may do everything.
+    /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
     /// The file with the keys that prove grants. `None`: proofs are not checked.
     pub grant_keys: Option<PathBuf>,
-    /// How the port is protected.
+    /// TLS settings of the client port.
     pub tls: PortSecurity,
-    /// The HTTP port, and the groups of resources in metrics.
+    /// The HTTP port, and the resource groups in metrics.
     pub monitor: MonitorConfig,
     /// Format and filter of the log.
     pub log: LogConfig,
@@ -96,11 +96,13 @@ impl Config {
     /// Reads and checks a configuration. Binds no port and opens no database.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
         let mut config: Self = load_config::<RawConfig, _>(sources)?;
-        // This variable is meant for clients, but it looks like the setting. So it protects, too.
+        // This variable is meant for clients, but it looks like the setting. So the store enforces
+        // it too.
         let origin = "LEASEHOLD_CLUSTER_ID";
         if let (None, Some(id)) = (&config.cluster_id, sources.variables.get(origin)) {
             let bad = |bad: BadField| ConfigError { origin: origin.into(), why: bad.into() };
-            config.cluster_id = ClusterId::if_told(id.to_string_lossy().trim()).map_err(bad)?;
+            config.cluster_id =
+                ClusterId::parse_optional(id.to_string_lossy().trim()).map_err(bad)?;
         }
         Ok(config)
     }
@@ -239,7 +241,7 @@ impl TryFrom<RawConfig> for Config {
             monitor: raw.http.checked(raw.prefixes, &tls, &[listen])?,
             tls,
             floor: Floor::new(raw.floor),
-            cluster_id: ClusterId::if_told(&raw.cluster_id)?,
+            cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
             resources_max: limit(STORE_RESOURCES, raw.resources_max)?,
             resources_per_client_max: raw.resources_per_client_max,
             bytes_per_client_max: Some(bytes).filter(|bytes| *bytes > 0),
@@ -247,7 +249,8 @@ impl TryFrom<RawConfig> for Config {
             verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
             runtime_threads: within("runtime_threads", threads, 1, 256)?,
             log: raw.log.checked(&default.log.filter)?,
-            // It has no default, because a store would otherwise start beside its volume.
+            // `data_dir` has no default, because a store could otherwise start outside its
+            // persistent volume.
             data_dir: match (&engine, raw.data_dir) {
                 (EngineConfig::Postgres(_), None) => default.data_dir,
                 (_, path) => data_directory(required("data_dir", path)?)?,
@@ -264,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_annotated_file_says_the_defaults() {
+    fn the_annotated_file_shows_the_defaults() {
         let text = include_str!("../../../config/store.toml");
         let data_dir = PathBuf::from("/var/lib/leasehold-store");
         assert_eq!(
@@ -293,7 +296,7 @@ mod tests {
     fn only_the_data_directory_has_no_default() {
         let expected = Config { data_dir: PathBuf::from("d"), ..Config::default() };
         assert_eq!(Config::parse("data_dir = 'd'").expect("is allowed"), expected);
-        assert!(complaint("").contains("LEASEHOLD__DATA_DIR"));
+        assert!(error_of("").contains("LEASEHOLD__DATA_DIR"));
     }
 
     #[test]
@@ -342,24 +345,24 @@ mod tests {
         assert!(text.contains("[postgres]\nurl = \"(secret)\"\nsingle = true\n"), "{text}");
     }
 
-    fn complaint(text: &str) -> String {
+    fn error_of(text: &str) -> String {
         with_causes(&Config::parse(text).expect_err(text))
     }
 
     #[test]
     fn a_setting_that_the_engine_does_not_use_is_refused() {
-        assert!(complaint("postgres.url = 'postgresql://db/x'").contains("engine = \"postgres\""));
+        assert!(error_of("postgres.url = 'postgresql://db/x'").contains("engine = \"postgres\""));
         for setting in ["floor = 7", "resources_max = 5"] {
-            let said = complaint(&format!("engine = 'postgres'\n{setting}"));
+            let said = error_of(&format!("engine = 'postgres'\n{setting}"));
             assert!(said.contains(setting.split(' ').next().expect("a key")), "{said}");
         }
     }
 
     #[test]
     fn postgresql_needs_a_url_and_a_program_that_was_built_with_it() {
-        let said = complaint("engine = 'postgres'");
+        let said = error_of("engine = 'postgres'");
         assert!(said.contains("postgres.url") || said.contains("--features postgres"), "{said}");
-        let said = complaint("engine = 'postgres'\npostgres.singel = true");
+        let said = error_of("engine = 'postgres'\npostgres.singel = true");
         assert!(said.contains("singel"), "every build parses the section: {said}");
     }
 
@@ -409,7 +412,7 @@ mod tests {
             let said = format!("{} {error:?}", with_causes(&error));
             assert!(!said.contains("s3cret"), "{said}");
         }
-        assert!(complaint(&format!("\npostgres.url = '{url}")).contains("line 2, column"));
+        assert!(error_of(&format!("\npostgres.url = '{url}")).contains("line 2, column"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::task::JoinError;
 /// Where the writer and the reads run. Both block the thread that runs them.
 #[derive(Clone, Debug, Default)]
 pub enum Execution {
-    /// On threads of their own. For production.
+    /// On dedicated threads, as in production.
     #[default]
     Threads,
     /// On async tasks, with simulated commits. For a deterministic simulator, which has no threads

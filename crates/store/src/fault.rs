@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind};
 
 /// The database failed, or is damaged. The store then stops instead of retrying, because after a
-/// failed sync, the next sync may report success although data was lost (PostgreSQL's "fsyncgate",
-/// 2018).
+/// failed fsync, the next fsync may report success although data was lost (PostgreSQL's
+/// "fsyncgate", 2018).
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum StorageFault {
@@ -23,7 +23,7 @@ pub enum StorageFault {
          empty directory"
     )]
     Overwritten,
-    #[error("the operating system gives no random bytes: {0}")]
+    #[error("the operating system returned no random bytes: {0}")]
     Random(getrandom::Error),
     #[error("a thread of the store panicked")]
     Panicked,

@@ -12,13 +12,13 @@
 //! * `pipeline` is the path of every request: authorize, check, admit, run, encode.
 //! * [`Store`] is an open engine, without a network.
 //! * `engine` is the interface of a database. `engine::redb` and `engine::postgres` implement it.
-//! * `rules` decides about a request. It is a pure function of the request and the stored state.
+//! * `rules` evaluates a request. It is a pure function of the request and the stored state.
 //!
 //! Invariants kept here: F1, a mark never decreases, and is deleted only below a floor; F2, stored
 //! bytes carry the token they were written under.
 //!
-//! Deliberately absent: replication (a store is one disk, and its durable marks make
-//! a restart harmless), expiry of data, and any clock.
+//! Out of scope: replication (a store is one disk, and its durable marks make a restart harmless),
+//! expiry of data, and any clock.
 
 mod backup_file;
 mod config;

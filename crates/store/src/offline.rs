@@ -1,4 +1,4 @@
-//! What operators do with the data directory of a stopped store.
+//! Offline operations on the data directory of a stopped store.
 
 use std::io::Read;
 use std::path::Path;
@@ -22,9 +22,9 @@ pub fn verify(config: &Config) -> Result<Counters, OpenError> {
     verify_directory(directory(config)?)
 }
 
-/// Makes a store with all values of the backup. The store refuses all tokens below `floor`, which
-/// must be above every token issued so far. It belongs to `cluster_id`, or else to the cluster
-/// of the backup. Returns the number of keys.
+/// Creates a store with all values of the backup. The store refuses all tokens below `floor`, which
+/// must be above every token issued so far. It belongs to `cluster_id`, or else to the cluster of
+/// the backup. Returns the number of keys.
 pub fn restore(
     config: &Config,
     backup: &mut dyn Read,

@@ -9,7 +9,8 @@ use leasehold_api::pb::store::v1::store_service_server::SERVICE_NAME;
 use leasehold_clock::MachineClock;
 use leasehold_host::{
     CannotListen, DaemonKind, Incoming, Monitor, MonitorError, Port, PortEnded, PortOptions,
-    Protection, TooFewFiles, common_services, connections_within_files, end_health_checks, listen,
+    Protection, TooFewFiles, common_services, end_health_checks, listen,
+    max_connections_for_file_limit,
 };
 use leasehold_limits::table::{
     STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
@@ -56,7 +57,7 @@ pub enum ServeError {
     /// The disk failed while the store was serving.
     #[error(transparent)]
     Disk(Fault),
-    /// All answered writes are durable.
+    /// The database could not be closed. All acknowledged writes are still durable.
     #[error("the database could not be closed")]
     Close(#[source] Fault),
 }
@@ -133,7 +134,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the HTTP port and the store, then binds the port for clients.
+    /// Opens the HTTP port and the store, then binds the client port.
     pub async fn bind(config: Config) -> Result<Self, ServeError> {
         let (protection, tls) = (protection_of(&config)?, config.tls.server()?);
         let (address, monitor) = (config.listen, monitor_of(&config));
@@ -184,7 +185,7 @@ fn serve_port<'a>(
         let (health, routes) = common_services();
         health.set_serving::<DataServer>().await;
         let options = PortOptions {
-            connections_max: connections_within_files()?.min(STORE_CONNECTIONS.value),
+            connections_max: max_connections_for_file_limit()?.min(STORE_CONNECTIONS.value),
             streams_per_connection_max: STORE_STREAMS_PER_CONNECTION.value,
             keepalive: KEEPALIVE,
             keepalive_timeout: KEEPALIVE,

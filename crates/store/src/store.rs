@@ -84,8 +84,8 @@ impl Store {
         self.apply(Source::NODE, request).await.map(drop)
     }
 
-    /// Applies a request. An unbound store adopts no other cluster than the configured one, because
-    /// it could not start again.
+    /// Applies a request. An unbound store binds only to the configured cluster, because it could
+    /// not restart otherwise.
     pub(crate) async fn apply(
         &self,
         source: Source,
@@ -112,8 +112,8 @@ impl Store {
     }
 
     /// Reads with a permit from `admit`, and returns the permit, too. While the engine raises the
-    /// high-water mark, the read has no permit, because a sync can be slow. `admit` gets the number
-    /// of bytes that wait for the permit.
+    /// high-water mark, the read has no permit, because an fsync can be slow. `admit` gets the
+    /// number of bytes that wait for the permit.
     pub(crate) async fn read<P, F: Future<Output = Result<P, Problem>>>(
         &self,
         source: Source,
@@ -149,7 +149,7 @@ impl Store {
         self.health.failed().await
     }
 
-    /// Refuses new requests, answers the queued ones, and closes the database.
+    /// Refuses new requests, completes the queued ones, and closes the database.
     ///
     /// # Errors
     /// The fault that made the store fail, now or earlier.

@@ -1,4 +1,4 @@
-//! The error for a value that its field does not allow.
+//! The validation error for a field.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -6,7 +6,7 @@ use alloc::string::String;
 
 use crate::table::{Codes, Facts, FindFact, GrpcStatus, NEVER, NOT_APPLIED, exit_code};
 
-/// A value that its field does not allow.
+/// A validation error for one field.
 ///
 /// For example: `resource: got 300 bytes, expected 1 to 256 bytes of UTF-8 without control or
 /// invisible characters`.
@@ -52,7 +52,7 @@ impl BadField {
         Self { field: field.into(), ..self }
     }
 
-    /// Its machine-readable codes.
+    /// The error's machine-readable codes.
     pub const fn codes(&self) -> Codes {
         Codes {
             reason: Self::REASON,
@@ -63,7 +63,7 @@ impl BadField {
         }
     }
 
-    /// Its fields as text.
+    /// The error's fields as key-value metadata.
     #[doc(hidden)]
     pub fn facts(&self) -> Facts {
         let Self { field, got, allowed } = self.clone();

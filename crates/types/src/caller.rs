@@ -5,9 +5,9 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// One client, for limits and fair queues. No caller can take more than half of a limit.
 ///
-/// A caller is a principal: a name that the client has proven, for example with a certificate. A
-/// client that has proven none counts as its source address: an IPv4 address, or the first 64 bits
-/// of an IPv6 address, because one host can use all addresses that share them.
+/// An authenticated client is identified by its principal. Any other client is identified by its
+/// source address: an IPv4 address, or the first 64 bits of an IPv6 address, because one host can
+/// use all addresses that share them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Caller(u64);
 
@@ -15,29 +15,28 @@ impl Caller {
     /// The node itself, for commands that no client sent.
     pub const NODE: Self = Self(0);
 
-    /// A principal, from the digest of its name. The digest must be hard to find for somebody who
-    /// chooses names, because two principals with the same number would own each other's leases.
+    /// A principal, from the digest of its name. The digest must be preimage-resistant, because two
+    /// principals with the same number would own each other's leases.
     #[must_use]
     pub const fn principal(digest: u64) -> Self {
         Self(digest & !Self::KIND | Self::PRINCIPAL)
     }
 
-    /// The bits that tell principals from addresses.
+    /// The bits that distinguish principals from addresses.
     const KIND: u64 = 0b11 << 62;
     /// No IPv6 address begins with these bits.
     const PRINCIPAL: u64 = 0b01 << 62;
 
-    /// Whether the caller has proven a name.
+    /// Whether the caller is authenticated.
     pub const fn is_principal(self) -> bool {
         self.0 & Self::KIND == Self::PRINCIPAL
     }
 
-    /// Whether a lease of `self` may be ended or renewed by this caller, if it presents only the
-    /// token, which is public. A lease without a principal belongs to everybody, because addresses
-    /// prove nothing. So clients can also end their older leases when they begin to use
-    /// certificates.
+    /// Whether `other` may end or renew a lease of `self` by presenting only its token, which is
+    /// public. Any client may do so if the owner is unauthenticated, because an address proves
+    /// nothing. This also lets clients end their existing leases after they switch to certificates.
     #[must_use]
-    pub fn lets(self, other: Self) -> bool {
+    pub fn allows_token_use_by(self, other: Self) -> bool {
         self == other || !self.is_principal()
     }
 
@@ -93,7 +92,7 @@ impl Source {
     pub const NODE: Self = Self { caller: Caller::NODE, connection: 0 };
 }
 
-/// Tells the connections of one caller apart in the replicated state, whichever node has them.
+/// Identifies one connection of a caller in the replicated state, across all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionTag(pub u32);
 
@@ -123,8 +122,16 @@ mod tests {
     fn only_the_same_principal_may_use_a_token() {
         let [one, other] = [1, 2].map(Caller::principal);
         let (here, there) = (caller("10.0.0.7"), caller("2001:db8::1"));
-        assert!(one.lets(one) && !one.lets(other) && !one.lets(here));
-        assert!(here.lets(there) && here.lets(one) && Caller::NODE.lets(here));
+        assert!(
+            one.allows_token_use_by(one)
+                && !one.allows_token_use_by(other)
+                && !one.allows_token_use_by(here)
+        );
+        assert!(
+            here.allows_token_use_by(there)
+                && here.allows_token_use_by(one)
+                && Caller::NODE.allows_token_use_by(here)
+        );
     }
 
     #[test]

@@ -31,7 +31,7 @@ mod tests {
     struct Inner;
 
     #[test]
-    fn causes_follow_what_they_caused() {
+    fn causes_are_printed_after_the_error() {
         assert_eq!(with_causes(&Outer(Inner)), "the log cannot be written: no space");
     }
 }

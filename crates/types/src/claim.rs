@@ -9,14 +9,14 @@ use crate::caller::{Caller, ConnectionTag};
 use crate::names::{GrantProof, Holder, Note, PrincipalName, RequestId, ResourceName};
 use crate::numbers::{FencingToken, LeaseTime, LeaseTtl, Revision, WaitLimit};
 use crate::refusal::EndReason;
-use crate::terms::{LeaseKind, Terms};
+use crate::terms::{ClaimOptions, LeaseKind};
 
 /// A request to claim a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquire {
     /// The resource to acquire.
     pub resource: ResourceName,
-    /// The holder's name, for people to read.
+    /// The holder's human-readable name.
     pub holder: Holder,
     /// The client's own id for the claim, repeated with every retry.
     pub request: RequestId,
@@ -26,7 +26,7 @@ pub struct Acquire {
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,
     /// The kind of the lease, its lock-delay and its note.
-    pub terms: Terms,
+    pub terms: ClaimOptions,
     /// The owner of the claim, whose limits it counts against. The receiving server sets it;
     /// clients leave it at [`Caller::NODE`].
     pub caller: Caller,
@@ -36,7 +36,7 @@ pub struct Acquire {
     pub connection: ConnectionTag,
 }
 
-/// A request to extend deadlines. The answer has one item per token, then one per request id, in
+/// A request to extend deadlines. The response has one item per token, then one per request id, in
 /// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renew {
@@ -59,7 +59,7 @@ pub struct ClaimAnswer {
     pub request: RequestId,
     /// The ttl in effect, which may differ from the requested one.
     pub ttl: LeaseTtl,
-    /// Who else may hold the resource.
+    /// The kind of lease: exclusive, shared or slot.
     pub kind: LeaseKind,
     /// The number of the slot, if the claim holds one.
     pub slot: Option<u32>,
@@ -70,12 +70,13 @@ pub struct ClaimAnswer {
     pub valid_for_ms: u64,
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,
-    /// Whether another caller than the owner has renewed the lease by its token. Only servers know.
+    /// Whether a caller other than the owner renewed the lease by its token. Set only on servers.
     pub is_foreign: bool,
 }
 
 impl ClaimAnswer {
-    /// The name under which stores fence the lease: that of its slot, or else of the resource.
+    /// The name under which stores fence the lease: the slot's name if there is one, otherwise the
+    /// resource's.
     pub fn fenced_as(&self) -> ResourceName {
         self.resource.fenced_as(self.slot)
     }
@@ -107,21 +108,21 @@ pub struct Event {
     pub resource: ResourceName,
     /// The holder.
     pub holder: Holder,
-    /// The claim's request id. It is secret, because it is the key to the claim.
+    /// The claim's request id. It is secret, because knowing it gives control of the claim.
     pub request: RequestId,
-    /// Who else may hold the resource.
+    /// The kind of lease: exclusive, shared or slot.
     pub lease_kind: LeaseKind,
     /// The number of the slot, if the claim holds or held one.
     pub slot: Option<u32>,
-    /// The holder's text for other clients.
+    /// The holder's note, which other clients can read.
     pub note: Note,
     /// What happened.
     pub kind: EventKind,
-    /// What metrics and the history need to know about a grant or an end.
+    /// Details for metrics and the history.
     pub details: EventDetails,
 }
 
-/// Facts about a grant or an end, for people. No decision depends on them. All durations are
+/// Informational details of a lease's grant or end. No decision depends on them. All durations are
 /// milliseconds of lease time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventDetails {
@@ -143,7 +144,7 @@ pub enum EventKind {
     Granted {
         /// Its token.
         token: FencingToken,
-        /// Its ttl in effect.
+        /// The effective ttl.
         ttl: LeaseTtl,
         /// Its deadline. A claim that waited keeps the deadline that it had in the queue.
         deadline: LeaseTime,
@@ -152,10 +153,10 @@ pub enum EventKind {
     Queued {
         /// Its position at that time; 1 is next.
         place: u64,
-        /// Its ttl in effect.
+        /// The effective ttl.
         ttl: LeaseTtl,
     },
-    /// The claim has another note.
+    /// The claim's note changed.
     NoteSet {
         /// Its token, if it is a lease.
         token: Option<FencingToken>,
@@ -164,7 +165,7 @@ pub enum EventKind {
     Ended {
         /// Its token, if it was a lease.
         token: Option<FencingToken>,
-        /// Why.
+        /// Why the claim ended.
         why: EndReason,
     },
 }

@@ -1,4 +1,5 @@
-//! Faults: errors that are not replicated answers, such as a missing leader or an unknown outcome.
+//! Faults: errors that do not come from the state machine, such as a missing leader or an unknown
+//! outcome.
 
 use alloc::string::String;
 
@@ -14,74 +15,94 @@ table! {
     /// status cannot say this, because gRPC libraries also create `UNAVAILABLE` themselves.
     /// [`Fault::reason`] is the name of the fault in messages, and never changes.
     pub enum Fault {
-        /// No leader is known, or the node that was asked does not lead. The request was surely not
-        /// applied.
-        #[error("no leader accepted the request; try again shortly{}", hint(.leader_address))]
+        /// No leader accepted the request, because an election is under way or the quorum is lost.
+        ///
+        /// Retry on the next node. If the error persists, run `leasehold status`.
+        #[error("no leader accepted the request; retry shortly{}", hint(.leader_address))]
         NoLeader {
-            /// The probable leader's address for clients.
+            /// The probable leader's client address.
             leader_address: Option<Address>,
         } => "NO_LEADER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// No connection to the server could be made. The request was surely not applied.
+        /// The client could not connect to the server.
+        ///
+        /// Retry on the next node. If the error persists, check the address, the firewall and the
+        /// certificates.
         #[error("the server cannot be reached: {why}")]
         Unreachable {
-            /// Why.
+            /// The cause.
             why: String,
         } => "UNREACHABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// This client has made too many requests within a second. The request was surely not
-        /// applied.
-        #[error("{reached}; try again shortly")]
+        /// This client has exceeded its rate limit.
+        ///
+        /// Back off, or raise `requests_per_client_max`.
+        #[error("{reached}; retry shortly")]
         TooManyRequests {
             /// The limit.
             reached: LimitReached,
         } => "TOO_MANY_REQUESTS", ResourceExhausted, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A queue or a quota is full. The request was surely not applied.
-        #[error("{reached}; try again shortly")]
+        /// A queue or a quota of the server is full.
+        ///
+        /// Back off. If the error persists, `leasehold doctor` names the limit and the client.
+        #[error("{reached}; retry shortly")]
         QueueFull {
             /// The limit.
             reached: LimitReached,
         } => "QUEUE_FULL", ResourceExhausted, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// The database behind the store refuses requests at present. The request was surely not
-        /// applied.
+        /// The store's PostgreSQL database is unavailable.
+        ///
+        /// Check the primary and its synchronous standby.
         #[error("the database of the store cannot be used now: {why}")]
         Database {
-            /// Why.
+            /// The cause.
             why: String,
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A member of the cluster runs a version that does not know this request yet. The request
-        /// was surely not applied. Only later versions send this, but today's clients must know it.
+        /// A member runs a version that does not support this request. Only future versions send
+        /// this.
+        ///
+        /// Finish the upgrade of all members.
         #[error("a member of the cluster is too old for this request; upgrade and start all \
                  members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A node belongs to another cluster than the client. The request was surely not applied.
+        /// The node belongs to a different cluster than the client expects.
+        ///
+        /// Correct the endpoints or `LEASEHOLD_CLUSTER_ID`.
         #[error("{address} belongs to cluster {found}, not to {expected}; check that all endpoints \
-                 are nodes of one cluster, and that a configured cluster id is right")]
+                 are nodes of one cluster, and that a configured cluster id is correct")]
         OtherCluster {
-            /// The node's address for clients.
+            /// The node's client address.
             address: String,
             /// The id of the node's cluster.
             found: String,
             /// The id of the client's cluster.
             expected: String,
         } => "OTHER_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The node is stopping and accepts no new requests. The request was surely not applied.
-        #[error("the node is shutting down; ask another node")]
+        /// The server is shutting down.
+        ///
+        /// Retry on another server.
+        #[error("the node is shutting down; use another node")]
         ShuttingDown
             => "SHUTTING_DOWN", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// The node was removed from its cluster. The request was surely not applied.
-        #[error("this node was removed from its cluster; ask another node, such as {others}")]
+        /// The node was removed from its cluster.
+        ///
+        /// Retry on another node, and remove this one from the endpoints.
+        #[error("this node was removed from its cluster; use another node, such as {others}")]
         NodeRemoved {
             /// The addresses of the other members that the node knew last, separated by commas.
             others: String,
         } => "NODE_REMOVED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// The request may have been applied, or may still be applied. Retry it with the same
-        /// request id.
+        /// The request may have been applied, or may still be applied.
+        ///
+        /// Retry the identical request, or cancel the claim. If a library or the CLI reports this
+        /// for a write, read the data before you write again.
         #[error("the outcome is unknown: {why}")]
         OutcomeUnknown {
             /// Why the outcome is unknown.
             why: String,
         } => "OUTCOME_UNKNOWN", Unknown, UNAVAILABLE, MAYBE_APPLIED, NEVER;
-        /// The node's disk failed, and the node is stopping. The request may have been applied.
+        /// The server's disk has failed, and the server is shutting down.
+        ///
+        /// Retry the identical request on another server. Repair the disk.
         #[error("storage failed: {why}")]
         Storage {
             /// The error of the disk.
@@ -107,7 +128,7 @@ mod tests {
     use alloc::string::String;
 
     #[test]
-    fn only_a_request_that_was_never_taken_in_was_surely_not_applied() {
+    fn only_a_request_that_was_never_admitted_was_surely_not_applied() {
         let why = String::from("it said so");
         let never = [
             Fault::NoLeader { leader_address: None },

@@ -4,10 +4,10 @@
 //! the [`BadField`] names the field, the value and what is allowed.
 //!
 //! Reading order: [`BadField`], the names, the numbers, then [`Refusal`] and [`Fault`]. A refusal
-//! is a definite no. A fault means that no definite answer arrived.
+//! is a definite rejection. A fault means that no definite answer arrived.
 //!
-//! Deliberately absent: clocks, wire formats, serde. The crate is `no_std`, so that the state
-//! machine can use it.
+//! Out of scope: clocks, wire formats, serde. The crate is `no_std`, so that the state machine can
+//! use it.
 #![no_std]
 
 extern crate alloc;
@@ -53,5 +53,5 @@ pub use store_requests::{
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX, check_prune_prefix,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
-pub use terms::{LeaseInLockDelay, LeaseKind, SlotCount, Terms};
+pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
 pub use text::{check_text, from_hex};

@@ -1,8 +1,8 @@
-//! A caller's share of a limit, and the facts of a refusal for a limit.
+//! A caller's share of a limit, and the error details when a limit is reached.
 
 use alloc::borrow::Cow;
 
-/// Which limit a request has reached. It travels as one fact for each field.
+/// Which limit a request has reached. Sent as error metadata, one key per field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} reached the limit of {limit} {unit} (`{name}`)",
@@ -13,7 +13,7 @@ pub struct LimitReached {
     pub name: Cow<'static, str>,
     /// The value that was reached. For one caller, this can be its share of the setting.
     pub limit: u64,
-    /// What is counted, in the plural.
+    /// The unit of the limit, as a plural noun.
     pub unit: Cow<'static, str>,
     /// Whether only this caller is at its limit, so that others are still served.
     pub per_caller: bool,
@@ -21,8 +21,8 @@ pub struct LimitReached {
 
 /// How much of `limit` one caller may have, while all callers together have `used`.
 ///
-/// This is half of the limit. But the last quarter is reserved for callers that have less than a
-/// 64th, because otherwise two callers could take everything.
+/// This is half of the limit. But the last quarter is reserved for callers that use less than 1/64
+/// of the limit, because otherwise two callers could take everything.
 #[inline]
 pub const fn share_of(limit: u64, used: u64) -> u64 {
     if used < limit - limit / 4 { limit.div_ceil(2) } else { limit.div_ceil(64) }

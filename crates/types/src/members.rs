@@ -10,8 +10,8 @@ use core::net::{IpAddr, Ipv6Addr};
 use crate::bad_field::BadField;
 use crate::text::show_as_text;
 
-/// The id of a lease node, 1 or more. It is drawn with the node's disk, so an emptied disk makes
-/// another node.
+/// The id of a lease node, 1 or more. It is generated at random when the disk is initialized, so a
+/// node with a wiped disk is a new node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -70,7 +70,7 @@ impl Address {
     }
 
     /// Whether both have the same host and port, pinned or not.
-    pub fn has_name_of(&self, other: &Self) -> bool {
+    pub fn has_same_host_and_port(&self, other: &Self) -> bool {
         (self.host(), self.port()) == (other.host(), other.port())
     }
 

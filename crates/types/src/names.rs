@@ -11,7 +11,7 @@ use crate::text::{check_text, from_hex, has_byte, show_as_text};
 /// Longest resource name, in bytes of UTF-8.
 pub const RESOURCE_NAME_BYTES_MAX: usize = 256;
 
-/// Stands for the resource and the holder of a lease that the client may not inspect.
+/// The placeholder for the resource and the holder of a lease that the client may not inspect.
 pub const HIDDEN_NAME: &str = "(hidden)";
 
 /// Longest holder, in bytes of UTF-8.
@@ -39,8 +39,8 @@ impl ClusterId {
         Ok(Self(Arc::from(text)))
     }
 
-    /// Reads an optional id, as in messages and files. An empty text gives `None`.
-    pub fn if_told(text: &str) -> Result<Option<Self>, BadField> {
+    /// Parses an optional id. An empty string gives `None`.
+    pub fn parse_optional(text: &str) -> Result<Option<Self>, BadField> {
         match text.is_empty() {
             true => Ok(None),
             false => Self::new(text).map(Some),
@@ -58,7 +58,7 @@ impl ClusterId {
     }
 }
 
-/// The name that people give to a node or a cluster: 1 to 64 letters, digits, dots, hyphens and
+/// The human-readable name of a node or a cluster: 1 to 64 letters, digits, dots, hyphens and
 /// underscores. No decision depends on it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
@@ -121,7 +121,7 @@ pub fn resource_of_slot(name: &str) -> Option<&str> {
 /// Splits `jobs/pool#3` into its resource and its slot. Any other name has no slot.
 pub fn split_slot(name: &str) -> (&str, Option<u32>) {
     let Some(resource) = resource_of_slot(name) else { return (name, None) };
-    // A number that overflows names no slot, and neither does the largest one.
+    // An overflowing number maps to `u32::MAX`, which is never a valid slot.
     (resource, Some(name[resource.len() + 1..].parse().unwrap_or(u32::MAX)))
 }
 
@@ -133,8 +133,8 @@ pub fn rule_covers(resources: &str, name: &str) -> bool {
         || (resources.is_empty() || resources.ends_with('/')) && name.starts_with(resources)
 }
 
-/// The name of a claim's owner, for people to read: `host/pid/name`. At most 256 bytes of UTF-8
-/// without control or invisible characters; may be empty. It does not identify the owner.
+/// A human-readable label for a claim's owner: `host/pid/name`. At most 256 bytes of UTF-8 without
+/// control or invisible characters; may be empty. It does not identify the owner.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder(Arc<str>);
 
@@ -181,8 +181,8 @@ impl Note {
     }
 }
 
-/// The name that the owner of a claim has proven, such as `cn:worker`. Empty for an anonymous
-/// owner, and in answers to clients without the right `force`.
+/// The authenticated identity of a claim's owner, such as `cn:worker`. Empty for an anonymous
+/// owner, and in answers to clients without the permission `force`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PrincipalName(Option<Arc<str>>);
 
@@ -204,18 +204,18 @@ impl PrincipalName {
     }
 }
 
-/// A client's own name for one claim: 128 random bits.
+/// The client-generated idempotency key of a claim: 128 random bits.
 ///
 /// The client chooses it before the first attempt and repeats it with every retry, so that a lost
-/// answer never leads to a second claim (as it did in ZOOKEEPER-1262).
+/// response never leads to a second claim (as it did in ZOOKEEPER-1262).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId([u8; 16]);
 
 impl RequestId {
-    /// Stands for the id of another client's claim, which servers do not show.
+    /// The placeholder for the id of another client's claim, which servers do not reveal.
     pub const HIDDEN: Self = Self([0; 16]);
 
-    /// Takes the 16 bytes as they are.
+    /// Wraps 16 bytes without validation.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
@@ -267,7 +267,7 @@ impl GrantProof {
     /// The length: 4 bytes for the key's id, and 16 for the proof.
     pub const BYTES: usize = 20;
 
-    /// Takes the bytes as they are.
+    /// Wraps the bytes without validation.
     pub const fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         Self(bytes)
     }
@@ -277,8 +277,8 @@ impl GrantProof {
         &self.0
     }
 
-    /// Reads an optional proof, as in messages. No bytes give `None`.
-    pub fn if_given(bytes: &[u8]) -> Result<Option<Self>, BadField> {
+    /// Parses an optional proof. An empty slice gives `None`.
+    pub fn from_optional(bytes: &[u8]) -> Result<Option<Self>, BadField> {
         match (bytes.is_empty(), bytes.try_into()) {
             (true, _) => Ok(None),
             (_, Ok(bytes)) => Ok(Some(Self(bytes))),
@@ -307,7 +307,7 @@ impl fmt::Display for GrantProof {
     }
 }
 
-/// Hides the bytes, because they let their owner write.
+/// Redacts the bytes, because a proof is a credential for writes.
 impl fmt::Debug for GrantProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("GrantProof(..)")
@@ -328,7 +328,7 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn a_slot_has_a_name_that_leads_back_to_its_resource() {
+    fn a_slot_name_maps_back_to_its_resource() {
         let slot = ResourceName::new("jobs/pool").expect("a name").fenced_as(Some(31));
         assert_eq!(slot.as_str(), "jobs/pool#31");
         assert_eq!(resource_of_slot(slot.as_str()), Some("jobs/pool"));
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_name_has_one_to_256_bytes_that_can_be_seen() {
+    fn a_resource_name_has_1_to_256_printable_bytes() {
         assert!(ResourceName::new("jobs/nightly").is_ok());
         assert!(ResourceName::new(&"x".repeat(256)).is_ok());
         for bad in ["", &"x".repeat(257), "a\nb", "a\u{7f}", "\u{85}", "a\u{200b}"] {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complaint_says_what_came_and_what_is_allowed() {
+    fn an_error_gives_the_actual_and_the_allowed_value() {
         let complaint = ResourceName::new("a\tb").expect_err("has a tab").to_string();
         assert_eq!(
             complaint,
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_can_be_typed_in_a_shell_and_ends_in_16_digits_as_the_id_of_a_cluster() {
+    fn names_are_shell_safe_and_a_cluster_id_appends_16_digits() {
         let name = Name::new("cluster_name", "prod.eu-1_b").expect("a host name");
         assert_eq!(ClusterId::generate(&name, 0xAB).as_str(), "prod.eu-1_b-00000000000000ab");
         for bad in ["", "a b", "$x", "é", &"x".repeat(65)] {

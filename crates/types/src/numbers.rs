@@ -16,7 +16,7 @@ use crate::bad_field::BadField;
 pub struct FencingToken(NonZeroU64);
 
 impl FencingToken {
-    /// `None` for 0, which is no token.
+    /// Returns `None` for 0, which is not a valid token.
     pub const fn new(value: u64) -> Option<Self> {
         match NonZeroU64::new(value) {
             Some(value) => Some(Self(value)),
@@ -86,7 +86,7 @@ impl fmt::Display for LeaseTime {
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How long a claim lives without renewal: 1 ms to 24 h of lease time. The cluster's settings
-/// narrow this range further, and each answer carries the ttl in effect.
+/// narrow this range further, and each response carries the ttl in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseTtl(u32);
 
@@ -133,7 +133,7 @@ impl fmt::Display for LeaseTtl {
     }
 }
 
-/// Defines a duration in lease time that may be 0: none to 24 h.
+/// Defines a type for a duration of 0 to 24 h in lease time.
 macro_rules! up_to_a_day {
     ($(#[$about:meta])* $name:ident, $field:literal, $allowed:literal, none: $(#[$none:meta])*) => {
         $(#[$about])*
@@ -143,10 +143,10 @@ macro_rules! up_to_a_day {
         impl $name {
             $(#[$none])*
             pub const NONE: Self = Self(0);
-            /// The longest one: 24 hours.
+            /// The maximum: 24 hours.
             pub const MAX: Self = Self(DAY_MS as u32);
 
-            /// Checks the bound.
+            /// Converts milliseconds, which must not exceed the maximum.
             #[inline]
             pub fn from_ms(ms: u64) -> Result<Self, BadField> {
                 match u32::try_from(ms) {
@@ -155,8 +155,8 @@ macro_rules! up_to_a_day {
                 }
             }
 
-            /// Converts a duration, rounded up to whole milliseconds, so that a microsecond is not
-            /// nothing.
+            /// Converts a duration, rounded up to whole milliseconds, so that a nonzero duration
+            /// stays nonzero.
             #[inline]
             pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
                 let ms = duration.as_nanos().div_ceil(1_000_000);
@@ -179,7 +179,7 @@ macro_rules! up_to_a_day {
 up_to_a_day! {
     /// How long a claim may wait in the queue: 0 (do not wait) to 24 h of lease time.
     WaitLimit, "wait", "0 (do not wait) to 24 h", none:
-    /// Do not wait: fail at once if the resource is taken.
+    /// Do not wait: fail immediately if the resource is taken.
 }
 
 up_to_a_day! {
@@ -196,7 +196,7 @@ up_to_a_day! {
     /// How long a resource or slot stays closed after its grant: 0 to 24 h of lease time. If the
     /// lease ends earlier, its lock-delay lasts for the rest of this time.
     HoldTime, "hold_at_least", "0 to 24 h", none:
-    /// The lock-delay does not depend on how long the lease has lasted.
+    /// No minimum hold time.
 }
 
 #[cfg(test)]
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_no_token() {
+    fn zero_is_not_a_token() {
         assert_eq!(FencingToken::new(0), None);
         assert_eq!(FencingToken::from_wire(0).expect_err("no token").field, "token");
         assert_eq!(FencingToken::new(u64::MAX).map(FencingToken::get), Some(u64::MAX));

@@ -1,12 +1,12 @@
-//! Definite answers of "no" outside the lease state machine: from the fenced store, from a watch,
-//! from changes of the members, and from access control.
+//! Definite rejections outside the lease state machine: from the fenced store, from a watch, from
+//! membership changes, and from access control.
 
 use alloc::string::String;
 
 use crate::limit_reached::LimitReached;
 use crate::table::{NEVER, SOON, table};
 
-/// What to do about an unbound store. The command that binds the store must follow.
+/// The advice for an unbound store. Append the command that binds the store.
 pub const UNBOUND_REMEDY: &str = "mount its volume, or restore a backup (`leasehold data \
     restore`; in PostgreSQL, its own tools and then `leasehold.raise_floor`). If it has no data to \
     recover, run";
@@ -16,6 +16,8 @@ table! {
     /// sequence) seen for the resource, was raised only where a variant says so.
     pub enum StoreRefusal {
         /// The store has seen a larger token for this resource, so the writer has lost its lease.
+        ///
+        /// Stop the work. Acquire a new lease, and read the data again.
         #[error("token {token} is stale: the store has seen token {mark_token} for this resource; \
                  acquire a new lease")]
         StaleToken {
@@ -26,8 +28,9 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "STALE_TOKEN", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The store has already seen a later write under the same token. This one arrived too
-        /// late.
+        /// The store has already accepted a later write under the same token.
+        ///
+        /// Send the writes of one lease in order, with increasing sequences.
         #[error("sequence {sequence} is stale: the store has seen sequence {mark_sequence} under \
                  token {mark_token}; use a larger sequence")]
         StaleSequence {
@@ -38,7 +41,9 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "STALE_SEQUENCE", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The store has seen another write with this token and sequence.
+        /// The store has seen a different write with this token and sequence.
+        ///
+        /// Give each write its own sequence.
         #[error("the store has seen another write with token {token} and sequence {sequence}; give \
                  each write its own sequence, or, if the token was granted twice, see `leasehold \
                  status`")]
@@ -48,8 +53,9 @@ table! {
             /// The sequence presented.
             sequence: u64,
         } => "SEQUENCE_REUSED", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The token is below the floor: the smallest token that the store accepts for this
-        /// resource since a restore, an adoption or a prune.
+        /// The token is older than the store's last restore, adoption or prune.
+        ///
+        /// Acquire a new lease, and read the data again.
         #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a \
                  new lease")]
         BelowFloor {
@@ -58,27 +64,37 @@ table! {
             /// The smallest token accepted.
             floor: u64,
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The store belongs to no cluster. It may have lost its marks, so it serves nothing.
+        /// The store is new or has lost its data, so it belongs to no cluster and serves nothing.
+        ///
+        /// Mount its volume, or restore a backup. If it has no data to recover, run `leasehold data
+        /// adopt`.
         #[error("this store is unbound: it is new, or has lost its data; {UNBOUND_REMEDY} \
                  `leasehold data adopt` with the id of the cluster")]
         Unbound
             => "UNBOUND", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, NEVER;
-        /// The token is from another lease cluster than the one that the store is bound to.
+        /// The store is bound to a different cluster.
+        ///
+        /// Check the store's address. If its cluster is permanently lost, run `leasehold data
+        /// adopt`.
         #[error("this store belongs to cluster {cluster_id:?}, but the request is for \
                  {presented:?}; check the address of the store, or run `leasehold data adopt` if \
-                 {cluster_id:?} is lost for ever")]
+                 {cluster_id:?} is lost forever")]
         WrongCluster {
             /// The cluster id presented.
             presented: String,
             /// The id of the store's own cluster.
             cluster_id: String,
         } => "WRONG_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The client uses several stores, and they do not have the same database.
+        /// The client's stores do not all use the same database.
+        ///
+        /// Correct `LEASEHOLD_STORE`. After a restore of the database, restart the client.
         #[error("the stores that this client uses do not have the same database, so an old token \
                  that one of them refuses could be accepted by another; check their addresses")]
         WrongDatabase
             => "WRONG_DATABASE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// A key's version is not the expected one. The mark was raised, no data changed.
+        /// A key does not have the expected version. The mark was raised, but no data changed.
+        ///
+        /// Read the key again, and send a new write.
         #[error("key {key:?} has version {actual_version}, not {expected_version}; read the key \
                  again before you retry")]
         VersionMismatch {
@@ -91,8 +107,10 @@ table! {
             /// The version found; 0 when the key is not there.
             actual_version: u64,
         } => "VERSION_MISMATCH", Aborted, OTHER, MAYBE_APPLIED, NEVER;
-        /// An append would make one value, or all values of its write together, longer than
-        /// allowed. The mark was raised, no data changed.
+        /// An append would exceed the size limit of a value or a write. The mark was raised, but no
+        /// data changed.
+        ///
+        /// Split the data across more keys or writes.
         #[error("appending to {key:?} would give {bytes} bytes: {reached}; \
                  use more keys or writes")]
         ValueTooLarge {
@@ -103,8 +121,9 @@ table! {
             /// The limit.
             reached: LimitReached,
         } => "VALUE_TOO_LARGE", ResourceExhausted, OTHER, MAYBE_APPLIED, NEVER;
-        /// The mark is not the one that was to be set back. Somebody else has set marks back, or
-        /// written.
+        /// A concurrent write or reset has changed the mark that was to be reset.
+        ///
+        /// Run `leasehold data reset-mark` again.
         #[error("the mark of {resource:?} has changed to ({mark_token}, {mark_sequence}), or marks \
                  were reset meanwhile; start again")]
         MarkChanged {
@@ -115,14 +134,18 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "MARK_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
-        /// The store has reached its limit on resources.
+        /// The store or this client has reached its limit of resources.
+        ///
+        /// Run `leasehold data prune`, or raise the named limit.
         #[error("{reached}; run `leasehold data prune PREFIX` to delete the marks of resources \
                  without data, or raise the limit in the config of the store")]
         TooManyResources {
             /// The limit, which is the setting `resources_max` of the store.
             reached: LimitReached,
         } => "TOO_MANY_RESOURCES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
-        /// The client that owns the resource's data may not own more.
+        /// The client that owns the resource has reached its storage quota.
+        ///
+        /// Delete data, or raise `bytes_per_client_max`.
         #[error(
             "the data of {resource:?} counts for the client that created it, and {reached}; \
              delete some data, or raise the limit"
@@ -134,6 +157,8 @@ table! {
             reached: LimitReached,
         } => "TOO_MANY_BYTES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The store's disk has no room for the write. Reads and deletes still work.
+        ///
+        /// Enlarge the disk, or delete a few megabytes of values.
         #[error("the store's disk is full: this write needs {needed} free bytes; delete some \
                  values, or free some space in {directory}")]
         DiskFull {
@@ -149,8 +174,9 @@ table! {
     /// Why a watch cannot start, or cannot continue, at the requested revision.
     #[derive(Copy)]
     pub enum WatchRefusal {
-        /// The events after that revision are no longer kept. List the resources, then watch from
-        /// the list's revision.
+        /// The events after this revision have been compacted.
+        ///
+        /// List the resources, and then watch from the list's revision.
         #[error("events after revision {asked} are no longer kept (oldest: {oldest}); list the \
                  resources, then watch from the list's revision")]
         NotRetained {
@@ -159,8 +185,9 @@ table! {
             /// The smallest `after_revision` that can still be served.
             oldest: u64,
         } => "REVISION_NOT_RETAINED", OutOfRange, OTHER, NOT_APPLIED, NEVER;
-        /// The cluster has not reached that revision yet. The revision is probably from another
-        /// cluster.
+        /// The cluster has not reached this revision, which is probably from another cluster.
+        ///
+        /// List the resources, and then watch from the list's revision.
         #[error("revision {asked} is in the future: the cluster is at revision {current}; list the \
                  resources, then watch from the list's revision")]
         InFuture {
@@ -175,29 +202,37 @@ table! {
 table! {
     /// Why a cluster was not initialised, or its members were not changed.
     pub enum MembersRefusal {
-        /// The node belongs to a cluster.
+        /// The node already belongs to a cluster.
+        ///
+        /// Check the address. `leasehold status` shows the node's cluster.
         #[error("this node already belongs to cluster {cluster_id:?}")]
         AlreadyInitialised {
             /// The id of that cluster.
             cluster_id: String,
         } => "ALREADY_INITIALISED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The node took part in an initialisation that was not completed. Another member can
-        /// initialise the cluster.
+        /// The node has voted in an initialisation that did not complete.
+        ///
+        /// Run `leasehold cluster init` again, with all members.
         #[error("this node has voted in an initialisation that was not completed; let another \
                  member initialise the cluster")]
         HasVoted
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// A node does not answer this node at its address for members, or refuses to join.
+        /// A node is unreachable at its peer address, or refuses to join.
+        ///
+        /// Check that the node runs, and check its `peer_address`, `[peer_tls]` and firewall.
         #[error("{name} cannot join: at {address}, {why}")]
         CannotJoin {
             /// The name of the node.
             name: String,
-            /// Its address for members.
+            /// Its peer address.
             address: String,
             /// What went wrong.
             why: String,
         } => "CANNOT_JOIN", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// Two members would have the same name.
+        ///
+        /// Change the new node's `name`. If the member has lost its disk, run `leasehold cluster
+        /// replace`.
         #[error("two members would be called {name:?}; if the member lost its disk, run `leasehold \
                  cluster replace {name}`, otherwise give the new node another `name` in its \
                  config")]
@@ -205,8 +240,9 @@ table! {
             /// The name.
             name: String,
         } => "NAME_TAKEN", AlreadyExists, OTHER, NOT_APPLIED, NEVER;
-        /// A node that was removed cannot become a member again, because the members have forgotten
-        /// its earlier starts.
+        /// A removed node cannot rejoin with its old data.
+        ///
+        /// Stop the node, empty its data directory, start it, and add it again.
         #[error("{name} was removed from this cluster; to add it again, stop it, empty its data \
                  directory and start it")]
         WasRemoved {
@@ -214,6 +250,8 @@ table! {
             name: String,
         } => "WAS_REMOVED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The cluster would have no members, or too many.
+        ///
+        /// Keep one to nine members.
         #[error("the cluster would have {voters} members; 1 to {limit} are possible")]
         MembersOutOfBounds {
             /// The number of members after the change.
@@ -221,9 +259,11 @@ table! {
             /// The largest number.
             limit: u64,
         } => "MEMBERS_OUT_OF_BOUNDS", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// After the change, too few members would answer.
+        /// After this membership change, too few members would be reachable for a quorum.
+        ///
+        /// First start, replace or remove the unreachable members.
         #[error("the cluster would stop: {needed} of its {voters} members must answer, but only \
-                 {answering} do")]
+                 {answering} do; first start, replace or remove the unreachable members")]
         MajorityWouldBeLost {
             /// The number of members after the change.
             voters: u64,
@@ -236,27 +276,34 @@ table! {
 }
 
 table! {
-    /// A server does not let this client make the request.
+    /// Why a server denied access to a client.
     pub enum AccessRefusal {
-        /// No rule gives the client this right.
-        #[error("{principal} has no right to {right} {resource:?}; a rule in the server's access \
-                 file must allow it")]
+        /// No access rule gives the client this permission.
+        ///
+        /// Add a rule to the access file, and test it with `leasehold access check`.
+        #[error("{principal} has no permission to {permission} {resource:?}; a rule in the \
+                 server's access file must allow it")]
         NotAllowed {
-            /// The name that the client has proven, or "anonymous".
+            /// The client's principal, or "anonymous".
             principal: String,
-            /// The missing right.
-            right: String,
+            /// The missing permission.
+            permission: String,
             /// The resource, the prefix of resources, or empty for the whole server.
             resource: String,
         } => "NOT_ALLOWED", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
-        /// The store accepts only tokens whose grant is proven.
+        /// The token comes without a valid proof of its grant.
+        ///
+        /// Send the lease's proof and cluster id. Check that nodes and stores have the same
+        /// `grant_keys`.
         #[error("token {token} comes without a valid proof of its grant; present the proof and the \
                  cluster id of the lease")]
         BadProof {
             /// The token presented.
             token: u64,
         } => "BAD_PROOF", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
-        /// The client's bearer token is not valid.
+        /// The server does not accept the bearer token.
+        ///
+        /// Check `LEASEHOLD_BEARER_FILE`, and the token's hash in the access file.
         #[error("the bearer token is not accepted: {why}")]
         NotAuthenticated {
             /// The reason.

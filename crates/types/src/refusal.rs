@@ -1,4 +1,4 @@
-//! Refusals of the lease cluster: definite answers of "no", the same on every node.
+//! Refusals of the lease cluster: definite rejections, the same on every node.
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -26,15 +26,18 @@ pub struct HeldBy {
 }
 
 table! {
-    /// A definite no from the state machine. Every node computes the same refusal, and the command
-    /// had no other effect.
+    /// A definite rejection by the state machine. Every node computes the same refusal, and the
+    /// command had no other effect.
     ///
     /// If the outcome is unknown, the error is a [`Fault`](crate::Fault) instead.
     /// [`Refusal::reason`] is the name of the refusal in messages, and never changes.
     pub enum Refusal {
         /// Another claim holds the resource, and the request did not ask to wait.
+        ///
+        /// Acquire with a wait time, or skip the work. Do not retry a scheduled job, because
+        /// another host runs it.
         #[error("{resource} is held{}", .by.as_ref().map_or_else(
-            || "; wait for it, or ask for the right `inspect` to see its holder".into(),
+            || "; wait for it, or ask for the `inspect` permission to see its holder".into(),
             |by| format!(" by {:?}; the lease ends in {} s unless it is renewed; {} waiting",
                          by.holder, by.ends_in_ms.div_ceil(1_000), by.queue_length)))]
         Held {
@@ -43,8 +46,9 @@ table! {
             /// The current holder. `None` for a client that may not inspect the resource.
             by: Option<HeldBy>,
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The resource has claims of another kind. Slots have names of their own for the fence, so
-        /// they do not mix with other leases.
+        /// A resource cannot have both semaphore slots and other claims.
+        ///
+        /// Use another name, or wait until the existing claims have ended.
         #[error("{resource} {}; use another name, or wait until these claims have ended",
                 match .has_slots {
                     true => "has slots, and this claim is not for a slot",
@@ -56,8 +60,11 @@ table! {
             /// Whether the existing claims are for slots.
             has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but the resource stays closed for its lock-delay. It has no time
-        /// for a retry, because a job with `hold_at_least` would then run twice.
+        /// The last lease has ended, but its lock-delay or `hold_at_least` still blocks the
+        /// resource.
+        ///
+        /// Acquire with a wait time, or skip the work. Do not retry a scheduled job, because it
+        /// would run twice.
         #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; skip \
                  the work, or wait", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
@@ -66,9 +73,11 @@ table! {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
         } => "IN_LOCK_DELAY", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The requested ttl is longer than the cluster's setting `ttl_max`.
+        /// The ttl exceeds the cluster's `ttl_max`.
+        ///
+        /// Use a shorter ttl, or run `leasehold cluster set ttl_max DURATION`.
         #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter \
-                 ttl and renew the lease, or raise the setting `ttl_max`",
+                 ttl and renew the lease, or run `leasehold cluster set ttl_max DURATION`",
                 Duration::from_millis(*.ttl_ms), Duration::from_millis(*.ttl_max_ms))]
         TtlTooLong {
             /// The requested ttl, in milliseconds.
@@ -76,9 +85,11 @@ table! {
             /// The limit, in milliseconds.
             ttl_max_ms: u64,
         } => "TTL_TOO_LONG", InvalidArgument, USAGE, NOT_APPLIED, NEVER;
-        /// The requested lock-delay is longer than the cluster's setting `lock_delay_max`.
+        /// The lock-delay or `hold_at_least` exceeds the cluster's `lock_delay_max`.
+        ///
+        /// Use a shorter one, or run `leasehold cluster set lock_delay_max DURATION`.
         #[error("a lock-delay of {:?} is too long: this cluster allows at most {:?}; ask for a \
-                 shorter one, or raise the setting `lock_delay_max`",
+                 shorter one, or run `leasehold cluster set lock_delay_max DURATION`",
                 Duration::from_millis(*.lock_delay_ms), Duration::from_millis(*.lock_delay_max_ms))]
         LockDelayTooLong {
             /// The requested lock-delay, in milliseconds.
@@ -86,50 +97,66 @@ table! {
             /// The limit, in milliseconds.
             lock_delay_max_ms: u64,
         } => "LOCK_DELAY_TOO_LONG", InvalidArgument, USAGE, NOT_APPLIED, NEVER;
-        /// The requested wait time passed before the resource became free.
-        #[error("not acquired within the requested wait time; try again, or wait longer")]
+        /// The resource did not become free within the wait time.
+        ///
+        /// Acquire again, with a new request id. `leasehold get NAME` shows the holder.
+        #[error("not acquired within the requested wait time; retry, or wait longer")]
         WaitOver
             => "WAIT_OVER", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
         /// The claim with this request id has ended. A request id is granted at most once.
+        ///
+        /// Stop any work under it. Acquire again, with a new request id.
         #[error("the claim with this request id has ended ({why}); use a new request id")]
         Ended {
             /// Why it ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The request id belongs to a claim with another principal, resource, holder, ttl, kind
-        /// or lock-delay.
+        /// The request id belongs to a claim with a different principal, resource, holder, ttl,
+        /// kind or lock-delay.
+        ///
+        /// Use a new random request id for each claim.
         #[error("this request id belongs to a claim with another {field}; use a new request id")]
         RequestReused {
             /// The first field that differs.
             field: Cow<'static, str>,
         } => "REQUEST_REUSED", AlreadyExists, OTHER, NOT_APPLIED, NEVER;
-        /// No live lease has this token. The client must stop working under it.
+        /// No live lease has this token.
+        ///
+        /// Stop the work, and acquire a new lease.
         #[error("no live lease has token {token}; stop all work under this token")]
         NotHolder {
             /// The token presented.
             token: FencingToken,
         } => "NOT_HOLDER", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The lease with this token belongs to another client, which has proven another name.
+        /// The lease with this token belongs to another principal.
+        ///
+        /// Use the claim's request id, or `leasehold force-release`.
         #[error("the lease with token {token} belongs to another client; use the request id of the \
                  claim, or ask for a forced release")]
         NotOwner {
             /// The token presented.
             token: FencingToken,
         } => "NOT_OWNER", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
-        /// The token belongs to a group of shared leases, so it does not name one of them.
+        /// All shared leases of a resource have this token, so it does not identify one.
+        ///
+        /// Renew or release by request id.
         #[error("token {token} belongs to all shared leases of its resource; use the request id of \
                  your lease")]
         SharedToken {
             /// The token presented.
             token: FencingToken,
         } => "SHARED_TOKEN", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The token was never issued by this cluster.
+        /// This cluster has never issued the token.
+        ///
+        /// Check the token and the endpoints.
         #[error("this cluster never issued token {token}; use the token of your lease")]
         TokenNotFound {
             /// The token presented.
             token: FencingToken,
         } => "TOKEN_NOT_FOUND", NotFound, OTHER, NOT_APPLIED, NEVER;
-        /// The token belongs to the lease of another resource.
+        /// The token belongs to a lease on another resource.
+        ///
+        /// Check the resource name. For a slot, omit the `#` and the number.
         #[error("token {token} belongs to {}, not to {asked}; {}",
                 .actual.as_ref().map_or("another resource", ResourceName::as_str),
                 advice_for(.asked))]
@@ -141,38 +168,45 @@ table! {
             /// The resource the token belongs to. `None` for a client that may not inspect it.
             actual: Option<ResourceName>,
         } => "WRONG_RESOURCE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The limit on live claims is reached, for the cluster or for this caller.
+        /// The cluster or this client has reached its limit of claims.
+        ///
+        /// Release claims, or raise the named limit with `leasehold cluster set`.
         #[error("{reached}; release or cancel some")]
         TooManyClaims {
             /// `claims_max` or `claim_bytes_max`, a caller's share of it, or
             /// `claims_per_client_max`.
             reached: LimitReached,
         } => "TOO_MANY_CLAIMS", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
-        /// The limit on claims that wait for one resource is reached, for the queue or for this
-        /// caller.
-        #[error("{reached} in the queue of {resource}; try again later")]
+        /// The resource's queue, or this client's share of it, is full.
+        ///
+        /// Retry later, or raise the named limit with `leasehold cluster set`.
+        #[error("{reached} in the queue of {resource}; retry later")]
         TooManyWaiters {
             /// The resource asked for.
             resource: ResourceName,
             /// `waiters_per_resource_max`, a caller's share of it, or `waiters_per_client_max`.
             reached: LimitReached,
         } => "TOO_MANY_WAITERS", ResourceExhausted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The limit on the bytes of claims has no room for a claim with this note.
+        /// The note does not fit within `claim_bytes_max`.
+        ///
+        /// Shorten the note, release claims, or raise the limit with `leasehold cluster set`.
         #[error("{reached}; write a shorter note, or release some claims")]
         TooManyNotes {
             /// `claim_bytes_max`, or a caller's share of it.
             reached: LimitReached,
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
-        /// The cluster is new and follows a lost one. It grants nothing until all leases of the
-        /// lost one have expired.
+        /// A restored cluster grants nothing until all leases of the lost one have expired.
+        ///
+        /// Wait for the remaining time.
         #[error("this new cluster grants nothing for another {} s, because leases of the lost one \
-                 may still be held; try again then", .remaining_ms.div_ceil(1_000))]
+                 may still be held; retry then", .remaining_ms.div_ceil(1_000))]
         GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
         } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
-        /// A 64-bit counter of the cluster would overflow. All commands are refused, because a
-        /// token must never be issued twice.
+        /// A 64-bit counter of the cluster would overflow, so all commands are refused.
+        ///
+        /// Report a bug, because normal use cannot reach this limit.
         #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more \
                  commands")]
         Exhausted

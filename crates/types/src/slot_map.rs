@@ -5,20 +5,20 @@ use alloc::vec::Vec;
 
 use crate::names::Holder;
 
-/// The slots of a resource by their holders, such as the shards of each worker.
+/// The slots of a resource grouped by holder, such as the shards of each worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotMap {
     /// The number of slots. If the leases disagree, the largest one.
     pub slots: u32,
     /// The slots of each holder, in ascending order.
     pub holders: BTreeMap<Holder, Vec<u32>>,
-    /// The map says nothing of the slots from this number on. It equals `slots`, unless more than
+    /// The map covers only the slots below this number. It equals `slots`, unless more than
     /// [`Self::LEASES_MAX`] are taken.
     pub complete_below: u32,
 }
 
 impl SlotMap {
-    /// The most leases and lock-delays that the maps of one answer cover.
+    /// The maximum number of leases and lock-delays in all maps of one response.
     pub const LEASES_MAX: usize = 4_096;
 
     /// The slots below `complete_below` that are free or in lock-delay, in ascending order.

@@ -1,4 +1,4 @@
-//! Requests to the store, after their fields were checked.
+//! Validated requests to the store.
 
 use alloc::format;
 use alloc::string::String;
@@ -15,29 +15,30 @@ use crate::text::check_text;
 pub const KEY_BYTES_MAX: usize = 1_024;
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Most mutations in one write.
+/// Maximum number of mutations in one write.
 pub const MUTATIONS_MAX: usize = 1_000;
-/// Most bytes of keys and values in one write.
+/// Maximum bytes of keys and values in one write.
 pub const WRITE_BYTES_MAX: usize = 3 << 20;
 /// A page of a list ends once its keys and values have this many bytes.
 pub const PAGE_BYTES_MAX: usize = 3 << 20;
 
-/// A checked write.
+/// A validated write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedWrite {
     /// The resource.
     pub resource: ResourceName,
     /// The writer's token.
     pub token: FencingToken,
-    /// Number of this write under its token, from 1. A writer that never retries sends 0.
+    /// The write's sequence number under its token, starting at 1. A writer that never retries
+    /// sends 0.
     pub sequence: u64,
     /// The changes. They are applied in this order, all or none.
     pub mutations: Vec<CheckedMutation>,
-    /// The lease cluster; `None` skips the check.
+    /// The id of the cluster that issued the token. `None` skips the cluster check.
     pub cluster_id: Option<ClusterId>,
 }
 
-/// A checked change of one key.
+/// A validated change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedMutation {
     /// The key.
@@ -70,7 +71,7 @@ impl CheckedMutation {
     }
 }
 
-/// A checked read of one key.
+/// A validated read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedStoreGet {
     /// The resource.
@@ -79,11 +80,11 @@ pub struct CheckedStoreGet {
     pub key: String,
     /// The reader's token. The store raises the high-water mark to it before the read.
     pub token: Option<FencingToken>,
-    /// The lease cluster; `None` skips the check.
+    /// The id of the cluster that issued the token. `None` skips the cluster check.
     pub cluster_id: Option<ClusterId>,
 }
 
-/// A checked read of one page of keys.
+/// A validated read of one page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedStoreList {
     /// The resource.
@@ -96,7 +97,7 @@ pub struct CheckedStoreList {
     pub after: Option<String>,
     /// The reader's token. The store raises the high-water mark to it before the read.
     pub token: Option<FencingToken>,
-    /// The lease cluster; `None` skips the check.
+    /// The id of the cluster that issued the token. `None` skips the cluster check.
     pub cluster_id: Option<ClusterId>,
 }
 

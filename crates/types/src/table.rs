@@ -1,5 +1,5 @@
 //! The table of errors: it maps each variant of a refusal or fault to its reason, gRPC status, exit
-//! code and retry delay. The fields of a variant travel as named texts, called facts.
+//! code and retry delay. The fields of a variant are sent as string metadata, called facts.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 /// The machine-readable codes of a refusal or fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Codes {
-    /// The stable upper-case word that travels as `ErrorInfo.reason`.
+    /// The stable upper-case word that is sent as `ErrorInfo.reason`.
     pub reason: &'static str,
     /// The gRPC status.
     pub status: GrpcStatus,
-    /// The exit code of the command, see [`exit_code`].
+    /// The exit code of the CLI, see [`exit_code`].
     pub exit_code: u8,
     /// Whether it is certain that the request had no effect and never will.
     pub surely_not_applied: bool,
@@ -37,7 +37,7 @@ pub enum GrpcStatus {
     Unauthenticated = 16,
 }
 
-/// Exit codes of the command. Scripts branch on them, so they never change meaning.
+/// Exit codes of the CLI. Scripts branch on them, so they never change meaning.
 pub mod exit_code {
     /// Any other error.
     pub const OTHER: u8 = 1;
@@ -65,7 +65,7 @@ pub type Facts = Vec<(&'static str, String)>;
 /// Finds a fact by its name.
 pub type FindFact<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
-/// A field that travels as text.
+/// A field that is sent as text.
 pub(crate) trait Fact: Sized {
     fn write(&self, name: &'static str, facts: &mut Facts);
     fn read(name: &str, find: &FindFact<'_>) -> Option<Self>;
@@ -73,6 +73,9 @@ pub(crate) trait Fact: Sized {
 
 /// Defines an enum whose variants are rows: `Variant { fields } => REASON, gRPC status, exit code,
 /// was it applied, retry`. The retry column may use the variant's fields.
+///
+/// A variant's comment has two paragraphs: the meaning, and what to do. `docs/reference/errors.md`
+/// is generated from them.
 macro_rules! table {
     (
         $(#[$about:meta])*
@@ -95,7 +98,7 @@ macro_rules! table {
             /// The reasons of all variants.
             pub const REASONS: &[&str] = &[$($reason,)*];
 
-            /// Its machine-readable codes.
+            /// The machine-readable codes.
             pub const fn codes(&self) -> $crate::table::Codes {
                 match self {
                     $(Self::$variant $({ $($field,)* })? => {
@@ -111,12 +114,12 @@ macro_rules! table {
                 }
             }
 
-            /// The stable upper-case word that travels as `ErrorInfo.reason`.
+            /// The stable upper-case word that is sent as `ErrorInfo.reason`.
             pub const fn reason(&self) -> &'static str {
                 self.codes().reason
             }
 
-            /// Its fields as text.
+            /// The fields as text.
             #[doc(hidden)]
             pub fn facts(&self) -> $crate::table::Facts {
                 let mut facts = $crate::table::Facts::new();

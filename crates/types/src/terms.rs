@@ -1,4 +1,4 @@
-//! What a claim asks for beside its resource: who else may hold it, its lock-delay, and a note.
+//! The options of a claim: its kind, its lock-delay and its note.
 
 use alloc::format;
 use core::fmt;
@@ -11,15 +11,15 @@ use crate::numbers::{FencingToken, HoldTime, LockDelay};
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseKind {
-    /// Nobody else.
+    /// Only one holder.
     #[default]
     Exclusive,
-    /// Any number of other shared holders, but no exclusive one: readers beside one writer.
+    /// Any number of other shared holders, but no exclusive one, as in a read-write lock.
     Shared,
     /// A semaphore with a limited number of holders. Each holds its own slot: the lowest free
     /// number below the limit.
     Slot {
-        /// The limit.
+        /// The number of slots.
         of: SlotCount,
     },
 }
@@ -34,7 +34,7 @@ impl LeaseKind {
         }
     }
 
-    /// Whether this is a slot. Slots have names of their own for the fence, so claims for slots and
+    /// Whether this is a slot. Slots are fenced under their own names, so claims for slots and
     /// other claims exclude each other.
     pub const fn is_slot(self) -> bool {
         matches!(self, Self::Slot { .. })
@@ -77,27 +77,26 @@ impl fmt::Display for SlotCount {
     }
 }
 
-/// What a claim asks for beside its resource. The default is an exclusive lease without lock-delay
-/// and note.
+/// The options of a claim. The default is an exclusive lease without lock-delay and note.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Terms {
-    /// Who else may hold the resource.
+pub struct ClaimOptions {
+    /// The kind of lease: exclusive, shared or slot.
     pub kind: LeaseKind,
     /// How long the resource or slot stays closed after the lease.
     pub lock_delay: LockDelay,
     /// How long the resource or slot stays closed after the grant.
     pub hold_at_least: HoldTime,
-    /// The first note. Its owner can replace it.
+    /// The initial note. The claim's owner can replace it.
     pub note: Note,
 }
 
-impl Terms {
-    /// Whether these are the default terms.
-    pub fn are_plain(&self) -> bool {
+impl ClaimOptions {
+    /// Whether these are the default options.
+    pub fn is_default(&self) -> bool {
         self.kind == LeaseKind::Exclusive && self.lock_delay_ms(0) == 0 && self.note.is_empty()
     }
 
-    /// The lock-delay of a lease that has lasted for `lasted_ms`. It is longest for 0.
+    /// The lock-delay of a lease that has lasted for `lasted_ms`. Pass 0 to get the upper bound.
     pub fn lock_delay_ms(&self, lasted_ms: u64) -> u64 {
         self.lock_delay.as_ms().max(self.hold_at_least.as_ms().saturating_sub(lasted_ms))
     }
@@ -108,7 +107,7 @@ impl Terms {
 pub struct LeaseInLockDelay {
     /// The token that the lease had.
     pub token: FencingToken,
-    /// Its holder, whose work may go on.
+    /// The former holder, whose work may still be running.
     pub holder: Holder,
     /// Its owner.
     pub principal: PrincipalName,

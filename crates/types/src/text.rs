@@ -22,7 +22,7 @@ pub fn check_text(
     if is_printable_ascii(text) {
         return Ok(());
     }
-    let hidden = text.char_indices().find_map(|(at, c)| Some((at, c, hidden_kind(c)?)));
+    let hidden = text.char_indices().find_map(|(at, c)| Some((at, c, unprintable_category(c)?)));
     hidden.map_or(Ok(()), |(at, c, kind)| {
         let got = format!("{kind} character U+{:04X} at byte {at}", u32::from(c));
         Err(BadField::new(field, got, allowed))
@@ -31,8 +31,8 @@ pub fn check_text(
 
 const ONES: u64 = 0x0101_0101_0101_0101;
 
-/// Whether `test` sets the high bit of any byte. It gets eight bytes at a time, some of them twice,
-/// and letters as padding.
+/// Whether `test` sets the high bit of any byte. `test` receives 8-byte words, which may overlap or
+/// be padded with letters.
 fn any_byte(text: &str, test: impl Fn(u64) -> u64) -> bool {
     let bytes = text.as_bytes();
     let last = match bytes.last_chunk() {
@@ -50,7 +50,7 @@ fn is_printable_ascii(text: &str) -> bool {
     !any_byte(text, |word| word | word.wrapping_sub(ONES * 0x20) | word.wrapping_add(ONES))
 }
 
-/// Whether the text contains this byte. Quick for short texts.
+/// Whether the text contains this byte. Optimized for short strings.
 pub(crate) fn has_byte(text: &str, byte: u8) -> bool {
     any_byte(text, |word| {
         let zero_if_equal = word ^ (ONES * u64::from(byte));
@@ -59,7 +59,7 @@ pub(crate) fn has_byte(text: &str, byte: u8) -> bool {
 }
 
 /// `control` or `invisible` for a character that a reader cannot see, otherwise `None`.
-fn hidden_kind(c: char) -> Option<&'static str> {
+fn unprintable_category(c: char) -> Option<&'static str> {
     match c {
         _ if c.is_control() => Some("control"),
         // Other space characters look like an ordinary space.
@@ -100,7 +100,7 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Implements `Display` and `Debug` as those of the type's `as_str`.
+/// Implements `Display` and `Debug` by delegating to `as_str`.
 macro_rules! show_as_text {
     ($($name:ident),*) => {$(
         impl core::fmt::Display for $name {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use alloc::string::ToString;
 
-    fn complaint(text: &str) -> Option<alloc::string::String> {
+    fn error_of(text: &str) -> Option<alloc::string::String> {
         check_text("name", text, 1..=20, "visible").err().map(|bad| bad.to_string())
     }
 
@@ -132,12 +132,12 @@ mod tests {
     fn text_of_every_script_is_allowed() {
         for text in ["jobs/nightly", "заказы/7", "日次/集計", "أعمال", "naïve 🦀"]
         {
-            assert_eq!(complaint(text), None, "{text}");
+            assert_eq!(error_of(text), None, "{text}");
         }
     }
 
     #[test]
-    fn the_quick_checks_judge_every_character_at_every_place() {
+    fn the_fast_paths_classify_every_character_at_every_position() {
         for (before, after) in (0..10).flat_map(|before| (0..10).map(move |after| (before, after)))
         {
             for c in '\0'..='\u{100}' {
@@ -149,15 +149,15 @@ mod tests {
     }
 
     #[test]
-    fn text_that_looks_like_another_or_changes_what_is_around_it_is_refused() {
+    fn invisible_and_control_characters_are_refused() {
         for hidden in
             ["\u{202E}", "\u{200B}", "\u{A0}", "\u{2066}", "\u{FEFF}", "\u{2028}", "\u{AD}"]
         {
-            let complaint = complaint(&format!("jobs{hidden}/x")).expect("it cannot be seen");
-            assert!(complaint.contains("invisible character U+"), "{complaint}");
+            let error_of = error_of(&format!("jobs{hidden}/x")).expect("it cannot be seen");
+            assert!(error_of.contains("invisible character U+"), "{error_of}");
         }
         assert_eq!(
-            complaint("a\u{1b}[31m").as_deref(),
+            error_of("a\u{1b}[31m").as_deref(),
             Some("name: got control character U+001B at byte 1, expected visible")
         );
     }

@@ -1,4 +1,4 @@
-// The script of the page. It polls `/api`, and draws the servers, a timeline and a side panel.
+// The script of the web UI. It polls `/api`, and draws the servers, a timeline and a side panel.
 //
 // Clients choose the names of resources and holders, so all text enters the page as text nodes.
 // Tokens stay strings, because a JavaScript number is exact only up to 2^53.
@@ -19,15 +19,15 @@ const FILTERS = {
   refused: { title: 'Refused', tone: 'failure', accepts: row => row.refusals.length > 0 },
 };
 
-/** The viewer's choices, which the URL also holds. `at` is null while the page follows the time. */
+/** The viewer's choices, which the URL also holds. `at` is null in live mode. */
 const view = { prefix: '', resource: '', filter: 'all', at: null, range: null };
-/** The last answers: about the servers, about all resources, and about the selected resource. */
+/** The last responses: about the servers, about all resources, and about the selected resource. */
 const answers = { health: null, list: null, detail: null };
-/** The problem of the last request of each kind, or null. */
+/** The error of the last request of each kind, or null. */
 const problems = { health: null, list: null, detail: null };
 /** The servers' time minus the browser's time. */
 let clockOffset = null;
-/** The page selects a single resource by itself, but only until the first selection. */
+/** A lone resource is selected automatically, but only until the first selection. */
 let maySelect = true;
 /** Whether the row of a newly selected resource still has to be scrolled into view. */
 let mustScroll = false;
@@ -37,7 +37,7 @@ let mustScroll = false;
 const $ = selector => document.querySelector(selector);
 const present = children => children.flat(Infinity).filter(Boolean);
 
-/** Makes an element from a name such as `p.dim`. An object as first child has the attributes. */
+/** Creates an element from a name such as `p.dim`. A leading object holds the attributes. */
 function build(namespace, name, children) {
   const [tag, ...classes] = name.split('.');
   const node = document.createElementNS(namespace, tag);
@@ -132,7 +132,7 @@ function shortTokens({ token, mark }) {
   return [shortToken(token, digits), shortToken(mark, digits)];
 }
 
-/** Reads "03:12" as the last such time, and "2026-12-21 03:12:30" as written. NaN if invalid. */
+/** Reads "03:12" as its last occurrence, and "2026-12-21 03:12:30" as written. NaN if invalid. */
 function parseTime(text) {
   const match = /^(?:(\d{4}-\d\d-\d\d)[ T])?(\d\d?)(:\d\d(?::\d\d(?:\.\d+)?)?)Z?$/.exec(text);
   if (!match) return NaN;
@@ -184,7 +184,7 @@ function change(choices) {
   refreshHistory();
 }
 
-/** The shown times. Unless the viewer has chosen a range, a short history fills the width. */
+/** The time window. Unless the viewer has chosen a range, a short history fills the width. */
 function timeWindow(end = now()) {
   const known = answers.list && !answers.list.more_leases ? end - answers.list.since_ms : Infinity;
   const range = view.range ?? clamp(view.at ? Infinity : known, 10 * SECOND, DEFAULT_RANGE);
@@ -205,23 +205,23 @@ async function call(path, body) {
   try {
     response = await fetch(`/api/${path}`, {
       method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), cache: 'no-store',
-      // In an incident, several checks of the health can each wait for their timeout.
+      // In an incident, several health checks can each wait for their timeout.
       signal: AbortSignal.timeout(REQUEST_TIMEOUT * (path === 'health' ? 3 : 1)),
     });
     answer = await response.json();
   } catch {
-    throw { reason: 'UNREACHABLE', message: `No answer came from ${location.host}.` };
+    throw { reason: 'UNREACHABLE', message: `No response from ${location.host}.` };
   }
   if (!response.ok) throw answer;
   return answer;
 }
 
-/** Stores an answer or a problem, unless the viewer has asked for something else meanwhile. */
+/** Stores a response or an error, unless the viewer has asked for something else meanwhile. */
 async function load(kind, path, isWanted = () => true) {
   const [answer, problem] = await call(path).then(found => [found, null], error => [null, error]);
   if (!isWanted()) return;
   problems[kind] = problem;
-  // During an outage the old answer stays, because it may explain the outage.
+  // During an outage the old response stays, because it may explain the outage.
   if (answer || REFUSALS.includes(problem.reason)) answers[kind] = answer;
   if (answer?.now_ms) clockOffset = answer.now_ms - Date.now();
 }
@@ -245,7 +245,7 @@ function poll(task) {
   };
 }
 
-// The health has its own loop, because a silent server can delay this answer.
+// Health is polled separately, because an unresponsive server can delay it.
 const refreshHealth = poll(() => load('health', 'health'));
 const refreshHistory = poll(async () => {
   const { prefix, resource, at, range } = view;
@@ -278,7 +278,7 @@ const emptyRow = name => ({
   name, leases: [], held: [], lost: [], waiting: [], delays: [], refusals: [],
   holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0, slotMap: null, shares: [],
 });
-/** An answer has only the oldest leases of a resource with many holders. */
+/** A response has only the oldest leases of a resource with many holders. */
 const lacksLeases = row => row.holders > row.held.length;
 const shareOf = (row, slot) =>
   row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
@@ -312,7 +312,7 @@ function sharesOf({ slots, holders, complete_below }) {
   return [...held, unowned, unknown].filter(({ size }) => size);
 }
 
-/** Groups an answer by resource. `leases` has the leases in the time window, oldest first. */
+/** Groups a response by resource. `leases` has the leases in the time window, oldest first. */
 function rowsOf(answer) {
   const { from, to } = timeWindow();
   const rows = new Map();
@@ -344,7 +344,7 @@ function rowsOf(answer) {
   for (const row of rows.values()) {
     row.leases.sort((a, b) => a.since_ms - b.since_ms);
     row.answer = answer;
-    // The answer has the living claims of only the first resources.
+    // The response has the live claims of only the first resources.
     row.lacksClaims = answer.more_resources && row.name > answer.resources.at(-1).resource;
   }
   return rows;
@@ -381,7 +381,7 @@ function summaryOf(row) {
 
 const ruler = document.createElement('canvas').getContext('2d');
 ruler.font = `600 11.5px ${getComputedStyle(document.body).fontFamily}`;
-// The ruler does not know that all digits of the page have the width of a zero.
+// The UI uses tabular digits, but the canvas does not, so measure each digit as a zero.
 const widthOf = text => ruler.measureText(text.replace(/\d/g, '0')).width;
 const rect = (style, left, right, y, height, rx = 0) =>
   svg(`rect.${style}`, { x: left, y, width: Math.max(0, right - left), height, rx });
@@ -403,7 +403,7 @@ function makeScale() {
   return { from, to, width, left, right, x, step, ticks };
 }
 
-/** The times for which the node has no complete history. */
+/** The periods for which the node has no complete history. */
 function gapsOf({ since_ms, gaps }, { from, to }) {
   return [{ from_ms: 0, to_ms: since_ms, leases_missing: true }, ...gaps]
     .filter(gap => gap.to_ms > from && gap.from_ms < to);
@@ -468,7 +468,7 @@ function drawLeaders(scale) {
 
 /**
  * Puts the leases of a row into lanes. Each slot has its lane, and readers take any free lane. An
- * exclusive lease covers all lanes, but in the selected row a few such leases form stairs.
+ * exclusive lease covers all lanes, but in the selected row a few such leases are staggered.
  */
 function arrange(row, scale, isSelected) {
   const bars = row.leases.map(lease => ({
@@ -614,7 +614,7 @@ function drawWaiter({ holder, since_ms }, y, scale) {
     fitsLeft ? text('end', x - 10, y, title) : text('', x + 10, y, title));
 }
 
-/** Fills the rest of a slot's lane if the answer lacks its lease, because it would look free. */
+/** Fills the rest of a slot's lane if the response lacks its lease, because it would look free. */
 function drawMissingLease(row, slot, y, height, scale) {
   const share = shareOf(row, slot);
   const isOwn = lease => lease.slot === slot;
@@ -726,7 +726,7 @@ function verdict() {
   if (problems.health || isLockedOut()) return ['neutral', 'No access.'];
   if (!health) return ['neutral', 'Connecting…'];
   const spare = health.spare_voters;
-  const detail = !health.cluster_id ? '' : !health.leader_id ? 'No leader commits.'
+  const detail = !health.cluster_id ? '' : !health.leader_id ? 'No leader can commit.'
     : health.verdict === 'down' ? '' : spare === 0 ? 'The cluster cannot lose a node.'
       : `The cluster survives the loss of ${spare === 1 ? 'one node' : `${spare} nodes`}.`;
   const tone = { healthy: 'ok', degraded: 'warning', down: 'failure' }[health.verdict];
@@ -736,7 +736,7 @@ function verdict() {
 const toneOf = findings => (findings.some(({ severity }) => severity !== 'warning') ? 'failure'
   : findings.length ? 'warning' : '');
 
-/** Without any right, all servers refuse the viewer. That says nothing about their health. */
+/** All servers refuse a viewer without permissions. That says nothing about their health. */
 const isLockedOut = () => ['NOT_AUTHENTICATED', 'NOT_ALLOWED'].includes(problems.list?.reason)
   && !answers.health?.servers.some(server => !server.error);
 const maySignIn = () => answers.health?.accepts_token && isSecureContext;
@@ -761,15 +761,15 @@ function serverCard(server, allFindings) {
       html('code.right.dim.clip', { title: version && `version ${version}` }, address)),
     error ? html('p.dim.clip', { title: error }, sentence(error)) : html('dl',
       isStore ? readiness('Writes', 'accepted', 'refused')
-        : isLeader ? figure('Term', server.term, String) : readiness('Log', 'in step', 'not ready'),
-      checked('SLOW_DISK', true, 'Sync p99', server.sync_p99_us, latency),
+        : isLeader ? figure('Term', server.term, String) : readiness('Log', 'in sync', 'not ready'),
+      checked('SLOW_DISK', true, 'Fsync p99', server.sync_p99_us, latency),
       checked('SLOW_LINK', !isLeader, 'Round trip', server.round_trip_us, latency),
       checked('DISK_LOW', isLeader || isStore, 'Disk free', server.disk_free_bytes, size),
       checked('PAUSES', false, 'Pause p99', server.pause_p99_us, latency),
       checked('CLOCK_RATE', false, 'Clock', server.clock_rate_ppm,
         ({ value }) => `${value > 0 ? '+' : ''}${number(Math.round(value))} ppm`),
       checked('CERTIFICATE', false, 'Certificate', server.certificate_left_ms,
-        ms => (ms > 0 ? `ends in ${span(ms)}` : 'has ended')),
+        ms => (ms > 0 ? `expires in ${span(ms)}` : 'has expired')),
       !['PAUSES', 'CLOCK_RATE', 'CERTIFICATE'].some(about)
         && figure('Up', server.uptime_ms, ms => span(ms - ms % (ms < MINUTE ? SECOND : MINUTE)))));
 }
@@ -815,18 +815,18 @@ function problemMessage({ reason, message: cause }) {
   const signIn = answers.health?.accepts_token && (isSecureContext
     ? button('', 'signIn', {}, 'Sign in')
     : 'This page sends a bearer token only over TLS or loopback. Forward its port to localhost, '
-      + 'or start leasehold ui with --page-cert and --page-key.');
+      + 'or start leasehold ui with --ui-cert and --ui-key.');
   switch (reason) {
     case 'NO_KEY':
       return message('This tab needs the key', 'Paste the whole address that leasehold ui has '
-        + 'printed, with the part after #key=. Each start makes a new key.');
+        + 'printed, with the part after #key=. Each start generates a new key.');
     case 'NOT_AUTHENTICATED':
       return message('Sign in to see the leases', sentence(cause), signIn);
     case 'NOT_ALLOWED':
       if (signIn && !sessionStorage.getItem('bearer')) {
         return message('Sign in to see the leases', 'This needs a bearer token.', signIn);
       }
-      return message('You need the right “inspect”',
+      return message('You need the “inspect” permission',
         `You may not see all resources${view.prefix && ` that begin with “${view.prefix}”`}.`,
         'Type a narrower prefix that your rule covers. Or ask an operator for a rule in the access '
         + 'file.', signIn);
@@ -838,7 +838,7 @@ function problemMessage({ reason, message: cause }) {
       return message('The request was refused', sentence(cause));
     default:
       return message('The cluster does not answer', sentence(cause),
-        'The page tries again each second. This command checks each server:',
+        'The page retries every second. This command checks each server:',
         html('pre', 'leasehold doctor'));
   }
 }
@@ -876,15 +876,15 @@ function notices(scale) {
   const notice = (tone, title, rest) => html(`p.${tone}`, title && html('b', title, ' '), rest);
   return [
     problems.list ? notice('failure', `Outdated since ${moment(list.now_ms)}.`,
-      `${sentence(problems.list.message)} The page tries again each second.`)
+      `${sentence(problems.list.message)} The page retries every second.`)
       : !list.has_leader && notice('warning', `The cluster has no leader${outage}.`,
-        'The history is still right, but holders and queues may be outdated.'),
+        'The history is still correct, but holders and queues may be outdated.'),
     list.more_leases && notice('neutral', '', `This range has too many leases, so some that ended `
       + `before ${moment(list.since_ms)} are left out. Type a prefix, or choose a shorter range.`),
     gapsOf(list, scale).filter(gap => gap.from_ms).slice(-2).map(gap => notice('neutral', '',
       `The history is uncertain from ${moment(gap.from_ms)} to ${moment(gap.to_ms)}. `
       + (gap.leases_missing ? 'Leases may be missing.'
-        : 'The node was down or paused, so it estimates these times. They can be too late.'))),
+        : 'The node was down or paused, so these times are estimates, and may be late.'))),
     list.notes.map(note => notice('neutral', '', sentence(note))),
   ];
 }
@@ -905,7 +905,7 @@ function renderToolbar(rows) {
     view.at ? 'Back to now' : 'Live'));
 }
 
-/** A long name loses its middle, because names often differ only at their end. */
+/** Elides the middle of a long name, because names often differ only at their end. */
 const nameOf = ({ name }) => html('code', { title: name },
   html('span.clip', [...name].slice(0, -10).join('')), html('span', [...name].slice(-10).join('')));
 
@@ -916,7 +916,7 @@ function renderTimeline(rows) {
   const rank = row => (row.name === view.resource ? 4 : urgency(row));
   const byName = (a, b) => (a.name < b.name ? -1 : 1);
   const shown = found.sort((a, b) => rank(b) - rank(a) || byName(a, b)).slice(0, ROWS_MAX);
-  // Only one row is a stop for the Tab key. The arrow keys reach the others.
+  // Only one row is a tab stop. The arrow keys reach the others.
   const stop = [document.activeElement.dataset.key, view.resource]
     .find(name => shown.some(row => row.name === name));
   patch($('#notices'), notices(scale));
@@ -1030,7 +1030,7 @@ function resourcePanel(row) {
     total > shown.length && html('p.dim', `and ${number(total - shown.length)} more`);
   const events = eventsOf(row);
   const obstacle = !row.held.length ? 'No client holds this resource.'
-    : !row.mayForce ? 'You need the right “force”.' : isOutdated() && 'This needs a leader.';
+    : !row.mayForce ? 'You need the “force” permission.' : isOutdated() && 'This needs a leader.';
   return [
     html('header.line', html('h2', html('code', row.name)),
       row.kind && html('span.tag', row.kind === 'slot' ? count(row.slots, 'slot') : row.kind),
@@ -1129,7 +1129,7 @@ function ask(dialog, submit) {
   dialog.showModal();
 }
 
-/** The dialog keeps the tokens of this moment, so it can never end the lease of a later holder. */
+/** The dialog captures the current tokens, so it can never end the lease of a later holder. */
 function askForce() {
   const { name: resource, held } = selectedRow();
   const tokens = [...new Set(held.map(lease => lease.token))];
@@ -1149,14 +1149,14 @@ function askForce() {
   });
 }
 
-/** The link fixes the time, so that it shows the same leases later. */
+/** The link pins the time, so that it shows the same leases later. */
 async function copyLink() {
   const { from, range } = timeWindow();
   const middle = Math.ceil((from + range / 2) / SECOND) * SECOND;
   const link = linkTo({ ...view, range, at: view.at ?? middle });
   try {
     await navigator.clipboard.writeText(link);
-    toast('The link is copied.');
+    toast('Link copied.');
   } catch {
     toast(['Copy this link: ', html('code', link)], 20 * SECOND);
   }
@@ -1168,7 +1168,7 @@ function setBearer(bearer) {
   refresh();
 }
 
-/** Goes to a time with at most this range. A time in the future leads back to now. */
+/** Goes to a time with at most this range. A time in the future returns to live mode. */
 const goTo = (time, rangeMax = Infinity) => change({
   at: time < now() ? Math.max(SECOND, Math.round(time)) : null,
   range: Math.min(timeWindow().range, rangeMax),

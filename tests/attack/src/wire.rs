@@ -11,8 +11,8 @@ use prost::Message;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinHandle;
 
-use crate::evidence::Evidence;
-use crate::target::{Over, Target};
+use crate::findings::Findings;
+use crate::target::{Protocol, Target};
 use crate::{Outcome, http1};
 
 pub(crate) const ACQUIRE: &str = "/leasehold.lease.v1.LeaseService/Acquire";
@@ -33,7 +33,7 @@ pub(crate) const STORE_GET: &str = "/leasehold.store.v1.StoreService/Get";
 
 /// A client of one port. Its connections close when it and its calls are dropped.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct RawClient {
     target: Target,
     to: SocketAddr,
     /// The connection for all gRPC calls, and its task. `None` over HTTP/1.1.
@@ -42,22 +42,22 @@ pub(crate) struct Wire {
     idle: Option<(http1::Writer, http1::Reader)>,
 }
 
-impl Wire {
+impl RawClient {
     /// Connects with the flow control windows of an ordinary client.
     pub(crate) async fn open(target: &Target, to: SocketAddr) -> Outcome<Self> {
         Self::with_window(target, to, 65_535).await
     }
 
-    /// Connects, and lets the server send this many bytes ahead.
+    /// Connects with flow control windows of this many bytes.
     pub(crate) async fn with_window(target: &Target, to: SocketAddr, bytes: u32) -> Outcome<Self> {
         let mut wire = Self { target: target.clone(), to, http2: None, idle: None };
-        if target.over == Over::Http {
+        if target.protocol == Protocol::Http {
             return Ok(wire);
         }
         let stream = target.connect(to).await?;
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(bytes).initial_connection_window_size(bytes);
-        // Otherwise the library would close a connection with too many unread answers.
+        // Otherwise the library would close a connection with too many unread responses.
         settings.data_frame_budget(usize::MAX >> 1);
         let (requests, connection) = settings.handshake(stream).await?;
         let driver = tokio::spawn(async move {
@@ -83,22 +83,22 @@ impl Wire {
                     .body(())?;
                 poll_fn(|context| requests.poll_ready(context)).await?;
                 let (answer, stream) = requests.send_request(request, false)?;
-                (Writer::Http2(stream), Answer::Http2(answer))
+                (Writer::Http2(stream), PendingResponse::Http2(answer))
             }
             None => {
                 let (writer, reader) = match self.idle.take() {
                     Some(idle) => idle,
                     None => http1::connect(&self.target, self.to).await?,
                 };
-                (Writer::Http1(writer), Answer::Http1(reader, method))
+                (Writer::Http1(writer), PendingResponse::Http1(reader, method))
             }
         };
-        let evidence = self.target.evidence.clone();
-        evidence.count("requests", 1);
-        Ok(Call { outgoing: Outgoing { writer, method, evidence }, answer })
+        let findings = self.target.findings.clone();
+        findings.count("requests", 1);
+        Ok(Call { outgoing: RequestStream { writer, method, findings }, answer })
     }
 
-    /// Sends a complete request and does not wait for the answer.
+    /// Sends a complete request and does not wait for the response.
     pub(crate) async fn send(
         &mut self,
         method: &'static str,
@@ -109,15 +109,15 @@ impl Wire {
         Ok(call)
     }
 
-    /// Sends a complete request and reads the answer.
-    pub(crate) async fn ask<A: Message + Default>(
+    /// Sends a complete request and reads the response.
+    pub(crate) async fn call<A: Message + Default>(
         &mut self,
         method: &'static str,
         message: &impl Message,
     ) -> Outcome<A> {
         let mut call = self.send(method, message).await?;
         let answer = call.answer.read().await;
-        if let (Writer::Http1(writer), Answer::Http1(reader, _)) =
+        if let (Writer::Http1(writer), PendingResponse::Http1(reader, _)) =
             (call.outgoing.writer, call.answer)
         {
             self.idle = answer.is_ok().then_some((writer, reader));
@@ -126,7 +126,7 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for RawClient {
     fn drop(&mut self) {
         self.http2.iter().for_each(|(_, driver)| driver.abort());
     }
@@ -135,22 +135,22 @@ impl Drop for Wire {
 /// One call. One task can send on it while another task reads.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) outgoing: Outgoing,
-    pub(crate) answer: Answer,
+    pub(crate) outgoing: RequestStream,
+    pub(crate) answer: PendingResponse,
 }
 
 impl Call {
-    /// See [`Outgoing::push`].
+    /// See [`RequestStream::push`].
     pub(crate) async fn push(&mut self, bytes: Bytes, ends: bool) -> Outcome<()> {
         self.outgoing.push(bytes, ends).await
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct RequestStream {
     pub(crate) writer: Writer,
     method: &'static str,
-    evidence: Evidence,
+    findings: Findings,
 }
 
 #[derive(Debug)]
@@ -159,17 +159,18 @@ pub(crate) enum Writer {
     Http1(http1::Writer),
 }
 
-impl Outgoing {
-    /// Sends gRPC messages as fast as the server accepts them. No bytes only open the stream.
+impl RequestStream {
+    /// Sends gRPC messages as fast as the server accepts them. If `bytes` is empty, only opens the
+    /// stream.
     pub(crate) async fn push(&mut self, mut bytes: Bytes, ends: bool) -> Outcome<()> {
         let outgoing = match &mut self.writer {
             Writer::Http2(stream) => stream,
             Writer::Http1(writer) => {
                 let requests = match bytes.is_empty() {
-                    true => http1::opening(self.method)?,
+                    true => http1::idle_stream_request(self.method)?,
                     false => http1::translate(self.method, &bytes)?,
                 };
-                self.evidence.count("bytes sent", requests.len());
+                self.findings.count("bytes sent", requests.len());
                 return Ok(writer.write_all(&requests).await?);
             }
         };
@@ -181,7 +182,7 @@ impl Outgoing {
                     .ok_or("the stream ended")??;
             }
             let piece = bytes.split_to(outgoing.capacity().min(bytes.len()));
-            self.evidence.count("bytes sent", piece.len());
+            self.findings.count("bytes sent", piece.len());
             let is_last = ends && bytes.is_empty();
             outgoing.send_data(piece, is_last)?;
         }
@@ -190,14 +191,14 @@ impl Outgoing {
 }
 
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum PendingResponse {
     Http2(ResponseFuture),
-    /// With the method of the call.
+    /// The connection, and the method of the call.
     Http1(http1::Reader, &'static str),
 }
 
-impl Answer {
-    /// Reads an answer that must have exactly one message.
+impl PendingResponse {
+    /// Reads a response that must have exactly one message.
     ///
     /// # Errors
     /// The status, if it is not OK.
@@ -206,20 +207,20 @@ impl Answer {
             Self::Http2(answer) => answer.await?,
             Self::Http1(reader, method) => return reader.message(method).await,
         };
-        refuse_status(response.headers())?;
+        check_status(response.headers())?;
         let mut body = response.into_body();
         let mut bytes = BytesMut::new();
         while let Some(piece) = read(&mut body).await? {
             bytes.extend_from_slice(&piece);
         }
         if let Some(trailers) = body.trailers().await? {
-            refuse_status(&trailers)?;
+            check_status(&trailers)?;
         }
         let message = bytes.get(PREFIX..).ok_or("an answer without a message")?;
         Ok(A::decode(message)?)
     }
 
-    /// Reads the answer to its end and drops it.
+    /// Reads the response to its end and drops it.
     pub(crate) async fn discard(self) -> Outcome<()> {
         match self {
             Self::Http2(answer) => {
@@ -227,9 +228,9 @@ impl Answer {
                 while read(&mut body).await?.is_some() {}
             }
             Self::Http1(mut reader, SESSION | WRITE_STREAM) => loop {
-                reader.answer().await?;
+                reader.read_response().await?;
             },
-            Self::Http1(mut reader, _) => drop(reader.answer().await?),
+            Self::Http1(mut reader, _) => drop(reader.read_response().await?),
         }
         Ok(())
     }
@@ -242,7 +243,7 @@ async fn read(body: &mut RecvStream) -> Outcome<Option<Bytes>> {
     Ok(Some(piece))
 }
 
-fn refuse_status(headers: &http::HeaderMap) -> Outcome<()> {
+fn check_status(headers: &http::HeaderMap) -> Outcome<()> {
     let Some(code) = headers.get("grpc-status") else { return Ok(()) };
     if code == "0" {
         return Ok(());

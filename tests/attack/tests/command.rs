@@ -1,4 +1,4 @@
-//! Tests of the command that need no cluster.
+//! CLI tests that need no cluster.
 
 use std::process::{Command, Output};
 
@@ -8,11 +8,11 @@ fn attack(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_name_that_no_attack_begins_with_gives_no_verdict() {
+fn an_unknown_attack_name_exits_with_2() {
     let output = attack(&["run", "--only", "earthquake"]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("earthquake") && said.contains("leasehold-attack list"), "{said}");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(2), "{text}");
+    assert!(text.contains("earthquake") && text.contains("leasehold-attack list"), "{text}");
 }
 
 #[test]

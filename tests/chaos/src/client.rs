@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_client::internal::Tokio;
 use leasehold_client::{Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector};
 use leasehold_history::Recorder;
-use leasehold_testkit::clients::{self, Habits, Journal, JournalFile, Prober, Worker};
+use leasehold_testkit::clients::{self, Journal, JournalFile, Prober, Worker, WorkloadConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Endpoint;
 
@@ -43,7 +43,7 @@ pub(crate) struct ClientArgs {
     pub(crate) counters: u64,
     #[arg(long)]
     pub(crate) ttl_ms: u64,
-    /// One increment in this many stops this process between check and write; 0 means none
+    /// Pause this process between lease check and write in one of N increments; 0 means never
     #[arg(long)]
     pub(crate) stops_one_in: u32,
     /// Maximum number of increments under one lease
@@ -62,7 +62,7 @@ pub(crate) struct ClientArgs {
 pub(crate) enum Role {
     /// Increments counters until it gets SIGTERM.
     Worker,
-    /// Increments every counter once, and ends.
+    /// Increments every counter once, and exits.
     Closer,
     /// Sends single requests without the client library.
     Prober,
@@ -70,10 +70,10 @@ pub(crate) enum Role {
     Watcher,
 }
 
-/// Runs a client to its end.
+/// Runs a client to completion.
 pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
-    let notes = JournalFile(Recorder::create(&args.journal)?);
-    let journal = Journal::new(Arc::new(notes), Arc::new(Tokio), &args.name);
+    let env = JournalFile(Recorder::create(&args.journal)?);
+    let journal = Journal::new(Arc::new(env), Arc::new(Tokio), &args.name);
     let client = Client::new(ClientConfig {
         endpoints: args.endpoints.clone(),
         holder: args.name.clone(),
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
         ..ClientConfig::default()
     })?;
     let store = |endpoint: &String| {
-        StoreClient::with(StoreConfig {
+        StoreClient::with_config(StoreConfig {
             endpoints: vec![endpoint.clone()],
             request_timeout: Duration::from_secs(4),
             connect_timeout: Duration::from_millis(500),
@@ -90,12 +90,12 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
         })
     };
     let stores = args.stores.iter().map(store).collect::<Result<Vec<_>, _>>()?;
-    let ending = terminated()?;
+    let ending = sigterm_flag()?;
     let worker = |lane: u32| {
         let random = fastrand::Rng::with_seed(args.seed ^ (u64::from(lane) << 16));
         let name = format!("{}n{lane}", args.name);
         let (client, stores, journal) = (client.clone(), stores.clone(), journal.clone());
-        Worker::new(habits(&args), name, client, stores, journal, random)
+        Worker::new(workload(&args), name, client, stores, journal, random)
     };
     match args.role {
         Role::Prober => {
@@ -124,13 +124,12 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
     }
 }
 
-fn habits(args: &ClientArgs) -> Habits {
+fn workload(args: &ClientArgs) -> WorkloadConfig {
     let ttl = Duration::from_millis(args.ttl_ms);
-    Habits {
+    WorkloadConfig {
         counters: args.counters,
         suffix: String::new(),
-        // There are only two counters without protection, so a run with many increments sends few
-        // there.
+        // There are only two unfenced counters, so a high-throughput run uses them less often.
         unprotected_one_in: if args.increments_only { 50 } else { 5 },
         ttl: (ttl, ttl),
         waits: vec![WAIT],
@@ -144,7 +143,7 @@ fn habits(args: &ClientArgs) -> Habits {
 }
 
 /// A flag that SIGTERM sets.
-fn terminated() -> Outcome<Arc<AtomicBool>> {
+fn sigterm_flag() -> Outcome<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     let (mut signals, raised) = (signal(SignalKind::terminate())?, Arc::clone(&flag));
     tokio::spawn(async move {

@@ -4,25 +4,26 @@
 //! Each process has its own network namespace. Clients take leases and increment counters in a
 //! store that compares fencing tokens. A run passes if:
 //! - no acknowledged increment is missing;
-//! - the recorded answers are consistent (see [`leasehold_history`]);
-//! - the control has lost increments. The control writes without fencing. If it loses nothing, the
+//! - the recorded responses are consistent (see [`leasehold_history`]);
+//! - the negative control has lost increments. It writes without fencing. If it loses nothing, the
 //!   faults were too weak to show anything.
 //!
-//! Reading order: [`profile`] (duration and load), [`mod@run`], [`nemesis`] (the faults), [`rig`]
-//! (processes and network), [`client`] (the application), [`judge`] with [`counters`].
+//! Reading order: [`profile`] (duration and load), [`mod@run`], [`nemesis`] (the faults),
+//! [`testbed`] (processes and network), [`client`] (the application), [`checker`] with
+//! [`counters`].
 
+mod checker;
 mod client;
 mod counters;
 mod eio;
-mod judge;
 mod nemesis;
 mod paths;
 mod power;
 mod prerequisites;
 mod profile;
-mod rig;
 mod run;
 mod tally;
+mod testbed;
 mod traced;
 mod verdict;
 
@@ -42,9 +43,9 @@ pub(crate) use leasehold_testkit::Outcome;
     max_term_width = 100,
     after_help = "\
 Exit codes:
-  0  every promise was kept, and enough happened to mean something
-  1  a promise was broken, or too little happened
-  2  there is no verdict: something is missing, or broke in the run itself"
+  0  all checks passed, and all minimum counts were reached
+  1  a check failed, or a count is below its minimum
+  2  no verdict: a prerequisite is missing, or the test harness failed"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -56,9 +57,9 @@ enum Command {
     /// Runs clusters under faults and checks what clients saw (needs root, iproute2, nftables, a C
     /// compiler)
     Run(run::RunArgs),
-    /// Fails every sync of a node and of a store once (also needs strace)
+    /// Fails every fsync of a node and of a store once (also needs strace)
     Eio(eio::EioArgs),
-    /// Cuts the power of a node and of a store at every sync (also needs strace)
+    /// Cuts the power of a node and of a store at every fsync (also needs strace)
     Power(power::PowerArgs),
     /// One client of a run
     #[command(hide = true)]
@@ -108,13 +109,13 @@ const COMPILER: &[(&str, &str)] = &[("cc", "gcc")];
 const STRACE: &[(&str, &str)] =
     &[("ip", "iproute2"), ("nft", "nftables"), ("setpriv", "util-linux"), ("strace", "strace")];
 
-/// Runs until the end or a signal. A signal drops the run, because dropping it cleans up.
+/// Runs to completion or until a signal arrives. A signal drops the future, which cleans up.
 async fn until_interrupted(run: impl Future<Output = Outcome<bool>>) -> Outcome<bool> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         outcome = run => outcome,
         _ = interrupt.recv() => Err("interrupted".into()),
-        _ = terminate.recv() => Err("told to end".into()),
+        _ = terminate.recv() => Err("terminated".into()),
     }
 }

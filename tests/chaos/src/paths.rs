@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use crate::Outcome;
 use leasehold_testkit::Directory;
 
-/// The program to test, and the files of a run.
+/// The binary to test, and the files of a run.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Paths {
-    /// The `leasehold` program
+    /// The `leasehold` binary
     #[arg(long, default_value = "target/release/leasehold")]
     binary: PathBuf,
     /// Append the results to this file, as a line of JSON

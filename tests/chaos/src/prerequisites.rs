@@ -8,7 +8,7 @@ use crate::Outcome;
 pub(crate) fn check(tools: &[(&str, &str)]) -> Outcome<()> {
     let mut missing = Vec::new();
     if !rustix::process::geteuid().is_root() {
-        missing.push("to be run as root: it makes network namespaces and mounts".to_owned());
+        missing.push("root, to create network namespaces and mounts".to_owned());
     }
     for (tool, package) in tools {
         let found = Command::new(tool)
@@ -23,6 +23,6 @@ pub(crate) fn check(tools: &[(&str, &str)]) -> Outcome<()> {
     }
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(format!("this needs\n  {}", missing.join("\n  ")).into()),
+        false => Err(format!("missing prerequisites:\n  {}", missing.join("\n  ")).into()),
     }
 }

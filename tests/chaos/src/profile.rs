@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::rig::cluster::Size;
+use crate::testbed::cluster::ClusterSize;
 
 /// The load that the clients produce.
 #[derive(Clone, Copy, Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct Workload {
     pub(crate) increments_only: bool,
 }
 
-/// A kind of run.
+/// A preset for the duration and the load of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Profile {
     /// Four minutes with all kinds of faults
@@ -28,7 +28,7 @@ pub(crate) enum Profile {
 }
 
 /// Minimum counts for a run of the profile's full length.
-pub(crate) type Least = &'static [(&'static str, u64)];
+pub(crate) type MinimumCounts = &'static [(&'static str, u64)];
 
 impl Profile {
     pub(crate) fn minutes(self) -> f64 {
@@ -39,11 +39,11 @@ impl Profile {
         }
     }
 
-    /// The clusters to test, one after the other. One client of each is a watcher, and two are
+    /// The sizes of the clusters to test, in order. The clients include one watcher and two
     /// probers.
-    pub(crate) fn sizes(self) -> Vec<Size> {
-        let three = Size { nodes: 3, stores: 1, clients: 11, snapshot_entries: 400 };
-        let five = Size { nodes: 5, stores: 2, clients: 11, snapshot_entries: 400 };
+    pub(crate) fn sizes(self) -> Vec<ClusterSize> {
+        let three = ClusterSize { nodes: 3, stores: 1, clients: 11, snapshot_entries: 400 };
+        let five = ClusterSize { nodes: 5, stores: 2, clients: 11, snapshot_entries: 400 };
         match self {
             Self::Ci | Self::Long => vec![three, five],
             Self::Increments => vec![three],
@@ -73,14 +73,14 @@ impl Profile {
     }
 
     /// The longest pause between two faults.
-    pub(crate) fn breath(self) -> Duration {
+    pub(crate) fn fault_interval(self) -> Duration {
         match self {
             Self::Ci | Self::Long => Duration::from_millis(400),
             Self::Increments => Duration::from_secs(4),
         }
     }
 
-    pub(crate) fn least(self) -> Least {
+    pub(crate) fn minimum(self) -> MinimumCounts {
         match self {
             Self::Ci => &[
                 ("sigkills", 100),

@@ -5,11 +5,11 @@ use std::fmt;
 
 /// Counts by name. A name that was never counted is 0.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct EventCounts {
     counts: BTreeMap<String, u64>,
 }
 
-impl Tally {
+impl EventCounts {
     pub(crate) fn add(&mut self, name: &str, more: u64) {
         *self.counts.entry(name.to_owned()).or_default() += more;
     }
@@ -29,7 +29,7 @@ impl Tally {
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for EventCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.iter().try_for_each(|(name, count)| writeln!(f, "{name:>32}  {count}"))
     }

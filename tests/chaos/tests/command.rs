@@ -8,21 +8,24 @@ fn chaos(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn without_what_it_needs_there_is_no_verdict_and_it_says_what_is_missing() {
+fn a_missing_prerequisite_is_reported_with_exit_code_2() {
     for subcommand in [&["run", "--profile", "ci"][..], &["eio"][..], &["power"][..]] {
         let arguments = [subcommand, &["--binary", "/nowhere/leasehold"]].concat();
         let output = chaos(&arguments);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(2), "{said}");
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(2), "{text}");
         // Without root, the command complains about that first. With root, the program is missing.
-        assert!(said.contains("/nowhere/leasehold") || said.contains("this needs"), "{said}");
+        assert!(
+            text.contains("/nowhere/leasehold") || text.contains("missing prerequisites:"),
+            "{text}"
+        );
     }
 }
 
 #[test]
-fn the_help_tells_the_exit_codes_and_hides_the_clients() {
+fn the_help_lists_the_exit_codes_and_hides_the_client_subcommand() {
     let output = chaos(&["--help"]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && said.contains("Exit codes:"), "{said}");
-    assert!(!said.contains("One client of a run"), "{said}");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && text.contains("Exit codes:"), "{text}");
+    assert!(!text.contains("One client of a run"), "{text}");
 }

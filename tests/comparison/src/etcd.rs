@@ -1,4 +1,4 @@
-//! etcd, used in the two ways in which programs lock with it.
+//! etcd, used with its two common locking methods.
 //!
 //! `lock` is the Lock service: the server puts a key into a queue, and answers when the key is the
 //! first one. `txn` is the minimum that excludes a second holder: one transaction creates the key
@@ -18,7 +18,7 @@ use etcd_client::{
     LeaseKeepAliveStream, LeaseKeeper, LockClient, LockOptions, PutOptions, Txn, TxnOp,
 };
 use futures_util::future::try_join_all;
-use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
+use leasehold_bench::locks::{LockRequest, Locks, OpError, RenewSummary};
 use tokio::sync::Mutex;
 
 /// The ttl of a client's lease. It is longer than any run.
@@ -29,7 +29,7 @@ const ROOT: &str = "leasehold-bench/";
 /// One client.
 #[derive(Clone)]
 pub(crate) struct Etcd {
-    way: Way,
+    way: LockMethod,
     locks: LockClient,
     keys: KvClient,
     lease: i64,
@@ -37,7 +37,7 @@ pub(crate) struct Etcd {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum LockMethod {
     Lock,
     Txn,
 }
@@ -57,16 +57,16 @@ pub(crate) struct Cluster {
     granted: Vec<i64>,
 }
 
-const FAILED: Failed = Failed("ETCD_ERROR");
-const HELD: Failed = Failed("HELD");
-const NOT_HOLDER: Failed = Failed("NOT_HOLDER");
+const FAILED: OpError = OpError("ETCD_ERROR");
+const HELD: OpError = OpError("HELD");
+const NOT_HOLDER: OpError = OpError("NOT_HOLDER");
 
 impl Cluster {
     /// Opens a link for each client. The clients share the connections, which are spread over the
     /// endpoints.
     pub(crate) async fn open(
         endpoints: &[String],
-        way: Way,
+        way: LockMethod,
         clients: usize,
         connections: usize,
     ) -> Result<(Self, Vec<Etcd>), etcd_client::Error> {
@@ -112,10 +112,10 @@ impl Cluster {
 impl Locks for Etcd {
     type Held = Held;
 
-    async fn acquire(&self, ask: LockRequest) -> Result<Held, Failed> {
+    async fn acquire(&self, ask: LockRequest) -> Result<Held, OpError> {
         let name = format!("{ROOT}{}", ask.resource);
         match self.way {
-            Way::Lock => {
+            LockMethod::Lock => {
                 let options = LockOptions::new().with_lease(self.lease);
                 let mut locks = self.locks.clone();
                 let answer = locks.lock(name, Some(options)).await.map_err(|_| FAILED)?;
@@ -125,7 +125,7 @@ impl Locks for Etcd {
                     key => Ok(Held { key: key.to_vec(), revision }),
                 }
             }
-            Way::Txn => {
+            LockMethod::Txn => {
                 let put = PutOptions::new().with_lease(self.lease);
                 let free = Compare::version(name.as_str(), CompareOp::Equal, 0);
                 let put = TxnOp::put(name.as_str(), "", Some(put));
@@ -138,23 +138,23 @@ impl Locks for Etcd {
         }
     }
 
-    async fn renew(&self, held: &[Held]) -> Result<Renewed, Failed> {
+    async fn renew(&self, held: &[Held]) -> Result<RenewSummary, OpError> {
         let mut alive = self.alive.lock().await;
         let (keeper, answers) = &mut *alive;
         keeper.keep_alive().await.map_err(|_| FAILED)?;
         let answer = answers.message().await.map_err(|_| FAILED)?.ok_or(FAILED)?;
         let valid_for = Duration::from_secs(u64::try_from(answer.ttl()).unwrap_or(0));
-        // If a lease has ended, its answer has a ttl of zero.
+        // If a lease has ended, its response has a ttl of zero.
         let count = held.len() as u64;
         let (ok, lost) = if valid_for.is_zero() { (0, count) } else { (count, 0) };
-        Ok(Renewed { ok, lost, valid_for })
+        Ok(RenewSummary { ok, lost, valid_for })
     }
 
-    async fn release(&self, _resource: &str, held: Held) -> Result<(), Failed> {
+    async fn release(&self, _resource: &str, held: Held) -> Result<(), OpError> {
         let Held { key, revision } = held;
         match self.way {
-            Way::Lock => self.locks.clone().unlock(key).await.map(drop).map_err(|_| FAILED),
-            Way::Txn => {
+            LockMethod::Lock => self.locks.clone().unlock(key).await.map(drop).map_err(|_| FAILED),
+            LockMethod::Txn => {
                 let same = Compare::create_revision(key.as_slice(), CompareOp::Equal, revision);
                 let txn = Txn::new().when([same]).and_then([TxnOp::delete(key, None)]);
                 let answer = self.keys.clone().txn(txn).await.map_err(|_| FAILED)?;

@@ -1,11 +1,11 @@
-//! Plain writes in PostgreSQL, without a fence. The clients share connections, and each connection
-//! commits what has gathered in one transaction. This is what the store with the engine "postgres"
-//! is compared with.
+//! Unfenced writes in PostgreSQL with group commit. The clients share connections, and each
+//! connection commits all pending writes in one transaction. This is the baseline for the store's
+//! `postgres` engine.
 
 use std::sync::Arc;
 
 use futures_util::future::{join3, try_join_all};
-use leasehold_bench::locks::{Failed, Write, Writes};
+use leasehold_bench::locks::{OpError, Write, Writes};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_postgres::{Client, Error, Statement};
 
@@ -28,9 +28,9 @@ struct Job {
 
 /// One client.
 #[derive(Clone)]
-pub(crate) struct Grouped(mpsc::Sender<Job>);
+pub(crate) struct GroupCommitClient(mpsc::Sender<Job>);
 
-impl Grouped {
+impl GroupCommitClient {
     /// With `at_once`, all writes of a transaction are one statement. Otherwise, each is a
     /// statement of its own.
     pub(crate) async fn open(
@@ -49,7 +49,7 @@ impl Grouped {
                 let mut group = Vec::new();
                 while jobs.lock().await.recv_many(&mut group, WRITES_MAX).await > 0 {
                     let committed = match at_once {
-                        true => commit_at_once(&client, &write, &group).await,
+                        true => commit_as_one_statement(&client, &write, &group).await,
                         false => commit(&client, &write, &group).await,
                     };
                     if committed.is_err() {
@@ -65,7 +65,11 @@ impl Grouped {
     }
 }
 
-async fn commit_at_once(client: &Client, write: &Statement, group: &[Job]) -> Result<(), Error> {
+async fn commit_as_one_statement(
+    client: &Client,
+    write: &Statement,
+    group: &[Job],
+) -> Result<(), Error> {
     let resources: Vec<_> = group.iter().map(|job| &*job.resource).collect();
     let values: Vec<_> = group.iter().map(|job| &*job.value).collect();
     client.execute(write, &[&resources, &values]).await.map(drop)
@@ -75,17 +79,17 @@ async fn commit(client: &Client, write: &Statement, group: &[Job]) -> Result<(),
     let writes = group
         .iter()
         .map(|job| async { client.execute(write, &[&&*job.resource, &&*job.value]).await });
-    // Sent at once, without waiting for answers in between.
+    // Pipelines the statements.
     let (begin, commit) = (client.batch_execute("BEGIN"), client.batch_execute("COMMIT"));
     let (begun, written, committed) = join3(begin, try_join_all(writes), commit).await;
     begun.and(written.map(drop)).and(committed)
 }
 
-impl Writes for Grouped {
-    async fn write(&self, write: Write<'_>) -> Result<(), Failed> {
+impl Writes for GroupCommitClient {
+    async fn write(&self, write: Write<'_>) -> Result<(), OpError> {
         let (done, answer) = oneshot::channel();
         let job = Job { resource: write.resource.to_owned(), value: write.value.to_vec(), done };
-        let failed = || Failed("POSTGRES_ERROR");
+        let failed = || OpError("POSTGRES_ERROR");
         self.0.send(job).await.map_err(|_| failed())?;
         answer.await.map_err(|_| failed())
     }

@@ -20,13 +20,14 @@ use tonic_prost::ProstCodec;
 use crate::Failure;
 use crate::zookeeper::{SESSION_TIMEOUT as TTL, ZooKeeper};
 
-/// Limits the clients that take their locks at one time. With a thousand, etcd fails keep-alives.
+/// Limits how many clients acquire their locks concurrently. With a thousand, etcd fails
+/// keep-alives.
 static WRITERS: Semaphore = Semaphore::const_new(64);
 
 #[derive(Debug, Args)]
 pub(crate) struct HoldArgs {
     #[arg(value_enum)]
-    way: Way,
+    way: HoldMode,
     /// The address of the leader
     endpoint: String,
     /// Number of clients
@@ -36,7 +37,7 @@ pub(crate) struct HoldArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Way {
+enum HoldMode {
     /// etcd, with a lease for each lock
     EtcdSeparate,
     /// etcd, with a lease for each client
@@ -47,8 +48,8 @@ enum Way {
 
 pub(crate) async fn hold(args: &HoldArgs) -> Result<(), Failure> {
     match args.way {
-        Way::EtcdSeparate | Way::EtcdShared => hold_in_etcd(args).await,
-        Way::Zookeeper => hold_in_zookeeper(args).await,
+        HoldMode::EtcdSeparate | HoldMode::EtcdShared => hold_in_etcd(args).await,
+        HoldMode::Zookeeper => hold_in_zookeeper(args).await,
     }
 }
 
@@ -79,7 +80,7 @@ async fn hold_in_etcd(args: &HoldArgs) -> Result<(), Failure> {
             let _turn = WRITERS.acquire().await?;
             let mut lease = 0;
             for lock in 0..locks {
-                if lock == 0 || way == Way::EtcdSeparate {
+                if lock == 0 || way == HoldMode::EtcdSeparate {
                     lease = etcd.lease_grant(TTL.as_secs().try_into()?, None).await?.id();
                     granted.send_modify(|leases| leases.push(lease));
                 }

@@ -1,8 +1,8 @@
 //! Runs the workloads of `leasehold bench` on etcd, ZooKeeper, Redlock and PostgreSQL.
 //!
 //! `load` prints the same lines as `leasehold --output json bench`, because it uses the same code.
-//! `tests/comparison/run` starts the clusters and runs the rounds. `docs/performance.md` explains
-//! how the systems are compared.
+//! `tests/comparison/run.py` starts the clusters and runs the rounds. `docs/performance.md`
+//! explains how the systems are compared.
 
 mod busy;
 mod etcd;
@@ -18,17 +18,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use leasehold_bench::{Locks, Over, Report, Settings, Workload, run_over, write_over};
+use leasehold_bench::{Locks, Report, Settings, Transport, Workload, run_over, write_over};
 use mimalloc::MiMalloc;
 use tokio::runtime::Builder;
 
 use busy::BusyResource;
 use etcd::{Cluster, Etcd};
-use grouped::Grouped;
+use grouped::GroupCommitClient;
 use hold::{HoldArgs, hold};
 use postgres::Postgres;
 use redlock::Redlock;
-use verify::{Offers, verify};
+use verify::{Capabilities, verify};
 use zookeeper::ZooKeeper;
 
 #[global_allocator]
@@ -62,7 +62,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct SystemArgs {
-    /// The system, and the way in which it is used
+    /// The system and its locking method
     #[arg(value_enum)]
     system: System,
     /// The addresses of its nodes
@@ -79,7 +79,7 @@ struct LoadArgs {
     system: SystemArgs,
     /// The workload
     #[arg(value_enum)]
-    workload: Kind,
+    workload: WorkloadKind,
     /// Number of clients, each with at most one operation in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: u32,
@@ -105,21 +105,21 @@ enum System {
     Postgres,
     /// PostgreSQL without a fence, with many upserts in each transaction
     PostgresUpserts,
-    /// The same, with one statement for all of them
+    /// PostgreSQL without a fence, with one multi-row upsert in each transaction
     PostgresAtOnce,
     /// Leasehold's stores, with fenced reads and writes of one resource
     BusyResource,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum WorkloadKind {
     Pair,
     Handover,
     Renew,
     Store,
 }
 
-impl Kind {
+impl WorkloadKind {
     const fn workload(self) -> Workload {
         match self {
             Self::Pair => Workload::Pair,
@@ -131,8 +131,8 @@ impl Kind {
 }
 
 impl System {
-    /// The way in which the system is used, as the printed lines name it.
-    const fn way(self) -> &'static str {
+    /// The name of the locking method in the output.
+    const fn method_name(self) -> &'static str {
         match self {
             Self::EtcdLock => "lock",
             Self::EtcdTxn => "txn",
@@ -145,20 +145,20 @@ impl System {
         }
     }
 
-    const fn offers(self) -> Offers {
+    const fn capabilities(self) -> Capabilities {
         match self {
-            Self::EtcdLock => Offers { refusals: false, line: true, renewals: true },
-            Self::EtcdTxn => Offers { refusals: true, line: false, renewals: true },
-            Self::Zookeeper => Offers { refusals: true, line: true, renewals: false },
-            Self::Redlock => Offers { refusals: true, line: false, renewals: true },
+            Self::EtcdLock => Capabilities { refusals: false, line: true, renewals: true },
+            Self::EtcdTxn => Capabilities { refusals: true, line: false, renewals: true },
+            Self::Zookeeper => Capabilities { refusals: true, line: true, renewals: false },
+            Self::Redlock => Capabilities { refusals: true, line: false, renewals: true },
             Self::Postgres | Self::PostgresUpserts | Self::PostgresAtOnce | Self::BusyResource => {
-                Offers { refusals: false, line: false, renewals: false }
+                Capabilities { refusals: false, line: false, renewals: false }
             }
         }
     }
 
-    const fn can(self, workload: Workload) -> bool {
-        let Offers { refusals, line, renewals } = self.offers();
+    const fn supports(self, workload: Workload) -> bool {
+        let Capabilities { refusals, line, renewals } = self.capabilities();
         match workload {
             Workload::Pair => refusals || line,
             Workload::Handover => line,
@@ -180,7 +180,7 @@ fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Load(args) => on_runtime(args.threads, load(&args)),
         Command::Hold(args) => on_runtime(1, hold(&args)),
-        Command::Verify(args) => on_runtime(1, try_out(&args)),
+        Command::Verify(args) => on_runtime(1, verify_system(&args)),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -208,8 +208,8 @@ fn on_runtime(
 const SETTINGS: Settings = Settings {
     clients: 1,
     connections: 1,
-    // This applies only to Leasehold. The report has the system's own way.
-    over: Over::Unary,
+    // Applies only to Leasehold. The report shows the system's own locking method instead.
+    over: Transport::Unary,
     rate: None,
     duration: Duration::from_millis(100),
     warmup: Duration::ZERO,
@@ -234,8 +234,8 @@ impl LoadArgs {
 
 async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let LoadArgs { system: SystemArgs { system, endpoints, .. }, workload, .. } = args;
-    let (way, workload, settings) = (system.way(), workload.workload(), args.settings());
-    if !system.can(workload) {
+    let (way, workload, settings) = (system.method_name(), workload.workload(), args.settings());
+    if !system.supports(workload) {
         return Err(format!("{way} does no {workload}").into());
     }
     let report = match system {
@@ -259,7 +259,8 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
         System::PostgresUpserts | System::PostgresAtOnce => {
             let (clients, connections) = (settings.clients, settings.connections);
             let at_once = *system == System::PostgresAtOnce;
-            let links = Grouped::open(&endpoints[0], clients, connections, at_once).await?;
+            let links =
+                GroupCommitClient::open(&endpoints[0], clients, connections, at_once).await?;
             let shares = (0..clients).map(|at| vec![(format!("bench/{at}"), postgres::TOKEN)]);
             write_over(way, &settings, &links, shares.collect()).await?
         }
@@ -284,9 +285,9 @@ async fn load_etcd(
     let (mut cluster, links) =
         open_etcd(system, endpoints, settings.clients, settings.connections).await?;
     let before = cluster.revision().await?;
-    let report = run_over(workload, system.way(), settings, &links).await?;
+    let report = run_over(workload, system.method_name(), settings, &links).await?;
     let revisions = cluster.revision().await? - before;
-    // The answer to Unlock does not say whether a lock was released, but the revisions show it.
+    // The response to Unlock does not say whether a lock was released, but the revisions show it.
     let counted = |measure| {
         let mut rows = report.rows.iter();
         rows.find(|row| row.measure == measure && row.outcome == "ok").map_or(0, |row| row.count)
@@ -309,7 +310,8 @@ async fn open_etcd(
     clients: usize,
     connections: usize,
 ) -> Result<(Cluster, Vec<Etcd>), Failure> {
-    let way = if system == System::EtcdLock { etcd::Way::Lock } else { etcd::Way::Txn };
+    let way =
+        if system == System::EtcdLock { etcd::LockMethod::Lock } else { etcd::LockMethod::Txn };
     Ok(Cluster::open(endpoints, way, clients, connections).await?)
 }
 
@@ -333,20 +335,20 @@ async fn load_postgres(
     Ok(write_over(way, &settings, &links, shares).await?)
 }
 
-async fn try_out(args: &SystemArgs) -> Result<(), Failure> {
+async fn verify_system(args: &SystemArgs) -> Result<(), Failure> {
     let SystemArgs { system, endpoints, connections } = args;
-    let (offers, count) = (system.offers(), *connections as usize);
+    let (capabilities, count) = (system.capabilities(), *connections as usize);
     match system {
         System::EtcdLock | System::EtcdTxn => {
             let (cluster, links) = open_etcd(*system, endpoints, count, count).await?;
-            check(&links, offers).await?;
+            check(&links, capabilities).await?;
             cluster.close().await?;
         }
         System::Zookeeper => {
             let links = ZooKeeper::open(endpoints, count).await?;
-            check(&links, offers).await?;
+            check(&links, capabilities).await?;
         }
-        System::Redlock => check(&redlocks(endpoints, count).await?, offers).await?,
+        System::Redlock => check(&redlocks(endpoints, count).await?, capabilities).await?,
         System::PostgresUpserts | System::PostgresAtOnce | System::BusyResource => {
             return Err("there is no check for it".into());
         }
@@ -357,16 +359,16 @@ async fn try_out(args: &SystemArgs) -> Result<(), Failure> {
             if !links[0].syncs().await? {
                 return Err("fsync and synchronous_commit must be on".into());
             }
-            write_over(system.way(), &SETTINGS, &links, shares).await?;
+            write_over(system.method_name(), &SETTINGS, &links, shares).await?;
             if links[0].stale_writes(&resource).await? != 0 {
                 return Err("a stale token wrote".into());
             }
         }
     }
-    println!("{}: does what is counted", system.way());
+    println!("{}: does what is counted", system.method_name());
     Ok(())
 }
 
-async fn check<L: Locks>(links: &[L], offers: Offers) -> Result<(), Failure> {
-    verify(links, offers).await.map_err(Failure::from)
+async fn check<L: Locks>(links: &[L], capabilities: Capabilities) -> Result<(), Failure> {
+    verify(links, capabilities).await.map_err(Failure::from)
 }

@@ -1,10 +1,10 @@
 //! Fenced writes in PostgreSQL, as a program would do them: one conditional UPDATE in its own
 //! transaction, which is durable before it is answered. Each client has its own connection, as is
-//! usual there. The commits of the clients share syncs of the log.
+//! usual there. The commits of the clients share fsyncs of the log.
 
 use std::sync::Arc;
 
-use leasehold_bench::locks::{Failed, Write, Writes};
+use leasehold_bench::locks::{OpError, Write, Writes};
 use tokio_postgres::{Client, NoTls, Statement};
 
 /// The token of every resource.
@@ -45,7 +45,7 @@ impl Postgres {
         Ok(links)
     }
 
-    /// Whether the two settings are on that make a write durable before its answer.
+    /// Whether `fsync` and `synchronous_commit` are both on.
     pub(crate) async fn syncs(&self) -> Result<bool, tokio_postgres::Error> {
         for setting in ["fsync", "synchronous_commit"] {
             let row = self.client.query_one(&format!("SHOW {setting}"), &[]).await?;
@@ -76,14 +76,14 @@ pub(crate) async fn connect(endpoint: &str) -> Result<Client, tokio_postgres::Er
 }
 
 impl Writes for Postgres {
-    async fn write(&self, write: Write<'_>) -> Result<(), Failed> {
+    async fn write(&self, write: Write<'_>) -> Result<(), OpError> {
         let token = i64::try_from(write.token).unwrap_or(i64::MAX);
         let value: &[u8] = write.value;
         let written = self.client.execute(&self.write, &[&write.resource, &token, &value]).await;
         match written {
             Ok(1) => Ok(()),
-            Ok(_) => Err(Failed("STALE_TOKEN")),
-            Err(_) => Err(Failed("POSTGRES_ERROR")),
+            Ok(_) => Err(OpError("STALE_TOKEN")),
+            Err(_) => Err(OpError("POSTGRES_ERROR")),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Redlock on independent Redis nodes, as its authors describe it. SET NX PX is sent to all nodes
-//! at once. The client holds the lock if a majority accepts it before the ttl is over. Scripts
+//! concurrently. The client holds the lock if a majority accepts it before the ttl is over. Scripts
 //! release and renew the lock only if it still has the client's value.
 //!
 //! Every operation is sent to all nodes, and is done when a majority has answered. The slower nodes
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
+use leasehold_bench::locks::{LockRequest, Locks, OpError, RenewSummary};
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo, RedisResult, Value};
@@ -21,11 +21,11 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] \
 /// Renews the key if it still has the client's value.
 const RENEW: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
                      return redis.call('pexpire', KEYS[1], ARGV[2]) else return 0 end";
-/// Maximum number of commands that wait to be written. It is so large that no client waits for
-/// room. So a client's commands to several nodes leave at the same time.
+/// The capacity of the pipeline buffer. It is large enough to avoid backpressure, so a client's
+/// commands to all nodes are sent together.
 const QUEUE: usize = 100_000;
-/// How much the clocks may differ: this share of the ttl, plus the constant below. Both are from
-/// the description.
+/// The allowed clock drift: this fraction of the ttl plus the constant below, as in the Redlock
+/// description.
 const DRIFT: f64 = 0.01;
 const DRIFT_AT_LEAST: Duration = Duration::from_millis(2);
 
@@ -44,9 +44,9 @@ pub(crate) struct Held {
     ttl: Duration,
 }
 
-const HELD: Failed = Failed("HELD");
-const TOO_LATE: Failed = Failed("TOO_LATE");
-const NOT_HOLDER: Failed = Failed("NOT_HOLDER");
+const HELD: OpError = OpError("HELD");
+const TOO_LATE: OpError = OpError("TOO_LATE");
+const NOT_HOLDER: OpError = OpError("NOT_HOLDER");
 
 impl Redlock {
     /// Connects to all nodes. Each endpoint is `host:port`.
@@ -108,7 +108,7 @@ impl Redlock {
 impl Locks for Redlock {
     type Held = Held;
 
-    async fn acquire(&self, ask: LockRequest) -> Result<Held, Failed> {
+    async fn acquire(&self, ask: LockRequest) -> Result<Held, OpError> {
         let LockRequest { resource, request: value, ttl, .. } = ask;
         let began = Instant::now();
         let mut command = redis::cmd("SET");
@@ -125,8 +125,8 @@ impl Locks for Redlock {
         Err(if granted { TOO_LATE } else { HELD })
     }
 
-    async fn renew(&self, held: &[Held]) -> Result<Renewed, Failed> {
-        let mut renewed = Renewed { ok: 0, lost: 0, valid_for: Duration::MAX };
+    async fn renew(&self, held: &[Held]) -> Result<RenewSummary, OpError> {
+        let mut renewed = RenewSummary { ok: 0, lost: 0, valid_for: Duration::MAX };
         for Held { resource, value, ttl } in held {
             let mut command = redis::cmd("EVALSHA");
             let milliseconds = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -139,7 +139,7 @@ impl Locks for Redlock {
         Ok(renewed)
     }
 
-    async fn release(&self, resource: &str, held: Held) -> Result<(), Failed> {
+    async fn release(&self, resource: &str, held: Held) -> Result<(), OpError> {
         if self.delete(resource, &held.value).await { Ok(()) } else { Err(NOT_HOLDER) }
     }
 }

@@ -12,16 +12,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(10);
-/// Longer than everything here takes.
+/// A generous timeout for the checks.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTENDERS: usize = 8;
 const TURNS: usize = 5;
 const HOLD: Duration = Duration::from_millis(2);
 
-/// What a system offers if it is used in this way.
+/// The features of a system's locking method.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Offers {
-    /// A second client can be refused at once.
+pub(crate) struct Capabilities {
+    /// A second client can be refused immediately.
     pub(crate) refusals: bool,
     /// A second client can wait in a queue.
     pub(crate) line: bool,
@@ -29,29 +29,32 @@ pub(crate) struct Offers {
     pub(crate) renewals: bool,
 }
 
-/// Checks everything that the system offers.
-pub(crate) async fn verify<L: Locks>(links: &[L], offers: Offers) -> Result<(), String> {
+/// Checks each capability of the system.
+pub(crate) async fn verify<L: Locks>(
+    links: &[L],
+    capabilities: Capabilities,
+) -> Result<(), String> {
     let asked = AtomicU64::new(1);
-    if offers.refusals {
-        refuses_the_second(links, &asked).await?;
+    if capabilities.refusals {
+        check_second_is_refused(links, &asked).await?;
     }
-    if offers.renewals {
-        renews(links, &asked).await?;
+    if capabilities.renewals {
+        check_renewal(links, &asked).await?;
     }
-    if offers.line {
-        holds_one_at_a_time(links).await?;
+    if capabilities.line {
+        check_mutual_exclusion(links).await?;
     }
     Ok(())
 }
 
-fn ask(resource: &str, number: u64, wait: Duration) -> LockRequest {
+fn lock_request(resource: &str, number: u64, wait: Duration) -> LockRequest {
     let request = Bytes::from(format!("verify-{number:09}").into_bytes());
     LockRequest { resource: resource.to_owned(), request, ttl: TTL, wait }
 }
 
-async fn refuses_the_second<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), String> {
+async fn check_second_is_refused<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), String> {
     let resource = "verify/refuses";
-    let next = || ask(resource, asked.fetch_add(1, Ordering::Relaxed), Duration::ZERO);
+    let next = || lock_request(resource, asked.fetch_add(1, Ordering::Relaxed), Duration::ZERO);
     let (first, second) = (&links[0], &links[links.len() - 1]);
     for _ in 0..TURNS {
         let held = first.acquire(next()).await.map_err(|why| format!("nobody held it: {why:?}"))?;
@@ -64,9 +67,9 @@ async fn refuses_the_second<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<
     Ok(())
 }
 
-async fn renews<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), String> {
+async fn check_renewal<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), String> {
     let resource = "verify/renews";
-    let claim = ask(resource, asked.fetch_add(1, Ordering::Relaxed), Duration::ZERO);
+    let claim = lock_request(resource, asked.fetch_add(1, Ordering::Relaxed), Duration::ZERO);
     let held = links[0].acquire(claim).await.map_err(|why| format!("nobody held it: {why:?}"))?;
     let renewed = links[0].renew(std::slice::from_ref(&held)).await;
     let renewed = renewed.map_err(|why| format!("it was held, and not renewed: {why:?}"))?;
@@ -77,7 +80,7 @@ async fn renews<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), String> 
     released.map_err(|why| format!("it was held, and not released: {why:?}"))
 }
 
-async fn holds_one_at_a_time<L: Locks>(links: &[L]) -> Result<(), String> {
+async fn check_mutual_exclusion<L: Locks>(links: &[L]) -> Result<(), String> {
     let held = Arc::new(AtomicBool::new(false));
     let mut contenders = JoinSet::new();
     for contender in 0..CONTENDERS {
@@ -85,7 +88,7 @@ async fn holds_one_at_a_time<L: Locks>(links: &[L]) -> Result<(), String> {
         contenders.spawn(async move {
             for turn in 0..TURNS {
                 let number = 1_000_000 + contender * TURNS + turn;
-                let claim = ask("verify/line", number as u64, TIMEOUT);
+                let claim = lock_request("verify/line", number as u64, TIMEOUT);
                 let granted = link.acquire(claim).await.map_err(|why| format!("{why:?}"))?;
                 if held.swap(true, Ordering::SeqCst) {
                     return Err("two hold the same resource".to_owned());

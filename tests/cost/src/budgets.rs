@@ -5,17 +5,16 @@ use std::collections::BTreeMap;
 use leasehold_testkit::Outcome;
 use serde::Deserialize;
 
-use crate::memory::Bytes;
-use crate::requests::{Figure, Figures};
+use crate::memory::LeaseMemory;
+use crate::requests::{Measurement, Measurements};
 
 /// Instructions per command, for each part.
 pub(crate) type Counts = BTreeMap<String, u64>;
 
-/// How much a count may be above its budget, in percent. The C library copies memory differently on
-/// other processors.
+/// How far a count may be above its budget, in percent. The cost of `memcpy` differs between CPUs.
 const ABOVE_PERCENT: u64 = 10;
-/// How much a count may be below its budget, in percent. If a budget is too high, the loss of an
-/// earlier gain goes unnoticed.
+/// How far a count may be below its budget, in percent. A budget that is too high hides
+/// regressions.
 const BELOW_PERCENT: u64 = 20;
 
 /// The content of `budgets.toml`.
@@ -25,13 +24,13 @@ pub(crate) struct Budgets {
     bytes_per_lease_max: u64,
     instructions: Counts,
     requests: BTreeMap<String, f64>,
-    shapes: Vec<Shape>,
+    shapes: Vec<ScalingLimit>,
 }
 
 /// The maximum ratio between the costs of two parts.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Shape {
+struct ScalingLimit {
     large: String,
     small: String,
     ratio_max: f64,
@@ -43,32 +42,33 @@ impl Budgets {
         budgets.map_err(|error| format!("budgets.toml: {error}").into())
     }
 
-    /// All problems, one sentence each.
-    pub(crate) fn judge(&self, counts: &Counts) -> Vec<String> {
-        let mut wrong = Vec::new();
+    /// Checks the instruction counts. Returns one message for each violated budget.
+    pub(crate) fn check(&self, counts: &Counts) -> Vec<String> {
+        let mut violations = Vec::new();
         for (part, &count) in counts {
             let Some(&budget) = self.instructions.get(part) else {
-                wrong.push(format!("{part} has no budget; it costs {count}"));
+                violations.push(format!("{part} has no budget; it costs {count}"));
                 continue;
             };
             if count * 100 > budget * (100 + ABOVE_PERCENT) {
-                wrong.push(format!("{part} costs {count}, its budget is {budget}"));
+                violations.push(format!("{part} costs {count}, its budget is {budget}"));
             }
             if count * 100 < budget * (100 - BELOW_PERCENT) {
-                wrong.push(format!("{part} costs {count}; lower its budget of {budget}"));
+                violations.push(format!("{part} costs {count}; lower its budget of {budget}"));
             }
         }
         for part in self.instructions.keys().filter(|part| !counts.contains_key(*part)) {
-            wrong.push(format!("{part} has a budget and was not counted"));
+            violations.push(format!("{part} has a budget and was not counted"));
         }
-        wrong.extend(self.shapes.iter().filter_map(|shape| shape.wrong_with(counts)));
-        wrong
+        violations.extend(self.shapes.iter().filter_map(|limit| limit.violation(counts)));
+        violations
     }
 
-    /// All problems with whole requests, one sentence each.
-    pub(crate) fn judge_requests(&self, figures: &Figures) -> Vec<String> {
-        let judge =
-            |(name, &Figure { value, ratio_max }): (&String, _)| match self.requests.get(name) {
+    /// Checks the costs of whole requests. Returns one message for each violated budget.
+    pub(crate) fn check_requests(&self, measurements: &Measurements) -> Vec<String> {
+        let check =
+            |(name, &Measurement { value, ratio_max }): (&String, _)| match self.requests.get(name)
+            {
                 None => Some(format!("{name} has no budget; it is {value:.3}")),
                 Some(budget) if value > budget * ratio_max => Some(format!(
                     "{name} is {value:.3}, more than {ratio_max} times its budget of {budget}"
@@ -78,25 +78,25 @@ impl Budgets {
                 }
                 Some(_) => None,
             };
-        let uncounted = self.requests.keys().filter(|name| !figures.contains_key(*name));
+        let uncounted = self.requests.keys().filter(|name| !measurements.contains_key(*name));
         let uncounted = uncounted.map(|name| format!("{name} has a budget and was not counted"));
-        figures.iter().filter_map(judge).chain(uncounted).collect()
+        measurements.iter().filter_map(check).chain(uncounted).collect()
     }
 
-    /// The problem with the memory of a lease, if there is one.
-    pub(crate) fn judge_memory(&self, bytes: Bytes) -> Option<String> {
+    /// Returns a message if a lease uses more memory than its budget.
+    pub(crate) fn check_memory(&self, bytes: LeaseMemory) -> Option<String> {
         let (takes, most) = (bytes.state, self.bytes_per_lease_max);
         (takes > most)
             .then(|| format!("a live lease takes {takes} bytes, at most {most} are allowed"))
     }
 }
 
-impl Shape {
-    fn wrong_with(&self, counts: &Counts) -> Option<String> {
+impl ScalingLimit {
+    fn violation(&self, counts: &Counts) -> Option<String> {
         let Self { large, small, ratio_max } = self;
         let (Some(&more), Some(&less)) = (counts.get(large), counts.get(small)) else {
             return Some(format!(
-                "{large} and {small} are to be compared and were not both counted"
+                "{large} and {small} have a scaling limit but were not both counted"
             ));
         };
         let fits = more as f64 <= less as f64 * ratio_max;
@@ -115,7 +115,7 @@ mod tests {
             bytes_per_lease_max: 300,
             instructions: counts(&[("a", 1_000), ("b", 100)]),
             requests: [("r".to_owned(), 2.0)].into(),
-            shapes: vec![Shape { large: "a".into(), small: "b".into(), ratio_max: 10.5 }],
+            shapes: vec![ScalingLimit { large: "a".into(), small: "b".into(), ratio_max: 10.5 }],
         }
     }
 
@@ -124,58 +124,59 @@ mod tests {
     }
 
     #[test]
-    fn a_count_within_its_budget_is_nothing_to_complain_about() {
-        assert_eq!(budgets().judge(&counts(&[("a", 1_100), ("b", 105)])), [""; 0]);
-        assert_eq!(budgets().judge(&counts(&[("a", 850), ("b", 81)])), [""; 0]);
+    fn a_count_within_its_budget_passes() {
+        assert_eq!(budgets().check(&counts(&[("a", 1_100), ("b", 105)])), [""; 0]);
+        assert_eq!(budgets().check(&counts(&[("a", 850), ("b", 81)])), [""; 0]);
     }
 
     #[test]
-    fn a_count_above_or_far_below_its_budget_is_named() {
-        let wrong = budgets().judge(&counts(&[("a", 799), ("b", 111)]));
+    fn a_count_above_or_far_below_its_budget_fails() {
+        let violations = budgets().check(&counts(&[("a", 799), ("b", 111)]));
         assert_eq!(
-            wrong,
+            violations,
             ["a costs 799; lower its budget of 1000", "b costs 111, its budget is 100"]
         );
     }
 
     #[test]
-    fn a_part_without_a_budget_and_a_budget_without_a_part_are_named() {
-        let wrong = budgets().judge(&counts(&[("a", 1_000), ("c", 7)]));
+    fn missing_and_unused_budgets_fail() {
+        let violations = budgets().check(&counts(&[("a", 1_000), ("c", 7)]));
         assert_eq!(
-            wrong,
+            violations,
             [
                 "c has no budget; it costs 7",
                 "b has a budget and was not counted",
-                "a and b are to be compared and were not both counted",
+                "a and b have a scaling limit but were not both counted",
             ]
         );
     }
 
     #[test]
-    fn a_request_outside_its_margin_or_without_a_budget_is_named() {
-        let judged = |name: &str, value| {
-            budgets().judge_requests(&[(name.to_owned(), Figure { value, ratio_max: 1.5 })].into())
+    fn a_request_outside_its_margin_or_without_a_budget_fails() {
+        let check = |name: &str, value| {
+            budgets()
+                .check_requests(&[(name.to_owned(), Measurement { value, ratio_max: 1.5 })].into())
         };
-        assert_eq!([judged("r", 1.4), judged("r", 3.0)].concat(), [""; 0]);
-        assert_eq!(judged("r", 3.1), ["r is 3.100, more than 1.5 times its budget of 2"]);
-        assert_eq!(judged("r", 0.9), ["r is 0.900; lower its budget of 2"]);
+        assert_eq!([check("r", 1.4), check("r", 3.0)].concat(), [""; 0]);
+        assert_eq!(check("r", 3.1), ["r is 3.100, more than 1.5 times its budget of 2"]);
+        assert_eq!(check("r", 0.9), ["r is 0.900; lower its budget of 2"]);
         assert_eq!(
-            judged("s", 2.0),
+            check("s", 2.0),
             ["s has no budget; it is 2.000", "r has a budget and was not counted"]
         );
     }
 
     #[test]
-    fn a_lease_that_takes_more_than_it_may_is_named() {
-        let judged = |state| budgets().judge_memory(Bytes { state, snapshot: 1 });
-        assert_eq!(judged(300), None);
-        assert_eq!(judged(301).unwrap(), "a live lease takes 301 bytes, at most 300 are allowed");
+    fn a_lease_above_its_memory_budget_fails() {
+        let check = |state| budgets().check_memory(LeaseMemory { state, snapshot: 1 });
+        assert_eq!(check(300), None);
+        assert_eq!(check(301).unwrap(), "a live lease takes 301 bytes, at most 300 are allowed");
     }
 
     #[test]
-    fn what_grows_too_fast_is_named_though_both_are_within_their_budgets() {
-        let wrong = budgets().judge(&counts(&[("a", 1_050), ("b", 95)]));
-        assert_eq!(wrong, ["a costs 1050, more than 10.5 times b with 95"]);
+    fn a_scaling_limit_applies_even_within_the_budgets() {
+        let violations = budgets().check(&counts(&[("a", 1_050), ("b", 95)]));
+        assert_eq!(violations, ["a costs 1050, more than 10.5 times b with 95"]);
     }
 
     #[test]
@@ -183,8 +184,8 @@ mod tests {
         let budgets = Budgets::committed().expect("they are read");
         let known: Vec<&str> = crate::parts::ALL.iter().map(|part| part.name).collect();
         let mut named: Vec<&str> = budgets.instructions.keys().map(String::as_str).collect();
-        named.extend(budgets.shapes.iter().flat_map(|shape| [&*shape.large, &*shape.small]));
-        named.iter().for_each(|name| assert!(known.contains(name), "{name} is no part"));
+        named.extend(budgets.shapes.iter().flat_map(|limit| [&*limit.large, &*limit.small]));
+        named.iter().for_each(|name| assert!(known.contains(name), "{name} is not a known part"));
         known.iter().for_each(|name| assert!(named.contains(name), "{name} has no budget"));
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use leasehold_testkit::Outcome;
 
-use crate::parts::Part;
+use crate::parts::Microbenchmark;
 
 /// An environment variable that is set for processes whose instructions are counted.
 const COUNTED: &str = "LEASEHOLD_COST_COUNTED";
@@ -24,8 +24,8 @@ pub(crate) fn begin() {
     assert!(done, "callgrind_control does not switch counting on: {switched:?}");
 }
 
-/// The cost of one command of a part.
-pub(crate) fn instructions_per_command(part: &Part) -> Outcome<u64> {
+/// The instruction count of one command in a microbenchmark.
+pub(crate) fn instructions_per_command(part: &Microbenchmark) -> Outcome<u64> {
     let (few, many) = (part.times, part.times * 3);
     let more = instructions(part, many)?.saturating_sub(instructions(part, few)?);
     Ok(more / u64::from(many - few))
@@ -34,10 +34,10 @@ pub(crate) fn instructions_per_command(part: &Part) -> Outcome<u64> {
 /// Counts the instructions of one run. The directory and the environment are always the same,
 /// because the lengths of paths and variables influence the allocator. This changes some counts by
 /// a tenth.
-fn instructions(part: &Part, times: u32) -> Outcome<u64> {
+fn instructions(part: &Microbenchmark, times: u32) -> Outcome<u64> {
     let program = std::env::current_exe()?;
     let (Some(directory), Some(name)) = (program.parent(), program.file_name()) else {
-        return Err(format!("{} is no program", program.display()).into());
+        return Err(format!("{} is not a path to a binary", program.display()).into());
     };
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--instr-atstart=no", "--callgrind-out-file=/dev/null"])
@@ -49,16 +49,16 @@ fn instructions(part: &Part, times: u32) -> Outcome<u64> {
         .env(COUNTED, "1")
         .output()
         .map_err(|error| format!("valgrind cannot be run: {error}"))?;
-    collected(&output).ok_or_else(|| {
-        let said = String::from_utf8_lossy(&output.stderr);
-        format!("{}: nothing was counted ({}):\n{said}", part.name, output.status).into()
+    parse_instruction_count(&output).ok_or_else(|| {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        format!("{}: nothing was counted ({}):\n{stderr}", part.name, output.status).into()
     })
 }
 
 /// The number in callgrind's line `==123== Collected : 456`.
-fn collected(output: &Output) -> Option<u64> {
-    let said = String::from_utf8_lossy(&output.stderr);
-    let (_, number) = said.lines().find_map(|line| line.split_once("Collected :"))?;
+fn parse_instruction_count(output: &Output) -> Option<u64> {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let (_, number) = stderr.lines().find_map(|line| line.split_once("Collected :"))?;
     let number = number.trim().parse().ok()?;
     (output.status.success() && number > 0).then_some(number)
 }

@@ -1,4 +1,4 @@
-//! The load for whole requests: many clients that send in lock step.
+//! The load for measuring end-to-end requests: many clients that send in lock step.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +20,9 @@ use tonic::transport::Channel;
 /// The clients share their connections as in `leasehold bench --clients 256`.
 const CONNECTIONS: usize = 8;
 const CLIENTS_PER_CONNECTION: usize = 32;
-/// No lease expires during a count.
+/// Long enough that no lease expires during a measurement.
 const TTL: Duration = Duration::from_secs(3_600);
-/// It is long because it only ends a failed count.
+/// Generous, because only a failing measurement reaches it.
 const WAVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(crate) enum Transport {
 
 /// What each client does in a round.
 #[derive(Clone, Copy)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     Renewals,
     /// An acquire, and then its release.
     Pairs,
@@ -50,25 +50,27 @@ impl<'a> Load<'a> {
     pub(crate) async fn start(node: &'a Daemon, transport: Transport) -> Outcome<Self> {
         let opening = (0..CONNECTIONS).map(|_| Connection::open(node.address, transport));
         let mut load = Self { node, connections: try_join_all(opening).await?, held: Vec::new() };
-        load.held = load.wave(acquires()).await?;
+        load.held = load.send_batch(acquires()).await?;
         Ok(load)
     }
 
     /// Lets each client do its work once. Returns the number of requests.
-    pub(crate) async fn round(&mut self, work: Work) -> Outcome<usize> {
+    pub(crate) async fn round(&mut self, work: Workload) -> Outcome<usize> {
         match work {
-            Work::Renewals => Ok(self.wave(self.held.iter().map(renew).collect()).await?.len()),
-            Work::Pairs => {
-                let leases = self.wave(acquires()).await?;
-                self.wave(leases.iter().map(release).collect()).await?;
+            Workload::Renewals => {
+                Ok(self.send_batch(self.held.iter().map(renew).collect()).await?.len())
+            }
+            Workload::Pairs => {
+                let leases = self.send_batch(acquires()).await?;
+                self.send_batch(leases.iter().map(release).collect()).await?;
                 Ok(2 * leases.len())
             }
         }
     }
 
-    /// Pauses the node, sends one command for each client, and waits for all answers. The runtime
+    /// Pauses the node, sends one command for each client, and waits for all responses. The runtime
     /// must resume the node.
-    async fn wave(&mut self, commands: Vec<Command>) -> Outcome<Vec<pb::Lease>> {
+    async fn send_batch(&mut self, commands: Vec<Command>) -> Outcome<Vec<pb::Lease>> {
         self.node.pause();
         let shares = self.connections.iter_mut().zip(commands.chunks(CLIENTS_PER_CONNECTION));
         let answers = try_join_all(shares.map(|(connection, share)| connection.send(share)));
@@ -93,7 +95,7 @@ impl Connection {
         Ok(Self::Session(requests, answers))
     }
 
-    /// Sends all commands at once. Returns the leases that were granted or renewed.
+    /// Sends all commands concurrently. Returns the leases that were granted or renewed.
     async fn send(&mut self, commands: &[Command]) -> Outcome<Vec<pb::Lease>> {
         let mut leases = Vec::new();
         match self {
@@ -118,7 +120,7 @@ impl Connection {
     }
 }
 
-/// Makes a unary call, and returns its answer in the form of a session.
+/// Makes a unary call, and converts its response into a session message.
 async fn call(mut client: LeaseServiceClient<Channel>, command: Command) -> Outcome<Message> {
     Ok(match command {
         Command::Acquire(request) => {
@@ -133,7 +135,7 @@ async fn call(mut client: LeaseServiceClient<Channel>, command: Command) -> Outc
     })
 }
 
-/// The lease in an answer. Only a success is accepted, because a refusal costs less.
+/// The lease in a response. Only a success is accepted, because a refusal costs less.
 fn lease_in(answer: Message) -> Outcome<Option<pb::Lease>> {
     let claim = match &answer {
         Message::Released(released) if released.was_held => return Ok(None),

@@ -3,7 +3,7 @@
 //!
 //! Times on a shared machine vary too much for a useful limit. The number of instructions, counted
 //! by valgrind's callgrind, is the same in every run of a build. It does not measure time, because
-//! a cache miss costs no instructions. So this program guards earlier gains, and `leasehold bench`
+//! a cache miss costs no instructions. So this program catches regressions, and `leasehold bench`
 //! measures speed.
 //!
 //! Each part runs twice, in separate processes: with few commands and with many. The cost of one
@@ -24,32 +24,33 @@ use clap::{Parser, Subcommand};
 use leasehold_testkit::Outcome;
 
 use budgets::Budgets;
-use parts::Part;
+use parts::Microbenchmark;
 
 /// Counts the instructions of one command in each part, and the cost of whole requests.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-cost", version)]
 struct Options {
     #[command(subcommand)]
-    command: What,
-    /// The `leasehold` program for whole requests. By default the one beside this program.
+    command: Command,
+    /// The `leasehold` binary to measure. Defaults to the one in the directory of this tool.
     #[arg(long, global = true)]
     program: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Compares the instructions of all parts, the cost of whole requests and the memory of a lease
     /// with their budgets. Needs valgrind and strace.
     Check,
     /// Measures the memory of a live lease, without comparing it with the budget.
     Memory,
-    /// Counts all parts and the whole requests, or what is named. Use this for new budgets.
+    /// Prints the costs of all parts and whole requests, or of the named ones. Use it to update
+    /// budgets.
     Count {
         /// Names of parts, or `requests`.
         parts: Vec<String>,
     },
-    /// Runs the commands of one part. `count` and `check` start this in a process that is counted.
+    /// Runs the commands of one part. `count` and `check` run this under callgrind.
     #[command(hide = true)]
     Work {
         /// The name of the part.
@@ -78,48 +79,48 @@ fn run(options: &Options) -> Outcome<ExitCode> {
         None => std::env::current_exe().map(|own| own.with_file_name("leasehold")),
     };
     match &options.command {
-        What::Work { part, times } => {
-            Part::named(part)?.work(*times, callgrind::begin);
+        Command::Work { part, times } => {
+            Microbenchmark::named(part)?.work(*times, callgrind::begin);
             Ok(ExitCode::SUCCESS)
         }
-        What::Count { parts } => {
+        Command::Count { parts } => {
             let named = parts.iter().filter(|name| *name != REQUESTS);
-            let named = named.map(|name| Part::named(name)).collect::<Result<_, _>>()?;
+            let named = named.map(|name| Microbenchmark::named(name)).collect::<Result<_, _>>()?;
             count(if parts.is_empty() { parts::ALL.iter().collect() } else { named })?;
             if parts.is_empty() || parts.iter().any(|name| name == REQUESTS) {
                 requests::count(&program()?)?;
             }
             Ok(ExitCode::SUCCESS)
         }
-        What::Memory => {
-            weigh()?;
+        Command::Memory => {
+            measure_memory()?;
             Ok(ExitCode::SUCCESS)
         }
-        What::Check => {
+        Command::Check => {
             let budgets = Budgets::committed()?;
-            let mut complaints = budgets.judge(&count(parts::ALL.iter().collect())?);
-            complaints.extend(budgets.judge_memory(weigh()?));
-            complaints.extend(budgets.judge_requests(&requests::count(&program()?)?));
-            complaints.iter().for_each(|complaint| println!("WRONG: {complaint}"));
-            Ok(if complaints.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            let mut violations = budgets.check(&count(parts::ALL.iter().collect())?);
+            violations.extend(budgets.check_memory(measure_memory()?));
+            violations.extend(budgets.check_requests(&requests::count(&program()?)?));
+            violations.iter().for_each(|violation| println!("FAILED: {violation}"));
+            Ok(if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
     }
 }
 
 /// Measures the memory of a lease, and prints it.
-fn weigh() -> Outcome<memory::Bytes> {
-    let bytes = memory::of_a_lease()?;
-    println!("{:<32} {:>10} bytes for a live lease beyond its names", "memory", bytes.state);
-    println!("{:<32} {:>10} bytes for the same", "snapshot", bytes.snapshot);
+fn measure_memory() -> Outcome<memory::LeaseMemory> {
+    let bytes = memory::per_lease()?;
+    println!("{:<32} {:>10} bytes per lease, excluding its names", "memory", bytes.state);
+    println!("{:<32} {:>10} bytes per lease", "snapshot", bytes.snapshot);
     Ok(bytes)
 }
 
-/// Counts the instructions of each part, and prints each count at once.
-fn count(parts: Vec<&Part>) -> Outcome<budgets::Counts> {
+/// Counts and prints the instructions of each part.
+fn count(parts: Vec<&Microbenchmark>) -> Outcome<budgets::Counts> {
     let mut counts = budgets::Counts::new();
     for part in parts {
         let instructions = callgrind::instructions_per_command(part)?;
-        println!("{:<32} {instructions:>10} instructions for {}", part.name, part.one);
+        println!("{:<32} {instructions:>10} instructions for {}", part.name, part.operation);
         counts.insert(part.name.to_owned(), instructions);
     }
     Ok(counts)

@@ -1,4 +1,4 @@
-//! The parts that are counted: the steps of a command on its way through a node.
+//! Microbenchmarks ("parts"), one for each stage of a command in a node.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -20,25 +20,25 @@ use prost::Message;
 /// Number of commands in a batch, as in the log entries of a busy leader.
 const BATCH: u64 = 64;
 
-/// One of these steps.
-pub(crate) struct Part {
+/// A microbenchmark for one step of a command.
+pub(crate) struct Microbenchmark {
     pub(crate) name: &'static str,
-    /// What counts as one command.
-    pub(crate) one: &'static str,
+    /// Describes the measured operation.
+    pub(crate) operation: &'static str,
     /// Number of commands in the shorter of the two runs.
     pub(crate) times: u32,
     work: fn(u32, &dyn Fn()),
 }
 
-/// All parts, in the order in which a command passes them.
-pub(crate) const ALL: &[Part] = &[
+/// All microbenchmarks, in the order of the stages that they measure.
+pub(crate) const ALL: &[Microbenchmark] = &[
     part("session-decode", "an acquire read from its message and checked", 2_000, session_decode),
     part("batch-encode", "a command written into a log entry", 64 * 40, batch_encode),
-    part("log-append", "a group of records of 4 KiB in all, written", 200, log_append),
+    part("log-append", "an append of a 4 KiB record group", 200, log_append),
     part("batch-decode", "a command read from a log entry", 64 * 40, batch_decode),
     part(
         "apply-pair-at-1000",
-        "an acquire and a release beside 1,000 leases",
+        "an acquire and a release among 1,000 leases",
         2_000,
         |times, begin| {
             apply_pairs(1_000, times, begin);
@@ -46,16 +46,16 @@ pub(crate) const ALL: &[Part] = &[
     ),
     part(
         "apply-pair-at-1000000",
-        "an acquire and a release beside 1,000,000 leases",
+        "an acquire and a release among 1,000,000 leases",
         2_000,
         |times, begin| apply_pairs(1_000_000, times, begin),
     ),
-    part("apply-renewal-at-1000", "a lease renewed beside 1,000 others", 4_000, |times, begin| {
+    part("apply-renewal-at-1000", "a lease renewed among 1,000 others", 4_000, |times, begin| {
         apply_renewals(1_000, times, begin);
     }),
     part(
         "apply-renewal-at-1000000",
-        "a lease renewed beside 1,000,000 others",
+        "a lease renewed among 1,000,000 others",
         4_000,
         |times, begin| {
             apply_renewals(1_000_000, times, begin);
@@ -63,7 +63,7 @@ pub(crate) const ALL: &[Part] = &[
     ),
     part(
         "hand-over-to-10",
-        "a release with 10 waiters, and one who joins",
+        "a release with 10 waiters, plus a new waiter",
         2_000,
         |times, begin| {
             hand_over(None, 10, times, begin);
@@ -71,7 +71,7 @@ pub(crate) const ALL: &[Part] = &[
     ),
     part(
         "hand-over-to-10000",
-        "a release with 10,000 waiters, and one who joins",
+        "a release with 10,000 waiters, plus a new waiter",
         2_000,
         |times, begin| {
             hand_over(None, 10_000, times, begin);
@@ -79,7 +79,7 @@ pub(crate) const ALL: &[Part] = &[
     ),
     part(
         "hand-over-10-slots",
-        "a release of one of 10 slots, and one who joins",
+        "a release of one of 10 slots, plus a new waiter",
         2_000,
         |times, begin| {
             hand_over(SlotCount::new(10).ok(), 10, times, begin);
@@ -87,31 +87,36 @@ pub(crate) const ALL: &[Part] = &[
     ),
     part(
         "hand-over-10000-slots",
-        "a release of one of 10,000 slots, and one who joins",
+        "a release of one of 10,000 slots, plus a new waiter",
         2_000,
         |times, begin| {
             hand_over(SlotCount::new(10_000).ok(), 10, times, begin);
         },
     ),
-    part("outcomes", "an outcome written for another node and read there", 64 * 40, outcomes),
-    part("session-encode", "an answer to an acquire written as a message", 2_000, session_encode),
-    part("admit", "a write held against a mark", 20_000, admit),
+    part("outcomes", "an outcome encoded and decoded", 64 * 40, outcomes),
+    part("session-encode", "an acquire response encoded", 2_000, session_encode),
+    part("admit", "a write checked against the high-water mark", 20_000, admit),
 ];
 
-const fn part(name: &'static str, one: &'static str, times: u32, work: fn(u32, &dyn Fn())) -> Part {
-    Part { name, one, times, work }
+const fn part(
+    name: &'static str,
+    operation: &'static str,
+    times: u32,
+    work: fn(u32, &dyn Fn()),
+) -> Microbenchmark {
+    Microbenchmark { name, operation, times, work }
 }
 
-impl Part {
+impl Microbenchmark {
     /// Finds the part with this name.
     ///
     /// # Errors
-    /// A sentence with all known names.
+    /// The name is unknown. The message lists the valid names.
     pub(crate) fn named(name: &str) -> Result<&'static Self, String> {
         let known = || ALL.iter().map(|part| part.name).collect::<Vec<_>>().join(", ");
         ALL.iter()
             .find(|part| part.name == name)
-            .ok_or_else(|| format!("there is no part {name:?}; there are {}", known()))
+            .ok_or_else(|| format!("unknown part {name:?}; expected one of {}", known()))
     }
 
     /// Runs this many commands. Calls `begin` when everything is prepared.
@@ -264,7 +269,7 @@ fn batch_decode(times: u32, begin: &dyn Fn()) {
     let bytes = batch_of_acquires().encode();
     begin();
     for _ in 0..u64::from(times) / BATCH {
-        black_box(Batch::decode(black_box(&bytes)).expect("what was written"));
+        black_box(Batch::decode(black_box(&bytes)).expect("the encoding round-trips"));
     }
 }
 
@@ -273,7 +278,7 @@ fn outcomes(times: u32, begin: &dyn Fn()) {
     begin();
     for _ in 0..u64::from(times) / BATCH {
         let bytes = encode_outcomes(DataVersion::NEWEST, black_box(&applied.outcomes));
-        black_box(decode_outcomes(&bytes).expect("what was written"));
+        black_box(decode_outcomes(&bytes).expect("the encoding round-trips"));
     }
 }
 
@@ -291,12 +296,12 @@ fn log_append(times: u32, begin: &dyn Fn()) {
 }
 
 fn session_decode(times: u32, begin: &dyn Fn()) {
-    let wish = acquire(7);
+    let claim = acquire(7);
     let asked = pb::AcquireRequest {
-        resource: wish.resource.to_string(),
-        holder: wish.holder.to_string(),
-        request_id: wish.request.as_bytes().to_vec().into(),
-        ttl: Some(duration_from_ms(wish.ttl.as_ms())),
+        resource: claim.resource.to_string(),
+        holder: claim.holder.to_string(),
+        request_id: claim.request.as_bytes().to_vec().into(),
+        ttl: Some(duration_from_ms(claim.ttl.as_ms())),
         wait: None,
         ..Default::default()
     };
@@ -305,9 +310,10 @@ fn session_decode(times: u32, begin: &dyn Fn()) {
     let bytes = message.encode_to_vec();
     begin();
     for _ in 0..times {
-        let message = pb::SessionRequest::decode(black_box(&*bytes)).expect("what was written");
+        let message =
+            pb::SessionRequest::decode(black_box(&*bytes)).expect("the encoding round-trips");
         let Some(pb::session_request::Command::Acquire(raw)) = message.command else {
-            unreachable!("what was written")
+            unreachable!("the encoding round-trips")
         };
         black_box(acquire_from_wire(*raw, Caller::NODE).is_ok());
     }

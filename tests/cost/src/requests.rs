@@ -2,8 +2,8 @@
 //!
 //! These figures depend on the size of batches, and so on timing. Four things keep them steady:
 //! - The load comes in waves. The node is paused while all clients write, so it finds all requests
-//!   at once.
-//! - The node's threads share one processor, and a thread that is woken waits for the running one.
+//!   immediately.
+//! - The node's threads share one CPU, and a thread that is woken waits for the running one.
 //! - The data is in memory, and the node's heartbeat and election timers are long.
 //! - Each round is counted alone, and the lower quartile is the result, because a disturbance
 //!   splits batches and so raises a count.
@@ -16,29 +16,29 @@ use std::sync::Arc;
 
 use leasehold_testkit::{Cluster, Daemon, Outcome, Setup, free_address};
 
-use crate::load::{Load, Transport, Work};
+use crate::load::{Load, Transport, Workload};
 
-/// The figures for one request, by names like `unary-renewal-wake-ups`.
-pub(crate) type Figures = BTreeMap<String, Figure>;
+/// The costs of one request, keyed by names such as `unary-renewal-wake-ups`.
+pub(crate) type Measurements = BTreeMap<String, Measurement>;
 
-/// What one request costs by one meter.
+/// The cost of one request in one metric.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Figure {
+pub(crate) struct Measurement {
     pub(crate) value: f64,
-    /// By which factor the value may differ from its budget.
+    /// The factor by which the value may differ from its budget.
     pub(crate) ratio_max: f64,
 }
 
-/// Counts one thing. Each meter has a node of its own, because its tool disturbs the other counts.
+/// Measures one metric. Each meter gets its own node, because its tool distorts the other metrics.
 struct Meter {
     name: &'static str,
-    /// The command line before the node's own.
+    /// The wrapper command under which the node runs.
     tool: &'static str,
     rounds: usize,
-    /// The total so far.
+    /// Reads the cumulative count.
     read: fn(&Daemon) -> Outcome<u64>,
     decimals: usize,
-    /// It follows from the spread in `README.md`.
+    /// The allowed factor between value and budget. `README.md` lists the variation behind it.
     ratio_max: f64,
 }
 
@@ -68,31 +68,31 @@ const LONG_TIMERS: &str = r#"
     cluster = { ttl_min = "1h" }
 "#;
 
-/// Counts all figures in nodes of this `leasehold` program. Prints each as a line of
-/// `budgets.toml`.
-pub(crate) fn count(program: &Path) -> Outcome<Figures> {
-    let mut figures = Figures::new();
+/// Measures all metrics for this `leasehold` binary. Prints each as a line of `budgets.toml`.
+pub(crate) fn count(program: &Path) -> Outcome<Measurements> {
+    let mut measurements = Measurements::new();
     for meter in &METERS {
         let directory = tempfile::tempdir_in("/dev/shm")?;
         let cluster = Arc::new(cluster_of_one(program, directory.path(), meter.tool)?);
-        // The load's only thread parks when it has written all requests of a wave.
+        // Resumes the node when the load's only thread parks, that is, after it has sent a whole
+        // wave.
         let paused = Arc::clone(&cluster);
         let resume =
             move || paused.daemons().filter(|node| node.is_paused()).for_each(|node| node.resume());
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().on_thread_park(resume).build()?;
-        figures.extend(runtime.block_on(meter.count(&cluster))?);
+        measurements.extend(runtime.block_on(meter.count(&cluster))?);
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 fn cluster_of_one(program: &Path, directory: &Path, tool: &'static str) -> Outcome<Cluster> {
-    let processor = leasehold_testkit::os::last_cpu()?.to_string();
+    let cpu = leasehold_testkit::os::last_cpu()?.to_string();
     let mut setup = Setup::new(program, directory);
     setup.node_config = LONG_TIMERS.to_owned();
     setup.command = Box::new(move |_, program| {
         let mut command = Command::new("taskset");
-        command.args(["--cpu-list", &processor, "chrt", "--batch", "0"]);
+        command.args(["--cpu-list", &cpu, "chrt", "--batch", "0"]);
         command.args(tool.split_whitespace()).arg(program);
         command
     });
@@ -102,12 +102,12 @@ fn cluster_of_one(program: &Path, directory: &Path, tool: &'static str) -> Outco
 }
 
 impl Meter {
-    async fn count(&self, cluster: &Cluster) -> Outcome<Figures> {
+    async fn count(&self, cluster: &Cluster) -> Outcome<Measurements> {
         cluster.start().await?;
-        let (node, mut figures) = (&cluster.nodes[0], Figures::new());
+        let (node, mut measurements) = (&cluster.nodes[0], Measurements::new());
         for (transport, over) in [(Transport::Unary, "unary"), (Transport::Session, "session")] {
             let mut load = Load::start(node, transport).await?;
-            for (work, what) in [(Work::Renewals, "renewal"), (Work::Pairs, "pair")] {
+            for (work, what) in [(Workload::Renewals, "renewal"), (Workload::Pairs, "pair")] {
                 let (mut before, mut costs) = ((self.read)(node)?, Vec::new());
                 for _ in 0..self.rounds {
                     let requests = load.round(work).await?;
@@ -119,10 +119,10 @@ impl Meter {
                 let name = format!("{over}-{what}-{}", self.name);
                 let value = costs[self.rounds / 4];
                 println!("{name} = {value:.*}", self.decimals);
-                figures.insert(name, Figure { value, ratio_max: self.ratio_max });
+                measurements.insert(name, Measurement { value, ratio_max: self.ratio_max });
             }
         }
-        Ok(figures)
+        Ok(measurements)
     }
 }
 
@@ -146,7 +146,7 @@ fn system_calls(node: &Daemon) -> Outcome<u64> {
 /// How often the node's threads have gone to sleep.
 fn wake_ups(node: &Daemon) -> Outcome<u64> {
     let threads = fs::read_dir(format!("/proc/{}/task", pid(node)?))?;
-    // A thread may have ended since the listing.
+    // A thread may have exited since the listing.
     let statuses = threads.flatten().flat_map(|one| fs::read_to_string(one.path().join("status")));
     sum_of("voluntary_ctxt_switches", &statuses.collect::<String>())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_history::record::{Event, EventKind, Record, Terms, Token, Watched};
+use leasehold_history::record::{ClaimOptions, Event, EventKind, Record, Token, WatchedRange};
 use leasehold_history::{History, Report, check};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ pub struct Watcher {
 
 /// The events of one watch stream, and the range of revisions that it has covered.
 struct StreamLog {
-    range: Watched,
+    range: WatchedRange,
     events: Vec<(pb::Event, Duration)>,
 }
 
@@ -71,8 +71,11 @@ async fn watch_any_node(addresses: &[String], streams: &Mutex<Vec<StreamLog>>) {
                 let mut streams = streams.lock();
                 if streams.len() == index {
                     let after_revision = after_revision.unwrap_or(message.revision);
-                    let range =
-                        Watched { client: CLIENT.into(), after_revision, ..Default::default() };
+                    let range = WatchedRange {
+                        client: CLIENT.into(),
+                        after_revision,
+                        ..Default::default()
+                    };
                     streams.push(StreamLog { range, events: Vec::new() });
                 }
                 let log = &mut streams[index];
@@ -105,6 +108,6 @@ fn to_record(event: &pb::Event, received: Duration) -> Record {
         token: Token::new(event.token).filter(|_| event.kind() != pb::EventKind::NoteSet),
         revision: event.revision,
         received_ns: received.as_nanos().try_into().unwrap(),
-        terms: Terms::of(kind_from_wire(event.lease_kind, event.slots).unwrap(), event.slot),
+        terms: ClaimOptions::of(kind_from_wire(event.lease_kind, event.slots).unwrap(), event.slot),
     })
 }

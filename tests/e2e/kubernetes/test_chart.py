@@ -29,7 +29,7 @@ BAD_VALUES = {
     "gracePeriod=120": "a duration with a unit",
     "image.tag=2": "--set-string",
     "image.tag=": "Set both",
-    "nodes.settings.DATA_DIR=/tmp": "small letters",
+    "nodes.settings.DATA_DIR=/tmp": "lower case",
     "nodes.volume.size=10GB": "such as 500Mi",
     "store.replicas=2": "set store.postgres.urlSecret",
     "store.replicas=0": "set store.enabled=false",
@@ -64,7 +64,7 @@ def test_the_notes_warn_of_missing_access_rules_and_backups(release):
     for values, words in {
         "backup.keep=1": "No backup is configured",
         "backup.existingClaim=typo,prune.prefixes={a/}": "create the PersistentVolumeClaim typo",
-        "page.enabled=false": everybody,
+        "ui.enabled=false": everybody,
         "accessSecret=c": everybody,
         f"{tls},nodes.settings.tls.plain_text=true": everybody,
         f"{tls},store.settings.tls.certificate_needed=false": everybody,
@@ -199,7 +199,7 @@ def test_with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replace
     assert_fails(release.try_helm("upgrade", "--set=image.tag=next"), "switch this protection off", "--reset-then-reuse-values")
     assert_fails(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "anonymous")))
     assert "peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the unauthenticated client"
-    release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the web UI's address")
+    release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-ui")), "the web UI's address")
     check_web_ui(release)
     with ContendedLease(release, "10s", *tls_options(release)) as lease:
         release.lose_volumes(1)
@@ -240,7 +240,7 @@ def test_a_running_cluster_switches_on_tls_access_rules_and_proofs_and_keeps_its
         assert attempt(*release.client(tls_options(release)[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     assert_fails(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
-    release.wait(lambda: fetch(f"http://{release.address('leasehold-page', 7600)}"), "the web UI behind its Service")
+    release.wait(lambda: fetch(f"http://{release.address('leasehold-ui', 7600)}"), "the web UI behind its Service")
 
 
 @pytest.mark.long

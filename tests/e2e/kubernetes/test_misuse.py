@@ -47,7 +47,7 @@ def test_a_second_install_upgrade_or_release_changes_no_lease(release):
         assert release.uids() == pods, "the nodes were restarted"
         other = Release(release.kubernetes, release.directory, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
         other.install(
-            "--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
+            "--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,ui.hosts={example.com}",
             "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null",
         )
         other.run("acquire", "held")

@@ -22,7 +22,7 @@ tests:
           - exp_labels: {service: leasehold, severity: page, cluster: a}
             exp_annotations: &no-leader
               summary: None of 2 nodes reports a leader. No lease is granted or renewed.
-              runbook: docs/operating.md#noleader
+              runbook: docs/alerts.md#noleader
 
   - name: NoLeader fires if no node has ever answered, or all targets have vanished, also without the label cluster
     interval: 1m
@@ -57,7 +57,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, job: leasehold-node, instance: host-1}
             exp_annotations:
               summary: Prometheus gets no metrics from host-1.
-              runbook: docs/operating.md#serverdown
+              runbook: docs/alerts.md#serverdown
 
   - name: StoreDown fires when the last writable store of a cluster fails
     interval: 1m
@@ -74,7 +74,7 @@ tests:
           - exp_labels: {service: leasehold, severity: page, cluster: a}
             exp_annotations:
               summary: None of 2 stores accepts writes.
-              runbook: docs/operating.md#storedown
+              runbook: docs/alerts.md#storedown
 
   - name: StoreUnbound fires in place of StoreDown for a store that has lost its volume
     interval: 1m
@@ -90,7 +90,7 @@ tests:
           - exp_labels: {service: leasehold, severity: page, instance: host-1}
             exp_annotations:
               summary: The store host-1 has no data. Mount its volume, restore a backup, or run `leasehold data adopt`.
-              runbook: docs/operating.md#storeunbound
+              runbook: docs/alerts.md#storeunbound
 
   - name: Faults fires for a failing store beside busy nodes, and not for refusals, one failover or an idle cluster
     interval: 1m
@@ -107,8 +107,8 @@ tests:
         exp_alerts:
           - exp_labels: {service: leasehold, severity: page, cluster: a, job: store}
             exp_annotations:
-              summary: 5% of the requests to store fail by a fault of the servers.
-              runbook: docs/operating.md#faults
+              summary: 5% of the requests to store fail with a server fault.
+              runbook: docs/alerts.md#faults
 
   - name: ClockRate fires for a fast and for a slow clock
     interval: 1m
@@ -122,11 +122,11 @@ tests:
           - exp_labels: {service: leasehold, severity: page, instance: fast}
             exp_annotations:
               summary: The clock rates of fast and Prometheus differ by 0.2%. The limit is 0.1%.
-              runbook: docs/operating.md#clockrate
+              runbook: docs/alerts.md#clockrate
           - exp_labels: {service: leasehold, severity: page, instance: slow}
             exp_annotations:
               summary: The clock rates of slow and Prometheus differ by 1%. The limit is 0.1%.
-              runbook: docs/operating.md#clockrate
+              runbook: docs/alerts.md#clockrate
 
   - name: ClockRate ignores an allowed error, a step of the time of Prometheus, and restarts
     interval: 1m
@@ -150,7 +150,7 @@ tests:
           - exp_labels: {service: leasehold, severity: page, instance: host-1}
             exp_annotations:
               summary: The disk of host-1 has only 512MiB free.
-              runbook: docs/operating.md#disklow
+              runbook: docs/alerts.md#disklow
 
   - name: PeerUnreachable names the broken link, and ignores a restart
     interval: 1m
@@ -164,10 +164,10 @@ tests:
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, peer: lease-3}
             exp_annotations:
-              summary: The node host-1 cannot call the member lease-3.
-              runbook: docs/operating.md#peerunreachable
+              summary: The node host-1 cannot reach the member lease-3.
+              runbook: docs/alerts.md#peerunreachable
 
-  - name: NoSpareVoter fires across a change of leader, and not for a cluster of one node
+  - name: NoSpareVoter fires across a failover, and not for a cluster of one node
     interval: 1m
     input_series:
       - {series: 'leasehold_spare_voters{cluster="a", instance="host-1"}', values: 1x10 0x4 stale}
@@ -182,7 +182,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, cluster: a}
             exp_annotations:
               summary: The cluster has 0 spare voters. It loses its quorum if one more node fails.
-              runbook: docs/operating.md#nosparevoter
+              runbook: docs/alerts.md#nosparevoter
 
   - name: LeaderFlaps fires at the sixth change, however many nodes count it
     interval: 1m
@@ -197,7 +197,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket}
             exp_annotations:
               summary: The leader has changed 6 times in 15 minutes.
-              runbook: docs/operating.md#leaderflaps
+              runbook: docs/alerts.md#leaderflaps
 
   - name: SlowMember names each cause, and respects the election_min of each node
     interval: 1m
@@ -222,15 +222,15 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, cause: sync}
             exp_annotations:
               summary: On host-1, a sync takes 100ms (p99). The limit is a third of election_min.
-              runbook: docs/operating.md#slowmember
+              runbook: docs/alerts.md#slowmember
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, cause: pause}
             exp_annotations:
               summary: On host-1, a pause takes 250ms (p99). The limit is a third of election_min.
-              runbook: docs/operating.md#slowmember
+              runbook: docs/alerts.md#slowmember
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, cause: round trip, peer: far}
             exp_annotations:
               summary: On host-1, a round trip to far takes 1s (p99). The limit is a third of election_min.
-              runbook: docs/operating.md#slowmember
+              runbook: docs/alerts.md#slowmember
 
   - name: LateRenewals fires above 1 %, and not for one late renewal in an idle cluster
     interval: 1m
@@ -248,7 +248,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, cluster: a}
             exp_annotations:
               summary: 2% of the renewals arrive with less than a third of the ttl left.
-              runbook: docs/operating.md#laterenewals
+              runbook: docs/alerts.md#laterenewals
 
   - name: LeasesExpire needs ten expiries and 5 % of the ends, and claims that gave up do not hide them
     interval: 1m
@@ -266,7 +266,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, prefix: jobs/}
             exp_annotations:
               summary: 10% of the leases with the prefix jobs/ end by expiry.
-              runbook: docs/operating.md#leasesexpire
+              runbook: docs/alerts.md#leasesexpire
 
   - name: LateWrite and LimitReached fire for 15 minutes after one refusal, and not after a restart
     interval: 1m
@@ -282,14 +282,14 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, prefix: jobs/}
             exp_annotations:
               summary: "The store has refused stale tokens for the prefix jobs/: 1 in 15 minutes."
-              runbook: docs/operating.md#latewrite
+              runbook: docs/alerts.md#latewrite
       - alertname: LimitReached
         eval_time: 20m
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, job: node, limit: claims_max}
             exp_annotations:
               summary: "node has refused requests because of claims_max: 1 in 15 minutes."
-              runbook: docs/operating.md#limitreached
+              runbook: docs/alerts.md#limitreached
       - {alertname: LateWrite, eval_time: 36m}
       - {alertname: LimitReached, eval_time: 36m}
 
@@ -308,7 +308,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, job: node, limit: claims_max}
             exp_annotations:
               summary: 45% of claims_max is in use on node. One client gets at most 50%.
-              runbook: docs/operating.md#nearlimit
+              runbook: docs/alerts.md#nearlimit
 
   - name: StoreNeedsPrune fires in place of NearLimit for the marks of a store
     interval: 1m
@@ -324,7 +324,7 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, limit: resources_max}
             exp_annotations:
               summary: The store host-1 uses 45% of resources_max. Run `leasehold data prune` before 50%.
-              runbook: docs/operating.md#storeneedsprune
+              runbook: docs/alerts.md#storeneedsprune
 
   - name: CertificateEnds fires in the last fifth, and names the end
     interval: 1m
@@ -338,8 +338,8 @@ tests:
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, file: server.pem}
             exp_annotations:
-              summary: The certificate server.pem of host-1 ends at 1970-01-02 00:00:00 +0000 UTC.
-              runbook: docs/operating.md#certificateends
+              summary: The certificate server.pem of host-1 expires at 1970-01-02 00:00:00 +0000 UTC.
+              runbook: docs/alerts.md#certificateends
 
   - name: InvalidFile fires unless the file is corrected soon
     interval: 1m
@@ -353,4 +353,4 @@ tests:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, file: access.toml}
             exp_annotations:
               summary: host-1 cannot reload access.toml, and still uses the earlier content.
-              runbook: docs/operating.md#invalidfile
+              runbook: docs/alerts.md#invalidfile

@@ -27,7 +27,7 @@ tests:
         eval_time: 76h
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, job: leasehold-store}
-            exp_annotations: {summary: The daily backup of leasehold-store is missing., runbook: docs/operating.md#backupold}
+            exp_annotations: {summary: The daily backup of leasehold-store is missing., runbook: docs/alerts.md#backupold}
       - {<<: *store, eval_time: 149h}
       - {alertname: BackupOld, eval_time: 150h}
 
@@ -42,4 +42,4 @@ tests:
         eval_time: 77h
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, job: leasehold-node, cluster: a}
-            exp_annotations: {summary: The daily backup of leasehold-node is missing., runbook: docs/operating.md#backupold}
+            exp_annotations: {summary: The daily backup of leasehold-node is missing., runbook: docs/alerts.md#backupold}

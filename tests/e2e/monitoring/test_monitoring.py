@@ -12,12 +12,12 @@ from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
 
-from testkit import LEASEHOLD, ROOT, Cluster, Daemon, Failure, Process, free_port, run, wait_for
+from testkit import LEASEHOLD, ROOT, Cluster, Daemon, Failure, Process, check_generated, free_port, markdown_table, run, wait_for
 
 HERE = Path(__file__).resolve().parent
 MONITORING = ROOT / "deploy" / "monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()
-GUIDE = (ROOT / "docs" / "operating.md").read_text()
+GUIDE = (ROOT / "docs" / "alerts.md").read_text()
 ALERTS = re.findall(r"- alert: (\w+)", RULES)
 PREFIXES = 'prefixes = ["jobs/", "billing/"]\n'
 # One client gets half of the claims. The timeouts are long, because a busy machine must cause no election and no SlowMember.
@@ -144,7 +144,7 @@ def test_each_rule_has_a_test_in_which_it_fires_and_one_in_which_it_is_silent():
 
 
 def test_each_rule_links_to_its_own_paragraph_in_the_guide():
-    assert re.findall(r"runbook: (.*)", RULES) == [f"docs/operating.md#{alert.lower()}" for alert in ALERTS]
+    assert re.findall(r"runbook: (.*)", RULES) == [f"docs/alerts.md#{alert.lower()}" for alert in ALERTS]
     section = GUIDE.split("\n## Alerts\n")[1].split("\n## ")[0]
     assert re.findall(r"^### (\w+)\n\n[^#\n]", section, re.MULTILINE) == ALERTS
 
@@ -165,11 +165,19 @@ def test_promtool_accepts_the_metrics_of_each_server(cluster, prometheus):
         run("promtool", "check", "metrics", input=metrics)
 
 
-def test_the_guide_lists_exactly_the_metrics_that_the_servers_export(cluster, prometheus):
-    exported = re.findall(r"^# TYPE (?:leasehold_)?(\w+)", "".join(get_from_each_server(cluster, "/metrics")), re.MULTILINE)
-    section = GUIDE.split("\n## Metrics and probes\n")[1].split("\n## ")[0]
-    listed = re.findall(r"`(\w+)[`{]", "".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
-    assert {name.removesuffix("_total") for name in listed} == {name.removesuffix("_total") for name in exported}
+def metric_rows(scrapes):
+    text = "".join(scrapes)
+    for name, meaning, kind in re.findall(r"^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)", text, re.MULTILINE):
+        series = re.search(rf"^{name}(?:_count)?[ {{].*", text, re.MULTILINE)[0]
+        yield f"`{name}`", kind, ", ".join(f"`{label}`" for label in re.findall(r'(\w+)="', series)), meaning
+
+
+def test_the_reference_of_the_metrics_is_current(cluster, prometheus):
+    *of_nodes, of_store = get_from_each_server(cluster, "/metrics")
+    node, store = set(metric_rows(of_nodes)), set(metric_rows([of_store]))
+    groups = {"Nodes and stores": node & store, "Nodes": node - store, "Stores": store - node}
+    header = ["Metric", "Type", "Labels", "Meaning"]
+    check_generated("metrics.md", [f"## {title}\n\n{markdown_table(header, sorted(rows))}" for title, rows in groups.items()])
 
 
 def test_the_probes_answer_a_client_without_a_certificate(cluster):

@@ -115,7 +115,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     options.node_config += "[cluster]\nclaims_max = 4\n";
     let mut cluster = Cluster::start_with(3, options).await;
     let next_year =
-        leasehold_admin::utc(MachineClock.time_of_day_ms())[..4].parse::<i32>().unwrap() + 2;
+        leasehold_admin::utc(MachineClock.wall_clock_ms())[..4].parse::<i32>().unwrap() + 2;
     sign(&files, "old", "elsewhere", next_year);
     sign(&files, "bob", "bob.example", next_year);
     files.cli(&cluster, "bob", &["status"]).await;
@@ -191,8 +191,8 @@ impl Clock for FastClock {
         Reading { raw: reading.raw + reading.raw / 20, ..reading }
     }
 
-    fn time_of_day_ms(&self) -> u64 {
-        MachineClock.time_of_day_ms() + 120_000
+    fn wall_clock_ms(&self) -> u64 {
+        MachineClock.wall_clock_ms() + 120_000
     }
 }
 

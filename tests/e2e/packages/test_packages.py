@@ -1,4 +1,4 @@
-"""Checks the files of a release, and runs docs/operating.md and docs/security.md with its packages under a real systemd.
+"""Checks the files of a release, and runs the guides for operation, recovery and security with its packages under a real systemd.
 
 Run deploy/release first. Needs root, Docker, and Debian's packages systemd, rpm and mandoc. Installs nothing on this machine.
 """
@@ -108,7 +108,7 @@ class GuideRunner:
     """
 
     def __init__(self, machines):
-        self.network, self.cluster, self.steps = machines, "", list(read_document("operating.md"))
+        self.network, self.cluster, self.steps = machines, "", [*read_document("operating.md"), *read_document("recovery.md")]
         self.blocks_run, self.tokens_before_losses = 0, []
         # The first block of each machine, with its copied files.
         self.installations = {}
@@ -251,7 +251,7 @@ def test_every_command_of_the_operating_and_security_guides_works_and_an_upgrade
 
 
 def check_the_security_guide(guide, old_tokens, token):
-    """Continues with the cluster that docs/operating.md leaves behind."""
+    """Continues with the cluster that docs/recovery.md leaves behind."""
 
     def edit_configs(script):
         for name, unit in ("lease-1", "server"), ("lease-2", "server"), ("lease-3", "server"), ("store-9", "store"):

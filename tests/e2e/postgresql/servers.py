@@ -209,5 +209,5 @@ def refused(error, work):
 
 
 def recipe_statements():
-    """The statements of docs/recipes.md that let the role `app` use the fence, and protect the table `accounts`."""
-    return re.findall(r"^orders=# (.*)", block("recipes.md", "orders=# "), re.M)
+    """The statements of docs/postgresql.md that let the role `app` use the fence, and protect the table `accounts`."""
+    return re.findall(r"^orders=# (.*)", block("postgresql.md", "orders=# "), re.M)

@@ -20,7 +20,7 @@ from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, block, json_rows, run, wa
 
 @pytest.fixture
 def accounts(primary):
-    """The role `app` and its protected table, as in docs/recipes.md."""
+    """The role `app` and its protected table, as in docs/postgresql.md."""
     primary.sql("create role app login", "create table accounts (id text primary key, balance bigint)", "grant all on accounts to app")
     primary.sql(*recipe_statements())
 
@@ -285,7 +285,7 @@ def test_a_floor_is_seen_by_transactions_that_began_before_it(primary, accounts)
 
 
 def test_the_recipe_in_python_works(primary, accounts, cluster):
-    assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", block("recipes.md", "# pay.py"))
+    assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", block("postgresql.md", "# pay.py"))
 
 
 @pytest.fixture(scope="module")
@@ -302,7 +302,7 @@ def rust_programs():
 
 def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
-    recipe = block("recipes.md", "leasehold.fence", "rust")
+    recipe = block("postgresql.md", "leasehold.fence", "rust")
     assert recipe.split() == program[program.index("let lease") : program.index("Ok(())")].split(), "the document has another program"
     assert_pays(primary, cluster, rust_programs["pay"])
 

@@ -80,7 +80,7 @@ def test_a_store_says_why_it_cannot_use_a_database(directory, primary, standby):
         (primary.url(), "synchronous_standby_names"),
         (primary.url(database="other"), "leasehold data install-sql"),
         (owned("postgres"), "is a superuser"),
-        (primary.url().replace(f":{primary.port}", ":1"), "no server of postgres.url can be used"),
+        (primary.url().replace(f":{primary.port}", ":1"), "no host in postgres.url can be used"),
         (primary.url() + "?sslmode=require", "sslmode=disable"),
         ("postgresql://[", "postgres.url"),
     ]:

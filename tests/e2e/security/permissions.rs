@@ -25,7 +25,10 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
     let bob = files.client(&cluster, "bob");
     let lease = bob.acquire("jobs/a").ttl(RENEWED_TTL).await.unwrap();
     let refused = bob.acquire("other/a").ttl(TTL).await.unwrap_err();
-    assert!(refused.to_string().contains("cn:bob has no right to hold \"other/a\""), "{refused}");
+    assert!(
+        refused.to_string().contains("cn:bob has no permission to hold \"other/a\""),
+        "{refused}"
+    );
     let output = files.cli(&cluster, "bob", &["acquire", "other/a"]).await;
     assert_eq!(output.status.code(), Some(77), "{output:?}");
     // Two claims wait, one on a stream and one in a call.
@@ -294,7 +297,7 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
     let file = std::fs::read_to_string(files.path("access.toml")).unwrap();
     let mut store = StoreServiceClient::new(channel(&connector, cluster.store_address()));
     let refused = store.get(wire::read("jobs/a", "k")).await.unwrap_err();
-    assert!(refused.message().contains("bearer:ci has no right"), "{refused:?}");
+    assert!(refused.message().contains("bearer:ci has no permission"), "{refused:?}");
     files.write("access.toml", &file.replace(&digest, &sha256("new")));
     files.write("bearer", "new");
     let ended = loop {
@@ -392,9 +395,9 @@ async fn each_client_has_limits_of_its_own() {
             connector,
             ..StoreConfig::default()
         };
-        StoreClient::with(config).unwrap()
+        StoreClient::with_config(config).unwrap()
     };
-    let proof = leasehold_types::GrantProof::if_given(&lease.proof).unwrap();
+    let proof = leasehold_types::GrantProof::from_optional(&lease.proof).unwrap();
     let token = FencingToken::new(lease.token).unwrap();
     let put = async |client: &str, value: &str| {
         let store = store(client).with_proof(proof);

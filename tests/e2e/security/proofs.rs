@@ -26,7 +26,8 @@ async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_wr
     let endpoints = vec![format!("https://{}", cluster.store_address())];
     let connector = Arc::new(files.connector("bob"));
     let store =
-        StoreClient::with(StoreConfig { endpoints, connector, ..StoreConfig::default() }).unwrap();
+        StoreClient::with_config(StoreConfig { endpoints, connector, ..StoreConfig::default() })
+            .unwrap();
     assert_eq!(bob.observe("a").next().await, Ok(None));
     assert!(bob.observe("ab").next().await.is_err());
     let mut raw = LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
@@ -90,7 +91,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
             connector,
             ..StoreConfig::default()
         };
-        StoreClient::with(config).unwrap()
+        StoreClient::with_config(config).unwrap()
     };
     let plain = store(lease.cluster_id());
     let fenced = plain.fenced(&lease);

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs a two-minute workload on a real cluster, and writes the screenshot docs/page.png.
+"""Runs a two-minute workload on a real cluster, and writes the screenshot docs/web-ui.png.
 
 Needs Debian's packages chromium, chromium-driver, pngquant, fonts-inter and fonts-jetbrains-mono.
 """
@@ -105,8 +105,8 @@ def write(browser, directory, path):
     for second, step, *arguments in sorted(steps, key=lambda step: step[0]):
         time.sleep(max(0, start + second - time.monotonic()))
         step(*arguments)
-    (directory / "page.png").write_bytes(browser.screenshot())
-    run("pngquant", "--force", "--nofs", "--speed=1", "--output", path, directory / "page.png")
+    (directory / "web-ui.png").write_bytes(browser.screenshot())
+    run("pngquant", "--force", "--nofs", "--speed=1", "--output", path, directory / "web-ui.png")
     if path.stat().st_size > BYTES_MAX:
         raise Failure(f"the picture has {path.stat().st_size} bytes, but may have {BYTES_MAX}; lower its scale")
 
@@ -114,7 +114,7 @@ def write(browser, directory, path):
 def main():
     argparse.ArgumentParser(description=__doc__).parse_args()
     with temporary_directory() as directory, closing(Browser(directory)) as browser:
-        write(browser, directory, ROOT / "docs" / "page.png")
+        write(browser, directory, ROOT / "docs" / "web-ui.png")
 
 
 if __name__ == "__main__":

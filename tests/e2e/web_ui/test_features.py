@@ -188,7 +188,7 @@ def test_a_phone_needs_no_horizontal_scrolling(browser, cluster, ui):
 def test_a_missing_permission_is_named_and_a_narrower_prefix_works(browser, cluster):
     cluster.acquire("billing/invoices", "worker")
     browser.open(cluster.start_ui("--bearer-file", cluster.directory / "tenant").url)
-    browser.wait_for_text("#state", "You need the right “inspect”")
+    browser.wait_for_text("#state", "You need the “inspect” permission")
     assert "narrower prefix" in browser.text("#state")
     browser.press("/", "billing/")
     browser.wait_for_resources("billing/invoices")

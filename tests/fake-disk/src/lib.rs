@@ -1,15 +1,16 @@
-//! A disk in memory that crashes on command.
+//! An in-memory disk that crashes on command.
 //!
-//! [`FakeDisk`] stands for the hardware; a process uses it through [`FakeDisk::mount`]. Writes and
-//! name changes are visible at once, but durable only after a sync of the file or of the directory.
+//! [`FakeDisk`] represents the hardware; a process uses it through [`FakeDisk::mount`]. Writes and
+//! name changes are visible immediately, but durable only after an fsync of the file or of the
+//! directory.
 //!
 //! After a [`FakeDisk::crash`], an unsynced write is there completely, partly (in pieces of 512
 //! bytes or 4 KiB) or not at all. An unsynced name change is there or not. This is decided for each
 //! of them independently. No real file system is as harsh, so the tests fail if the code relies on
 //! anything that POSIX does not promise.
 //!
-//! After a failed sync, the written bytes stay readable but are not durable, and later syncs do not
-//! write them. Linux does the same.
+//! After a failed fsync, the written bytes stay readable but are not durable, and later fsyncs do
+//! not write them. Linux does the same.
 //!
 //! The same seed and the same order of calls always give the same result.
 
@@ -24,7 +25,7 @@ use leasehold_disk::Disk;
 use parking_lot::Mutex;
 
 use medium::Medium;
-pub use medium::Unsynced;
+pub use medium::UnsyncedChange;
 use mount::Mount;
 
 /// A simulated disk. All clones share one state; [`FakeDisk::image`] makes an independent copy.
@@ -56,7 +57,7 @@ struct State {
 }
 
 /// The result of one operation.
-enum Verdict {
+enum OpResult {
     Proceed,
     Fail,
     PowerOff,
@@ -101,8 +102,8 @@ impl FakeDisk {
         image
     }
 
-    /// Truncates a file, or grows it with a hole, without a sync. [`Disk`] has no such call, but
-    /// the recorded calls of a store do.
+    /// Truncates a file, or grows it with a hole, without an fsync. [`Disk`] has no such call, but
+    /// replaying a store's recorded system calls needs it.
     pub fn set_len(&self, name: &str, len: u64) -> io::Result<()> {
         let medium = &mut self.shared.lock().medium;
         medium.set_len(medium.find(name)?, len)
@@ -113,7 +114,7 @@ impl FakeDisk {
         self.shared.lock().writes
     }
 
-    /// The number of syncs so far, of files and of the directory.
+    /// The number of fsyncs so far, of files and of the directory.
     pub fn syncs(&self) -> u64 {
         self.shared.lock().syncs
     }
@@ -130,7 +131,7 @@ impl FakeDisk {
         Some(state.medium.cached(file).ok()?.to_vec())
     }
 
-    /// The memory that the bytes of all files take.
+    /// The memory used by all file contents, in bytes.
     pub fn memory(&self) -> usize {
         self.shared.lock().medium.memory()
     }
@@ -142,34 +143,36 @@ impl FakeDisk {
     /// unsynced writes survive only partly. Planned faults are cancelled.
     pub fn crash(&self) {
         let mut random = self.shared.lock().random;
-        let mut fates = Fates { random: &mut random, write: 0, fate: 0, block: None, kept: false };
-        self.crash_keeping(|change| fates.keeps(change));
+        let mut sampler =
+            CrashSampler { random: &mut random, write: 0, mode: 0, block: None, kept: false };
+        self.crash_keeping(|change| sampler.keeps(change));
         self.shared.lock().random = random;
     }
 
     /// Simulates a power failure after which random sectors of each unsynced write survive.
     pub fn tear(&self) {
         let mut random = self.shared.lock().random;
-        self.crash_keeping(|_| draw(&mut random) & 1 == 1);
+        self.crash_keeping(|_| next_random(&mut random) & 1 == 1);
         self.shared.lock().random = random;
     }
 
     /// Simulates a power failure after which exactly those unsynced changes survive for which
     /// `keep` returns true.
-    pub fn crash_keeping(&self, mut keep: impl FnMut(Unsynced<'_>) -> bool) {
+    pub fn crash_keeping(&self, mut keep: impl FnMut(UnsyncedChange<'_>) -> bool) {
         let mut state = self.shared.lock();
         state.medium.crash(&mut keep);
         state.restart();
     }
 
-    /// Simulates a killed process on a machine that goes on running: everything written stays,
-    /// synced or not. Planned faults are cancelled.
+    /// Simulates a killed process on a machine that keeps running: everything written stays, synced
+    /// or not. Planned faults are cancelled.
     pub fn kill_process(&self) {
         self.shared.lock().restart();
     }
 }
 
-/// Faults of single operations. Each planned fault happens once. `n` is 1 for the next operation.
+/// Fault injection for single operations. Each planned fault happens once. `n` is 1 for the next
+/// operation.
 impl FakeDisk {
     /// The `n`-th write from now fails and does nothing.
     pub fn fail_write_at(&self, n: u64) {
@@ -183,8 +186,9 @@ impl FakeDisk {
         state.failing_sync = Some(state.syncs + n);
     }
 
-    /// The power fails during the `n`-th write or sync from now. Such a write becomes one more
-    /// unsynced change; such a sync does nothing. Then every call fails until [`FakeDisk::crash`].
+    /// The power fails during the `n`-th write or fsync from now. Such a write becomes one more
+    /// unsynced change; such an fsync does nothing. Then every call fails until
+    /// [`FakeDisk::crash`].
     pub fn lose_power_at(&self, n: u64) {
         let mut state = self.shared.lock();
         state.last_operation = Some(state.writes + state.syncs + n);
@@ -257,24 +261,24 @@ impl State {
         }
     }
 
-    fn count_write(&mut self) -> Verdict {
+    fn count_write(&mut self) -> OpResult {
         self.writes += 1;
         let fails = self.failing_write == Some(self.writes);
-        self.verdict(fails)
+        self.op_result(fails)
     }
 
-    fn count_sync(&mut self) -> Verdict {
+    fn count_sync(&mut self) -> OpResult {
         self.syncs += 1;
         let fails = self.failing_sync == Some(self.syncs);
-        self.verdict(fails)
+        self.op_result(fails)
     }
 
-    fn verdict(&mut self, fails: bool) -> Verdict {
+    fn op_result(&mut self, fails: bool) -> OpResult {
         self.powered_off = self.last_operation == Some(self.writes + self.syncs);
         match (self.powered_off, fails) {
-            (true, _) => Verdict::PowerOff,
-            (false, true) => Verdict::Fail,
-            (false, false) => Verdict::Proceed,
+            (true, _) => OpResult::PowerOff,
+            (false, true) => OpResult::Fail,
+            (false, false) => OpResult::Proceed,
         }
     }
 
@@ -290,21 +294,21 @@ impl State {
 }
 
 /// Decides at random which unsynced changes survive.
-struct Fates<'a> {
+struct CrashSampler<'a> {
     random: &'a mut u64,
     write: u64,
-    fate: u64,
+    mode: u64,
     block: Option<u64>,
     kept: bool,
 }
 
-impl Fates<'_> {
-    fn keeps(&mut self, change: Unsynced<'_>) -> bool {
-        let Unsynced::Sector { offset, write, .. } = change else { return self.coin() };
+impl CrashSampler<'_> {
+    fn keeps(&mut self, change: UnsyncedChange<'_>) -> bool {
+        let UnsyncedChange::Sector { offset, write, .. } = change else { return self.coin() };
         if write != self.write {
-            (self.write, self.fate, self.block) = (write, draw(self.random) % 4, None);
+            (self.write, self.mode, self.block) = (write, next_random(self.random) % 4, None);
         }
-        match self.fate {
+        match self.mode {
             0 => true,
             1 => false,
             2 => self.coin(),
@@ -313,7 +317,7 @@ impl Fates<'_> {
     }
 
     fn coin(&mut self) -> bool {
-        draw(self.random) & 1 == 1
+        next_random(self.random) & 1 == 1
     }
 
     fn coin_for_block(&mut self, block: u64) -> bool {
@@ -325,7 +329,7 @@ impl Fates<'_> {
 }
 
 /// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
-fn draw(state: &mut u64) -> u64 {
+fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mut mixed = *state;
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -9,7 +9,7 @@ pub(super) const SECTOR: u64 = 512;
 
 /// A change that was not synced when the power failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsynced<'a> {
+pub enum UnsyncedChange<'a> {
     /// One sector of a write.
     Sector {
         /// The file's latest name.
@@ -60,23 +60,23 @@ enum PendingWrite {
 
 #[derive(Clone)]
 struct NameChange {
-    goes: Option<String>,
-    appears: Option<(String, u64)>,
+    removed: Option<String>,
+    added: Option<(String, u64)>,
 }
 
 impl NameChange {
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
-        if let Some(name) = &self.goes {
+        if let Some(name) = &self.removed {
             names.remove(name);
         }
-        if let Some((name, file)) = &self.appears {
+        if let Some((name, file)) = &self.added {
             names.insert(name.clone(), *file);
         }
     }
 
     fn name(&self) -> &str {
-        let appears = self.appears.as_ref().map(|(name, _)| name);
-        appears.or(self.goes.as_ref()).map_or("", String::as_str)
+        let added = self.added.as_ref().map(|(name, _)| name);
+        added.or(self.removed.as_ref()).map_or("", String::as_str)
     }
 }
 
@@ -128,21 +128,21 @@ impl Medium {
         self.files_made += 1;
         let file = self.files_made;
         self.files.insert(file, FileState { label: name.to_owned(), ..FileState::default() });
-        self.change_names(NameChange { goes: None, appears: Some((name.to_owned(), file)) });
+        self.change_names(NameChange { removed: None, added: Some((name.to_owned(), file)) });
         file
     }
 
     pub(super) fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let file = self.find(from)?;
         self.file(file)?.label = to.to_owned();
-        let appears = Some((to.to_owned(), file));
-        self.change_names(NameChange { goes: Some(from.to_owned()), appears });
+        let added = Some((to.to_owned(), file));
+        self.change_names(NameChange { removed: Some(from.to_owned()), added });
         Ok(())
     }
 
     pub(super) fn remove(&mut self, name: &str) -> io::Result<()> {
         self.find(name)?;
-        self.change_names(NameChange { goes: Some(name.to_owned()), appears: None });
+        self.change_names(NameChange { removed: Some(name.to_owned()), added: None });
         Ok(())
     }
 
@@ -154,10 +154,10 @@ impl Medium {
     pub(super) fn sync_names(&mut self) {
         self.name_changes.clear();
         self.durable_names = self.names.clone();
-        self.drop_nameless();
+        self.drop_unlinked();
     }
 
-    fn drop_nameless(&mut self) {
+    fn drop_unlinked(&mut self) {
         let named: BTreeSet<u64> =
             self.names.values().chain(self.durable_names.values()).copied().collect();
         self.files.retain(|file, _| named.contains(file));
@@ -192,7 +192,7 @@ impl Medium {
         Ok(())
     }
 
-    /// Simulates a failed sync on Linux: the bytes stay readable, but later syncs do not write
+    /// Simulates a failed fsync on Linux: the bytes stay readable, but later fsyncs do not write
     /// them.
     pub(super) fn forget_changes(&mut self, file: u64) -> io::Result<()> {
         self.file(file)?.changes.clear();
@@ -201,15 +201,15 @@ impl Medium {
 }
 
 impl Medium {
-    /// Simulates a power failure. Those unsynced changes survive for which `keep` returns true.
-    pub(super) fn crash(&mut self, keep: &mut dyn FnMut(Unsynced<'_>) -> bool) {
+    /// Simulates a power failure. An unsynced change survives if `keep` returns true for it.
+    pub(super) fn crash(&mut self, keep: &mut dyn FnMut(UnsyncedChange<'_>) -> bool) {
         for change in std::mem::take(&mut self.name_changes) {
-            if keep(Unsynced::Name { name: change.name() }) {
+            if keep(UnsyncedChange::Name { name: change.name() }) {
                 change.apply(&mut self.durable_names);
             }
         }
         self.names = self.durable_names.clone();
-        self.drop_nameless();
+        self.drop_unlinked();
         for file in self.files.values_mut() {
             file.crash(keep);
         }
@@ -226,19 +226,19 @@ impl Medium {
 }
 
 impl FileState {
-    fn crash(&mut self, keep: &mut dyn FnMut(Unsynced<'_>) -> bool) {
+    fn crash(&mut self, keep: &mut dyn FnMut(UnsyncedChange<'_>) -> bool) {
         let file = self.label.as_str();
         for change in std::mem::take(&mut self.changes) {
             match change {
                 PendingWrite::Write { number, offset, bytes } => {
                     for (offset, piece) in sectors(offset, &bytes) {
-                        if keep(Unsynced::Sector { file, offset, write: number }) {
+                        if keep(UnsyncedChange::Sector { file, offset, write: number }) {
                             put(&mut self.durable, offset, piece);
                         }
                     }
                 }
                 PendingWrite::Length(len) => {
-                    if keep(Unsynced::Length { file }) {
+                    if keep(UnsyncedChange::Length { file }) {
                         Arc::make_mut(&mut self.durable).resize(len as usize, 0);
                     }
                 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use leasehold_disk::{Disk, DiskFile};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{State, Verdict};
+use super::{OpResult, State};
 
 #[derive(Clone)]
 pub(super) struct Mount {
@@ -37,9 +37,9 @@ impl Mount {
     fn change<T>(&self, what: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state()?;
         match state.count_write() {
-            Verdict::Proceed => what(&mut state),
-            Verdict::Fail => Err(io::Error::other("injected write failure")),
-            Verdict::PowerOff => {
+            OpResult::Proceed => what(&mut state),
+            OpResult::Fail => Err(io::Error::other("injected write failure")),
+            OpResult::PowerOff => {
                 what(&mut state)?;
                 Err(io::Error::other("the power failed"))
             }
@@ -95,12 +95,12 @@ impl Disk for Mount {
     fn sync_directory(&self) -> io::Result<()> {
         let mut state = self.state()?;
         match state.count_sync() {
-            Verdict::Proceed => {
+            OpResult::Proceed => {
                 state.medium.sync_names();
                 Ok(())
             }
-            Verdict::Fail => Err(io::Error::other("injected sync failure")),
-            Verdict::PowerOff => Err(io::Error::other("the power failed")),
+            OpResult::Fail => Err(io::Error::other("injected sync failure")),
+            OpResult::PowerOff => Err(io::Error::other("the power failed")),
         }
     }
 }
@@ -142,12 +142,12 @@ impl DiskFile for FakeFile {
     fn sync(&mut self) -> io::Result<()> {
         let mut state = self.mount.state()?;
         match state.count_sync() {
-            Verdict::Proceed => state.medium.sync(self.file),
-            Verdict::Fail => {
+            OpResult::Proceed => state.medium.sync(self.file),
+            OpResult::Fail => {
                 state.medium.forget_changes(self.file)?;
                 Err(io::Error::other("injected sync failure"))
             }
-            Verdict::PowerOff => Err(io::Error::other("the power failed")),
+            OpResult::PowerOff => Err(io::Error::other("the power failed")),
         }
     }
 

@@ -5,8 +5,8 @@
 use arbitrary::{Arbitrary, Unstructured};
 use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
 use leasehold_types::{
-    Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, RequestId,
-    ResourceName, SlotCount, Terms, WaitLimit,
+    Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
+    LockDelay, RequestId, ResourceName, SlotCount, WaitLimit,
 };
 
 use crate::input::{pieces, value};
@@ -68,7 +68,7 @@ struct Harness {
 impl Harness {
     fn new() -> Self {
         let state = LeaseState::new(settings()).with_version(DataVersion::NEWEST);
-        let model = model::Model::of(&state, 0);
+        let model = model::Model::from_state(&state, 0);
         Self { restored: state.clone(), state, model, history: history::History::default() }
     }
 
@@ -86,7 +86,7 @@ impl Harness {
     }
 }
 
-/// Generated steps with small numbers.
+/// A generated sequence of steps, with values from small ranges.
 #[derive(Debug)]
 struct Steps(Vec<Step>);
 
@@ -173,7 +173,7 @@ fn command(op: &Op) -> Command {
     }
 }
 
-fn terms(number: u8) -> Terms {
+fn terms(number: u8) -> ClaimOptions {
     let kind = match number % 8 {
         ..3 => LeaseKind::Exclusive,
         3..5 => LeaseKind::Shared,
@@ -181,7 +181,7 @@ fn terms(number: u8) -> Terms {
     };
     let lock_delay = LockDelay::from_ms(u64::from(number / 32) * 700).expect("a lock-delay");
     let hold_at_least = HoldTime::from_ms(u64::from(number / 8 % 4) * 900).expect("a time");
-    Terms { kind, lock_delay, hold_at_least, ..Terms::default() }
+    ClaimOptions { kind, lock_delay, hold_at_least, ..ClaimOptions::default() }
 }
 
 fn name(number: u8) -> ResourceName {

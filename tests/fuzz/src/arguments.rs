@@ -1,12 +1,11 @@
-//! Command lines. Each one is parsed, or rejected with a message and the right exit code. A flag
-//! and its value mean the same as one word and as two words. Durations and tokens follow their
-//! rules.
+//! Command lines. Each one is parsed, or rejected with a message and the right exit code.
+//! `--flag=value` means the same as `--flag value`. Durations and tokens follow their rules.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
-use leasehold::fuzz::{NotRun, USAGE_CODE, Understood, duration, parse, token};
+use leasehold::fuzz::{ParseError, ParsedArgs, USAGE_CODE, duration, parse, token};
 
 const WORDS_MAX: usize = 24;
 
@@ -20,9 +19,9 @@ pub fn check(bytes: &[u8]) {
     match parse(&words) {
         Ok(understood) => {
             assert_eq!(parse(&words).map(|again| again.all).ok().as_ref(), Some(&understood.all));
-            joined(&words, &understood);
+            check_equals_syntax(&words, &understood);
         }
-        Err(NotRun { code, text }) => {
+        Err(ParseError { code, text }) => {
             assert!(code == 0 || code == i32::from(USAGE_CODE), "exit code {code}");
             assert!(!text.trim().is_empty());
         }
@@ -32,7 +31,7 @@ pub fn check(bytes: &[u8]) {
 
 /// Checks that `--wait 5s` means the same as `--wait=5s`. The flags of a command that `leasehold`
 /// runs are left out.
-fn joined(words: &[OsString], understood: &Understood) {
+fn check_equals_syntax(words: &[OsString], understood: &ParsedArgs) {
     const FLAGS: [&str; 5] = ["--timeout", "--ttl", "--wait", "--token", "--endpoints"];
     // The value of these commands can look like a flag.
     if words.iter().any(|word| word == "put" || word == "append") {

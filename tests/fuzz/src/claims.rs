@@ -2,7 +2,7 @@
 //! answers to other requests or about other claims.
 //!
 //! A lease must be held only with a token from a response, and only for as long as a response to
-//! the claim's own request has proved. A lost lease stays lost. Each claim is either granted or
+//! the claim's own request guarantees. A lost lease stays lost. Each claim is either granted or
 //! fails, and it ends once. A lease is released only after its loss was reported.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ enum Step {
 
 #[derive(Arbitrary, Debug)]
 enum NodeMessage {
-    /// The kind of answer that the request expects.
+    /// The kind of response that the request expects.
     Expected(Vec<Item>),
     Released(bool),
     Cancelled(bool),
@@ -106,7 +106,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// A source of numbers that are all different, and the same in every run.
+/// A deterministic source of unique numbers.
 #[derive(Debug, Default)]
 struct Counter(AtomicU64);
 
@@ -139,8 +139,8 @@ struct Harness {
     open: Vec<PendingRequest>,
     /// The resource of each request id. Each claim has its own resource.
     about: BTreeMap<RequestId, ResourceName>,
-    /// What answers have proved about each resource: the time of the request, and how long the
-    /// claim is valid.
+    /// The validity that responses have guaranteed for each resource: the time of the request, and
+    /// how long the claim is valid.
     proofs: BTreeMap<ResourceName, Vec<(Reading, Duration)>>,
     tokens: BTreeSet<(ResourceName, FencingToken)>,
     reported: BTreeMap<ClaimKey, ClaimReport>,
@@ -185,7 +185,7 @@ impl Harness {
                 let held = Item::Held { token: 4, valid_for: 9_000_000, other_request: false };
                 for request in self.about.keys().filter(|_| nobody) {
                     let claim = self.claim(&held, *request).expect("a lease");
-                    self.claims.answered(*number, Reply::Acquired(claim), now);
+                    self.claims.on_response(*number, Reply::Acquired(claim), now);
                 }
             }
             Step::Push { which } => {
@@ -195,12 +195,12 @@ impl Harness {
                     self.tokens.insert((resource.clone(), token));
                     PushedGrant { token, slot: None, ttl, proof: None }
                 });
-                self.claims.pushed(request, grant, now);
+                self.claims.on_push(request, grant, now);
             }
-            Step::Opened { memory } => self.claims.stream_opened(*memory, now),
-            Step::Lost { for_a_better: true } => _ = self.claims.stream_left(now),
+            Step::Opened { memory } => self.claims.on_stream_opened(*memory, now),
+            Step::Lost { for_a_better: true } => _ = self.claims.on_stream_switched(now),
             Step::Lost { for_a_better: false } => {
-                self.claims.stream_lost(now);
+                self.claims.on_stream_lost(now);
                 self.open.clear();
             }
             Step::GiveUp { key } => _ = self.claims.give_up(self.key(*key), now),
@@ -269,10 +269,10 @@ impl Harness {
             }
             (NodeMessage::Expected(_), _) => Reply::Released { was_held: true },
         };
-        self.claims.answered(number, answer, self.now);
+        self.claims.on_response(number, answer, self.now);
     }
 
-    /// Records what a response proves. Its request was sent at `sent`.
+    /// Records the validity period that a response guarantees. Its request was sent at `sent`.
     fn prove(
         &mut self,
         item: &Item,
@@ -360,7 +360,7 @@ impl Harness {
         }
     }
 
-    /// The longest time for which any response still proves this claim.
+    /// The longest remaining validity that any response guarantees for this claim.
     fn longest_proof(&self, key: ClaimKey) -> Duration {
         let left = |(sent, valid_for): &(Reading, Duration)| {
             valid_for.saturating_sub(self.now.holder_elapsed_since(sent))

@@ -111,7 +111,7 @@ fn expected(segment: &Segment, headers: &BTreeMap<usize, Header>) -> Option<Vec<
     (!damaged).then_some(found)
 }
 
-/// Kind and payload.
+/// The kind and the payload of a record.
 type Record = (u8, Vec<u8>);
 
 /// Reads the next group. Returns its end and its records, or `None` if the group is not complete.

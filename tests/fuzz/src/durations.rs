@@ -1,5 +1,5 @@
-//! Time and tokens: durations in messages, ttl and wait, clocks, and what a response proves. The
-//! time for which a client relies on its lease is compared with exact arithmetic.
+//! Time and tokens: durations in messages, ttl and wait, clocks, and lease validity. The time for
+//! which a client relies on its lease is compared with exact arithmetic.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const GRANULARITY_NS: u128 = 2_000_000;
 const DAY_MS: u128 = 86_400_000;
 
 #[derive(Arbitrary, Debug)]
-struct Numbers {
+struct TimingInput {
     seconds: i64,
     nanos: i32,
     ms: u64,
@@ -42,16 +42,16 @@ struct Proof {
 
 /// Generates the numbers from the input.
 pub fn check(bytes: &[u8]) {
-    let Some(numbers) = value::<Numbers>(bytes) else { return };
-    wire(numbers.seconds, numbers.nanos);
-    bounds(numbers.ms);
-    lease_time(numbers.ms, numbers.other_ms);
-    proofs(&numbers);
-    timeouts(&numbers.round_trips);
-    fence(&numbers.fence);
+    let Some(numbers) = value::<TimingInput>(bytes) else { return };
+    check_wire_format(numbers.seconds, numbers.nanos);
+    check_bounds(numbers.ms);
+    check_lease_time(numbers.ms, numbers.other_ms);
+    check_proofs(&numbers);
+    check_timeouts(&numbers.round_trips);
+    check_fence_rule(&numbers.fence);
 }
 
-fn wire(seconds: i64, nanos: i32) {
+fn check_wire_format(seconds: i64, nanos: i32) {
     let raw = prost_types::Duration { seconds, nanos };
     let good = seconds >= 0 && (0..1_000_000_000).contains(&nanos);
     match std_from_duration("field", &raw) {
@@ -60,7 +60,7 @@ fn wire(seconds: i64, nanos: i32) {
     }
 }
 
-fn bounds(ms: u64) {
+fn check_bounds(ms: u64) {
     let wire = duration_from_ms(ms);
     let duration = std_from_duration("field", &wire).expect("milliseconds are a duration");
     assert_eq!(duration.as_millis(), u128::from(ms));
@@ -75,7 +75,7 @@ fn bounds(ms: u64) {
     }
 }
 
-fn lease_time(a: u64, b: u64) {
+fn check_lease_time(a: u64, b: u64) {
     let (a, b) = (LeaseTime(a), LeaseTime(b));
     assert_eq!(a.since_ms(b), if a > b { a.0 - b.0 } else { 0 });
     assert!(a.plus_ms(b.0) >= a);
@@ -85,7 +85,7 @@ fn lease_time(a: u64, b: u64) {
     );
 }
 
-fn proofs(numbers: &Numbers) {
+fn check_proofs(numbers: &TimingInput) {
     let [monotonic, raw, asleep] = numbers.start.map(|ms| Duration::from_millis(ms.into()));
     let mut now = Reading { monotonic, raw, boot: monotonic + asleep };
     let mut known: Option<Validity> = None;
@@ -96,11 +96,11 @@ fn proofs(numbers: &Numbers) {
         assert!(now.holder_elapsed_since(&sent) >= now.boot - sent.boot, "suspended time counts");
         let ttl = LeaseTtl::from_ms(u64::from(proof.ttl_ms) % 86_400_000 + 1).expect("a ttl");
         let valid_for = Duration::from_millis(proof.valid_for_ms);
-        bound(sent, now, valid_for);
+        check_safety_margin(sent, now, valid_for);
         let fresh = Validity::proven(sent, valid_for, ttl.as_duration());
         let before = known.map_or(Duration::ZERO, |known| known.bound().remaining(&now));
         match &mut known {
-            Some(known) => _ = known.improve(fresh, &now),
+            Some(known) => _ = known.extend_to(fresh, &now),
             none => *none = Some(fresh),
         }
         let known = known.expect("set above");
@@ -126,7 +126,7 @@ fn later(sent: Reading, proof: &Proof) -> Reading {
 }
 
 /// Checks that the bound is exactly `valid_for * 999 / 1001 - 2 ms`, rounded down.
-fn bound(sent: Reading, now: Reading, valid_for: Duration) {
+fn check_safety_margin(sent: Reading, now: Reading, valid_for: Duration) {
     let bound = proven_until(sent, valid_for);
     let trusted = bound.remaining(&sent).as_nanos();
     let exact = (valid_for.as_nanos() * 999 / 1001).min(u64::MAX.into());
@@ -142,9 +142,9 @@ fn bound(sent: Reading, now: Reading, valid_for: Duration) {
 fn check_validity(known: Validity, now: Reading) {
     match known.state(&now) {
         LeaseState::Held { remaining } => {
-            assert!(!known.is_doubted() && remaining == known.bound().remaining(&now));
+            assert!(!known.is_uncertain() && remaining == known.bound().remaining(&now));
             let mut doubted = known;
-            doubted.doubt();
+            doubted.mark_uncertain();
             assert!(matches!(doubted.state(&now), LeaseState::Uncertain { .. }));
         }
         LeaseState::Uncertain { remaining } | LeaseState::Stopping { remaining } => {
@@ -154,24 +154,27 @@ fn check_validity(known: Validity, now: Reading) {
     }
 }
 
-fn timeouts(round_trips: &[Option<Duration>]) {
+fn check_timeouts(round_trips: &[Option<Duration>]) {
     let mut timeouts = Timeouts::default();
     for measured in round_trips.iter().take(64) {
-        let before = timeouts.within(Duration::MAX);
+        let before = timeouts.next_timeout(Duration::MAX);
         match measured {
-            Some(round_trip) => timeouts.answered(*round_trip, Duration::ZERO),
+            Some(round_trip) => timeouts.record_round_trip(*round_trip, Duration::ZERO),
             None => {
-                timeouts.timed_out(before);
-                assert!(timeouts.within(Duration::MAX) >= before, "no sooner after a timeout");
+                timeouts.record_timeout(before);
+                assert!(
+                    timeouts.next_timeout(Duration::MAX) >= before,
+                    "no sooner after a timeout"
+                );
             }
         }
         let bounds = Duration::from_millis(200)..=Duration::from_secs(5);
-        assert!(bounds.contains(&timeouts.within(Duration::MAX)));
+        assert!(bounds.contains(&timeouts.next_timeout(Duration::MAX)));
     }
 }
 
 /// Checks the fence rule with pairs of a token and a sequence.
-fn fence(writes: &[(u64, u64)]) {
+fn check_fence_rule(writes: &[(u64, u64)]) {
     let mut mark = Mark::NONE;
     for (token, sequence) in writes.iter().take(64) {
         let Some(presented) = FencingToken::new(*token) else {

@@ -1,6 +1,6 @@
-//! All requests to the lease server. A request is accepted exactly if a naive reference validator
-//! accepts it. A refusal names a wrong field. An accepted request survives validation and an
-//! encoding round trip.
+//! All requests to the lease server. A request is accepted if and only if a naive reference
+//! validator accepts it. A refusal names a wrong field. An accepted request survives validation and
+//! an encoding round trip.
 
 use std::fmt::Debug;
 
@@ -42,8 +42,8 @@ pub(crate) fn read<M: Message + Default + PartialEq + Debug>(body: &[u8], then: 
     then(message);
 }
 
-/// Checks that a request is accepted exactly if no field is wrong, and that a refusal names a wrong
-/// field.
+/// Checks that a request is accepted if and only if no field is wrong, and that a refusal names a
+/// wrong field.
 pub(crate) fn check_validation<T>(checked: Result<T, BadField>, wrong: &[String]) -> Option<T> {
     match checked {
         Ok(checked) => {
@@ -77,7 +77,7 @@ fn is_wait(raw: Option<&prost_types::Duration>) -> bool {
     raw.is_none_or(|raw| nanoseconds(raw).is_some_and(|ns| ns <= DAY_MS * 1_000_000))
 }
 
-pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
+pub(crate) fn invalid_acquire_fields(raw: &pb::AcquireRequest) -> Vec<String> {
     let is_slot = raw.kind() == pb::LeaseKind::Slot;
     let stem = raw.resource.trim_end_matches(|c: char| c.is_ascii_digit());
     let names_a_slot = stem.ends_with('#') && stem != raw.resource;
@@ -96,7 +96,7 @@ pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
 }
 
 fn acquire(raw: pb::AcquireRequest) {
-    let wrong = wrong_in_acquire(&raw);
+    let wrong = invalid_acquire_fields(&raw);
     let Some(checked) = check_validation(acquire_from_wire(raw.clone(), Caller::NODE), &wrong)
     else {
         return;

@@ -1,5 +1,6 @@
-//! Names, holders, prefixes and page tokens. A name is accepted exactly if its rule allows it. The
-//! pages of a list are those of a naive filter of the sorted names, for any prefix and page token.
+//! Names, holders, prefixes and page tokens. A name is accepted if and only if its rule allows it.
+//! The pages of a list are those of a naive filter of the sorted names, for any prefix and page
+//! token.
 
 use std::collections::BTreeSet;
 

@@ -33,15 +33,15 @@ pub fn check(bytes: &[u8]) {
         3 => read(body, |raw| check_round_trip(raw, fuzz::vote_reply)),
         4 => read(body, |raw| check_round_trip(raw, fuzz::transfer_request)),
         5 => read(body, |raw| check_round_trip(raw, fuzz::transfer_reply)),
-        6 => read(body, fault),
+        6 => read(body, check_fault),
         7 => snapshot(body),
-        _ => sealed(body),
+        _ => check_sealed_message(body),
     }
 }
 
 /// Reads the bytes as a sealed message. Then reads them as a message without a checksum, and seals
 /// it.
-fn sealed(raw: &[u8]) {
+fn check_sealed_message(raw: &[u8]) {
     let naive = raw.split_last_chunk::<4>().and_then(|(message, checksum)| {
         let fits = crc32c::crc32c(message).to_le_bytes() == *checksum;
         fits.then(|| pb::AppendRequest::decode(message).ok()).flatten()
@@ -144,7 +144,7 @@ fn normalize(mut request: pb::AppendRequest) -> pb::AppendRequest {
 
 /// Checks how a node reads a fault from the leader. The metadata stays the same, and an unknown
 /// reason means an unknown outcome.
-fn fault(raw: pb::ForwardFault) {
+fn check_fault(raw: pb::ForwardFault) {
     let (fault, again) = fuzz::forward_fault(raw.clone());
     let fact = |name: &str| raw.facts.get(name).cloned();
     match (raw.reason.as_str(), fault) {

@@ -40,7 +40,7 @@ fn check_request(raw: pb::SessionRequest) {
                 Command::Cancel { request, work_stopped }
             })
         }
-        // The client sends notes in single calls.
+        // The client sets notes with unary calls.
         Some(Wire::SetNote(_)) | None => return,
     };
     let Ok(command) = command else { return };
@@ -66,7 +66,7 @@ fn check_response(raw: pb::SessionResponse) {
         Ok(NodeMessage::Answered(number, answer)) => {
             assert_eq!(number, attempt);
             if let Reply::Failed { problem, .. } = &answer {
-                same_problem(problem);
+                check_problem_round_trip(problem);
             }
             let wire = pb::SessionResponse { attempt, message: Some(to_wire(&answer)) };
             let Ok(NodeMessage::Answered(_, again)) = node_message(wire) else {
@@ -77,7 +77,7 @@ fn check_response(raw: pb::SessionResponse) {
     }
 }
 
-/// Removes the retry delay, because the problem determines it.
+/// Clears the retry delay before replies are compared, because it is derived from the error.
 fn without_retry_delay(answer: Reply) -> Reply {
     match answer {
         Reply::Failed { problem, .. } => Reply::Failed { problem, retry_after: None },
@@ -116,7 +116,7 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
 /// because it follows from the reason.
 fn check_failure(raw: &Failure) {
     let problem = raw.problem();
-    same_problem(&problem);
+    check_problem_round_trip(&problem);
     let again = Failure::from(&problem);
     if again.reason != raw.reason {
         return;
@@ -130,7 +130,7 @@ fn check_failure(raw: &Failure) {
 }
 
 /// Checks that the problem is the same after it was sent in a stream and in a gRPC status.
-fn same_problem(problem: &Problem) {
+fn check_problem_round_trip(problem: &Problem) {
     let wire: pb::Failure = Failure::from(problem).into();
     assert_eq!(Failure::from(wire).problem(), *problem);
     let status = Failure::from(problem).into_status();

@@ -21,7 +21,7 @@ fn state(body: &[u8]) {
     let Ok(mut state) = LeaseState::restore(body) else { return };
     checked.expect("a snapshot that can be restored passes the check");
     assert_eq!(state.snapshot(), body);
-    in_a_document(&state);
+    check_document_round_trip(&state);
     for _ in 0..3 {
         let at = state.next_deadline().unwrap_or(state.now());
         state.apply(at, &[Command::Pulse]);
@@ -29,7 +29,7 @@ fn state(body: &[u8]) {
     }
 }
 
-fn in_a_document(state: &LeaseState) {
+fn check_document_round_trip(state: &LeaseState) {
     let log_id = Some(pb::LogId { term: 3, index: 9 });
     let head = pb::SnapshotHead {
         last_log_id: log_id,

@@ -1,5 +1,5 @@
-//! All requests to the store. A request is accepted exactly if a naive reference validator accepts
-//! it. A refusal names a wrong field. An accepted request keeps all its values.
+//! All requests to the store. A request is accepted if and only if a naive reference validator
+//! accepts it. A refusal names a wrong field. An accepted request keeps all its values.
 
 use crate::input::is_text;
 use crate::lease_requests::{check_validation, invalid_fields, read};

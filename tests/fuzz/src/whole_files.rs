@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use leasehold_disk::{
-    BootId, DiskId, Identity, IdentityError, Past, PeerMemory, RecordRef, RecordStream, Start,
-    StreamOptions, read_checked, replace_atomically,
+    BootId, DiskId, Identity, IdentityError, PeerMemory, RecordRef, RecordStream, Start,
+    StartHistory, StreamOptions, read_checked, replace_atomically,
 };
 use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
@@ -88,7 +88,7 @@ fn start_history_bytes(incarnation: u64) -> usize {
     12 * usize::try_from(incarnation.saturating_sub(1)).map_or(128, |before| before.min(128))
 }
 
-/// The last known start of each node, and how far its stream had come.
+/// The last known start of each node, and how far its log was synced.
 type Entries = BTreeMap<NodeId, (Start, u64)>;
 
 /// Reads the entries by their documented format. Returns `None` if bytes are left over, if a start
@@ -99,7 +99,7 @@ fn entries(mut payload: &[u8]) -> Option<Entries> {
         let incarnation = number(payload, 8);
         let (entry, rest) = payload.split_at_checked(48 + start_history_bytes(incarnation))?;
         let array = |at: usize| std::array::from_fn(|byte| entry[at + byte]);
-        let past = Past::read(incarnation, &entry[48..])?;
+        let past = StartHistory::read(incarnation, &entry[48..])?;
         assert_eq!(past.bytes(), &entry[48..]);
         let boot_id = BootId(array(16));
         let (recovered, reached) = (number(entry, 32), number(entry, 40));

@@ -1,10 +1,10 @@
-//! Counts how much there was to check. A clean report means nothing if nothing happened.
+//! Coverage counts of a history. A clean report means nothing if the history has too few events.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use super::evidence::Evidence;
-use super::record::{EventKind, Fate, Record, Token};
+use super::index::IndexedHistory;
+use super::record::{EventKind, OutcomeKind, Record, Token};
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -30,7 +30,7 @@ macro_rules! counts {
 }
 
 counts! {
-    /// Lines.
+    /// Lines in the history.
     lines,
     /// Calls, of all kinds.
     calls,
@@ -54,49 +54,49 @@ counts! {
     reads,
     /// Events of watches, each counted once.
     events,
-    /// Times in which a client relied on a lease.
+    /// Intervals in which a client relied on a lease.
     beliefs,
     /// Writes that a store accepted, each counted once.
     writes,
     /// Writes and reads that a store refused as stale.
     stale_refused,
-    /// Repeated messages that were answered.
+    /// Retries that got a response.
     duplicates_answered,
     /// Acknowledged increments.
     increments,
 }
 
 impl Counts {
-    pub(crate) fn of(evidence: &Evidence<'_>) -> Self {
-        let mut counts = Self { grants: evidence.grants.len() as u64, ..Self::default() };
-        let mut tally = Tally::default();
-        for line in &evidence.history.lines {
+    pub(crate) fn of(index: &IndexedHistory<'_>) -> Self {
+        let mut counts = Self { grants: index.grants.len() as u64, ..Self::default() };
+        let mut tracker = DuplicateTracker::default();
+        for line in &index.history.lines {
             counts.lines += 1;
-            counts.add_fate(&line.record);
-            counts.add(&line.record, &mut tally);
+            counts.add_outcome(&line.record);
+            counts.add(&line.record, &mut tracker);
         }
-        counts.duplicates_answered = tally.duplicates_answered();
+        counts.duplicates_answered = tracker.duplicates_answered();
         counts
     }
 
-    fn add_fate(&mut self, record: &Record) {
-        match record.fate() {
+    fn add_outcome(&mut self, record: &Record) {
+        match record.outcome_kind() {
             None => return,
-            Some(Fate::Ok) => {}
-            Some(Fate::Refused) => self.refusals += 1,
-            Some(Fate::Unknown) => self.unknowns += 1,
+            Some(OutcomeKind::Ok) => {}
+            Some(OutcomeKind::Refused) => self.refusals += 1,
+            Some(OutcomeKind::Unknown) => self.unknowns += 1,
         }
         self.calls += 1;
     }
 
-    fn add<'a>(&mut self, record: &'a Record, tally: &mut Tally<'a>) {
-        let ok = record.fate() == Some(Fate::Ok);
-        let answered = record.fate() != Some(Fate::Unknown);
+    fn add<'a>(&mut self, record: &'a Record, tracker: &mut DuplicateTracker<'a>) {
+        let ok = record.outcome_kind() == Some(OutcomeKind::Ok);
+        let answered = record.outcome_kind() != Some(OutcomeKind::Unknown);
         let is_stale = |reason: &str| matches!(reason, "STALE_TOKEN" | "STALE_SEQUENCE");
         match record {
             Record::Acquire(call) => {
-                let name = Name::Claim(&call.request_id);
-                tally.sent.entry(name).or_default().push((call.invoked_ns, answered));
+                let name = RequestKey::Claim(&call.request_id);
+                tracker.sent.entry(name).or_default().push((call.invoked_ns, answered));
             }
             Record::Renew(_) => self.renewals += u64::from(ok),
             Record::Release(call) => {
@@ -106,17 +106,17 @@ impl Counts {
                 self.cancels += u64::from(call.outcome.ok().is_some_and(|answer| answer.was_live));
             }
             Record::Get(_) | Record::List(_) => self.reads += u64::from(ok),
-            Record::Event(event) if tally.events.insert(event.revision) => {
+            Record::Event(event) if tracker.events.insert(event.revision) => {
                 self.events += 1;
                 self.waits += u64::from(event.event == EventKind::Queued);
                 self.expiries += u64::from(event.event == EventKind::Expired);
             }
             Record::Belief(_) => self.beliefs += 1,
             Record::Write(call) => {
-                let unrepeated = if call.sequence == 0 { tally.sent.len() } else { 0 };
+                let unrepeated = if call.sequence == 0 { tracker.sent.len() } else { 0 };
                 let name = (&*call.store, &*call.resource, call.token, call.sequence, unrepeated);
-                self.writes += u64::from(ok && tally.accepted.insert(name));
-                let sent = tally.sent.entry(Name::Write(name)).or_default();
+                self.writes += u64::from(ok && tracker.accepted.insert(name));
+                let sent = tracker.sent.entry(RequestKey::Write(name)).or_default();
                 sent.push((call.invoked_ns, answered));
                 let refused = call.outcome.refused();
                 self.stale_refused += u64::from(refused.is_some_and(|no| is_stale(&no.reason)));
@@ -133,23 +133,23 @@ impl Counts {
 
 /// The identity of a write: store, resource, token and sequence. If the sequence is 0, the last
 /// number makes it unique.
-type WriteName<'a> = (&'a str, &'a str, Token, u64, usize);
+type WriteKey<'a> = (&'a str, &'a str, Token, u64, usize);
 
 #[derive(PartialEq, Eq, Hash)]
-enum Name<'a> {
+enum RequestKey<'a> {
     Claim(&'a str),
-    Write(WriteName<'a>),
+    Write(WriteKey<'a>),
 }
 
 #[derive(Default)]
-struct Tally<'a> {
+struct DuplicateTracker<'a> {
     /// For each request, the times at which its messages were sent, and whether each was answered.
-    sent: HashMap<Name<'a>, Vec<(u64, bool)>>,
-    accepted: HashSet<WriteName<'a>>,
+    sent: HashMap<RequestKey<'a>, Vec<(u64, bool)>>,
+    accepted: HashSet<WriteKey<'a>>,
     events: HashSet<u64>,
 }
 
-impl Tally<'_> {
+impl DuplicateTracker<'_> {
     fn duplicates_answered(&self) -> u64 {
         let repeats = |messages: &Vec<(u64, bool)>| {
             let first = messages.iter().min().map_or(0, |message| message.0);

@@ -8,7 +8,7 @@ use super::record::{EventKind, Record, Token};
 
 /// A token that appears in a line.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sighting<'a> {
+pub(crate) struct TokenOccurrence<'a> {
     pub(crate) line: usize,
     pub(crate) token: Token,
     pub(crate) resource: &'a str,
@@ -25,19 +25,19 @@ pub(crate) struct Grant<'a> {
     pub(crate) resource: &'a str,
     pub(crate) request: Option<&'a str>,
     /// When the claim was first requested. 0 if the history does not say.
-    pub(crate) asked_ns: u64,
-    /// The line of that request, or else the first line with the token.
-    pub(crate) asked_line: usize,
+    pub(crate) requested_ns: u64,
+    /// The line of the claim's first request, or else the first line with the token.
+    pub(crate) request_line: usize,
     /// The grant had happened by this time.
     pub(crate) known_ns: u64,
     pub(crate) known_line: usize,
 }
 
-/// All sightings, in the order of lines.
-pub(crate) fn sightings(history: &History) -> Vec<Sighting<'_>> {
-    let mut sightings = Vec::new();
+/// Returns all occurrences of tokens, in line order.
+pub(crate) fn occurrences(history: &History) -> Vec<TokenOccurrence<'_>> {
+    let mut occurrences = Vec::new();
     for line in &history.lines {
-        look(line.number, &line.record, &mut sightings);
+        collect_tokens(line.number, &line.record, &mut occurrences);
     }
     // The token of a shared lease belongs to a group, and not to one request.
     let shared = history.lines.iter().filter_map(|line| match &line.record {
@@ -46,23 +46,29 @@ pub(crate) fn sightings(history: &History) -> Vec<Sighting<'_>> {
         _ => None,
     });
     let shared: HashSet<&str> = shared.collect();
-    for sighting in &mut sightings {
-        sighting.request.take_if(|request| shared.contains(request));
+    for occurrence in &mut occurrences {
+        occurrence.request.take_if(|request| shared.contains(request));
     }
-    sightings
+    occurrences
 }
 
-fn look<'a>(line: usize, record: &'a Record, sightings: &mut Vec<Sighting<'a>>) {
+fn collect_tokens<'a>(line: usize, record: &'a Record, occurrences: &mut Vec<TokenOccurrence<'a>>) {
     let known_ns = record.span().map_or(u64::MAX, |span| span.answered_ns);
     let mut saw = |token: Option<Token>, resource: &'a str, request: Option<&'a str>, known_ns| {
-        sightings.extend(token.map(|token| Sighting { line, token, resource, request, known_ns }));
+        occurrences.extend(token.map(|token| TokenOccurrence {
+            line,
+            token,
+            resource,
+            request,
+            known_ns,
+        }));
     };
     match record {
         Record::Acquire(call) => {
             let token = call.outcome.ok().and_then(|claim| claim.token);
             saw(token, &call.resource, Some(&call.request_id), known_ns);
-            let in_the_way = call.outcome.refused().and_then(|no| no.held_token);
-            saw(in_the_way, &call.resource, None, known_ns);
+            let held_token = call.outcome.refused().and_then(|no| no.held_token);
+            saw(held_token, &call.resource, None, known_ns);
         }
         Record::Renew(call) => {
             let token = call.outcome.ok().and_then(|claim| claim.token);
@@ -92,44 +98,52 @@ fn look<'a>(line: usize, record: &'a Record, sightings: &mut Vec<Sighting<'a>>) 
 }
 
 /// The time and the line of the first attempt of each request id.
-pub(crate) fn first_asked(history: &History) -> HashMap<&str, (u64, usize)> {
-    let mut asked = HashMap::new();
+pub(crate) fn first_attempts(history: &History) -> HashMap<&str, (u64, usize)> {
+    let mut requested = HashMap::new();
     for line in &history.lines {
         if let Record::Acquire(call) = &line.record {
             let this = (call.invoked_ns, line.number);
-            let first = asked.entry(call.request_id.as_str()).or_insert(this);
+            let first = requested.entry(call.request_id.as_str()).or_insert(this);
             *first = this.min(*first);
         }
     }
-    asked
+    requested
 }
 
 /// One grant for each token. If lines contradict each other, the first one counts. S1 reports the
 /// contradiction.
 pub(crate) fn grants<'a>(
-    sightings: &[Sighting<'a>],
-    asked: &HashMap<&'a str, (u64, usize)>,
+    occurrences: &[TokenOccurrence<'a>],
+    requested: &HashMap<&'a str, (u64, usize)>,
 ) -> BTreeMap<Token, Grant<'a>> {
     let mut grants = BTreeMap::new();
-    for sighting in sightings {
-        let grant = match grants.entry(sighting.token) {
-            Entry::Vacant(entry) => entry.insert(first_seen(sighting)),
+    for occurrence in occurrences {
+        let grant = match grants.entry(occurrence.token) {
+            Entry::Vacant(entry) => entry.insert(first_seen(occurrence)),
             Entry::Occupied(entry) => entry.into_mut(),
         };
-        grant.request = grant.request.or(sighting.request);
-        if sighting.known_ns < grant.known_ns {
-            (grant.known_ns, grant.known_line) = (sighting.known_ns, sighting.line);
+        grant.request = grant.request.or(occurrence.request);
+        if occurrence.known_ns < grant.known_ns {
+            (grant.known_ns, grant.known_line) = (occurrence.known_ns, occurrence.line);
         }
     }
     for grant in grants.values_mut() {
-        if let Some(asked) = grant.request.and_then(|request| asked.get(request)) {
-            (grant.asked_ns, grant.asked_line) = *asked;
+        if let Some(requested) = grant.request.and_then(|request| requested.get(request)) {
+            (grant.requested_ns, grant.request_line) = *requested;
         }
     }
     grants
 }
 
-fn first_seen<'a>(sighting: &Sighting<'a>) -> Grant<'a> {
-    let Sighting { line, token, resource, request, known_ns } = *sighting;
-    Grant { token, resource, request, asked_ns: 0, asked_line: line, known_ns, known_line: line }
+fn first_seen<'a>(occurrence: &TokenOccurrence<'a>) -> Grant<'a> {
+    let TokenOccurrence { line, token, resource, request, known_ns } = *occurrence;
+    Grant {
+        token,
+        resource,
+        request,
+        requested_ns: 0,
+        request_line: line,
+        known_ns,
+        known_line: line,
+    }
 }

@@ -1,31 +1,32 @@
 //! S2, S3 and S4 for resources with shared leases, slots or lock-delays.
 //!
-//! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they
-//! get only the other resources. The checks here compare each lease with those beside it, which
-//! takes O(n k) for n lines and k leases at a time.
+//! The modules `s03`, `s04` and `s09` assume that each lease ends before the next one begins, so
+//! they skip these resources. The checks here compare each lease with the leases that overlap it.
+//! This takes O(n k) for n lines and k concurrent leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::History;
-use super::evidence::Evidence;
-use super::record::{Belief, EventKind, Outcome, Record, Terms, Token};
+use super::index::IndexedHistory;
+use super::lease_times::safe_validity_ns;
+use super::record::{Belief, ClaimOptions, EventKind, Outcome, Record, Token};
 use super::report::{Property, Violation};
-use super::tenures::surely_valid_ns;
-use super::watches::SeenEvent;
+use super::watches::EventLine;
 
-fn resources_with_terms(history: &History) -> BTreeSet<&str> {
+fn resources_with_options(history: &History) -> BTreeSet<&str> {
     let claims = history.lines.iter().filter_map(|line| match &line.record {
         Record::Acquire(call) => Some((&call.resource, call.terms)),
         Record::Event(event) => Some((&event.resource, event.terms)),
         Record::Belief(belief) => Some((&belief.resource, belief.terms)),
         _ => None,
     });
-    claims.filter(|(_, terms)| !terms.are_plain()).map(|(name, _)| name.as_str()).collect()
+    claims.filter(|(_, terms)| !terms.is_default()).map(|(name, _)| name.as_str()).collect()
 }
 
-/// The lines about leases of the other resources. `None` if there are only those.
-pub(super) fn plain_part(history: &History) -> Option<History> {
-    let special = resources_with_terms(history);
+/// Filters the history down to the resources that have only exclusive leases without lock-delay.
+/// Returns `None` if the history has no other resources.
+pub(super) fn exclusive_only(history: &History) -> Option<History> {
+    let special = resources_with_options(history);
     special.first()?;
     let is_plain = |resource: &str| !special.contains(resource);
     let lines = history.lines.iter().filter(|line| match &line.record {
@@ -53,42 +54,45 @@ pub(super) fn plain_part(history: &History) -> Option<History> {
 /// A lease of any kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The token of its grant.
+    /// The token with which the lease was granted.
     pub token: Token,
-    /// The terms of its claim.
-    pub terms: Terms,
+    /// The options of the lease's claim.
+    pub terms: ClaimOptions,
 }
 
 impl Lease {
-    /// Explains why this lease must not be granted beside the `held` ones.
-    pub fn misfit(&self, held: impl Iterator<Item = Self>) -> Option<String> {
+    /// Returns why this lease conflicts with the `held` leases, or `None` if it can be granted.
+    pub fn conflict(&self, held: impl Iterator<Item = Self>) -> Option<String> {
         let Self { token, terms } = self;
         let mut count = 0;
         for other in held {
             if terms.excludes(&other.terms) {
                 return Some(format!(
-                    "token {token} beside token {}, which excludes it",
+                    "token {token} was granted while the conflicting token {} was held",
                     other.token
                 ));
             }
             if terms.shared && other.token != *token {
-                return Some(format!("readers with the tokens {} and {token}", other.token));
+                return Some(format!(
+                    "concurrent readers have the tokens {} and {token}",
+                    other.token
+                ));
             }
             count += 1;
         }
         match (terms.slot, terms.slots) {
             (None, None) => None,
             (Some(slot), Some(slots)) if slot.max(count) < slots => None,
-            (slot, slots) => Some(format!("slot {slot:?} of {slots:?} beside {count} others")),
+            (slot, slots) => Some(format!("slot {slot:?} of {slots:?} with {count} other holders")),
         }
     }
 }
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let resources = resources_with_terms(evidence.history);
+pub(super) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let resources = resources_with_options(index.history);
     let mut beliefs: BTreeMap<_, _> =
         resources.into_iter().map(|name| (name, Vec::new())).collect();
-    for line in &evidence.history.lines {
+    for line in &index.history.lines {
         if let Record::Belief(belief) = &line.record
             && let Some(beliefs) = beliefs.get_mut(belief.resource.as_str())
             && belief.from_ns < belief.until_ns
@@ -96,19 +100,19 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
             beliefs.push((line.number, belief));
         }
     }
-    let mut violations = answers_that_differ_from_events(evidence.history);
+    let mut violations = mismatched_responses(index.history);
     for (resource, beliefs) in beliefs {
-        for stretch in evidence.watches.stretches(resource) {
-            replay(evidence.watches.events_in(resource, stretch), &mut violations);
+        for watched_range in index.watches.watched_ranges(resource) {
+            replay(index.watches.events_in(resource, watched_range), &mut violations);
         }
         compare_beliefs(beliefs, &mut violations);
     }
     violations
 }
 
-/// A claim is granted with the kind that it asked for, and its answer names the slot that its event
-/// names.
-fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
+/// Checks that each claim is granted with the requested kind, and that its response and its event
+/// name the same slot.
+fn mismatched_responses(history: &History) -> Vec<Violation> {
     let grants = history.lines.iter().filter_map(|line| match &line.record {
         Record::Event(event) if event.event == EventKind::Granted => {
             Some(((event.request_id.as_str(), event.token?), (line.number, event.terms)))
@@ -121,77 +125,80 @@ fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
         let (request, claim) = (call.request_id.as_str(), call.outcome.ok()?);
         let (event, granted) = *grants.get(&(request, claim.token?))?;
         let answered =
-            Terms { slot: claim.slot, lock_delay_ms: granted.lock_delay_ms, ..call.terms };
+            ClaimOptions { slot: claim.slot, lock_delay_ms: granted.lock_delay_ms, ..call.terms };
         (answered != granted).then(|| {
-            let story =
+            let message =
                 format!("request {request} was answered as {answered:?}, but is {granted:?}");
-            Violation::new(Property::S3Exclusion, &[event, line.number], story)
+            Violation::new(Property::S3Exclusion, &[event, line.number], message)
         })
     });
     differing.collect()
 }
 
 /// Checks each grant against the leases that are known to be held, and against the grant before it.
-fn replay<'a>(events: impl Iterator<Item = SeenEvent<'a>>, violations: &mut Vec<Violation>) {
+fn replay<'a>(events: impl Iterator<Item = EventLine<'a>>, violations: &mut Vec<Violation>) {
     let mut held: BTreeMap<&str, Lease> = BTreeMap::new();
     let mut last = None;
-    for SeenEvent { line, event } in events {
+    for EventLine { line, event } in events {
         let Some(token) = event.token else { continue };
         if event.event != EventKind::Granted {
             held.remove(event.request_id.as_str());
             continue;
         }
         let lease = Lease { token, terms: event.terms };
-        if let Some(misfit) = lease.misfit(held.values().copied()) {
-            let story = format!("{} at revision {}: {misfit}", event.resource, event.revision);
-            violations.push(Violation::new(Property::S3Exclusion, &[line], story));
+        if let Some(conflict) = lease.conflict(held.values().copied()) {
+            let message = format!("{} at revision {}: {conflict}", event.resource, event.revision);
+            violations.push(Violation::new(Property::S3Exclusion, &[line], message));
         }
-        violations.extend(out_of_order(last.replace((line, lease)), (line, lease)));
+        violations.extend(check_token_order(last.replace((line, lease)), (line, lease)));
         held.insert(&event.request_id, lease);
     }
 }
 
-/// Only readers can have the token of the lease before them.
-fn out_of_order(last: Option<(usize, Lease)>, (line, lease): (usize, Lease)) -> Option<Violation> {
+/// Checks that tokens increase. Only consecutive shared leases may have the same token.
+fn check_token_order(
+    last: Option<(usize, Lease)>,
+    (line, lease): (usize, Lease),
+) -> Option<Violation> {
     let (earlier, last) = last?;
     let is_same_group = lease.token == last.token && lease.terms.shared && last.terms.shared;
     (lease.token <= last.token && !is_same_group).then(|| {
-        let story =
+        let message =
             format!("a lease with token {} came after one with {}", lease.token, last.token);
-        Violation::new(Property::S2RealTime, &[earlier, line], story)
+        Violation::new(Property::S2RealTime, &[earlier, line], message)
     })
 }
 
 fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Violation>) {
     beliefs.sort_by_key(|(_, belief)| belief.from_ns);
     let lease = |belief: &Belief| Lease { token: belief.token, terms: belief.terms };
-    // The beliefs that last, or whose lock-delay does.
+    // The leases that clients still rely on, or that are still in their lock-delay.
     let mut open: Vec<(usize, &Belief)> = Vec::new();
     let mut last_of_slot = BTreeMap::new();
     for (line, belief) in beliefs {
         let mut report = |lines: &[usize], what: &str| {
-            let story = format!("{} relied on {}: {what}", belief.client, belief.resource);
-            violations.push(Violation::new(Property::S4Beliefs, lines, story));
+            let message = format!("{} relied on {}: {what}", belief.client, belief.resource);
+            violations.push(Violation::new(Property::S4Beliefs, lines, message));
         };
         open.retain(|(_, old)| {
-            belief.from_ns < old.until_ns.saturating_add(surely_valid_ns(old.terms.lock_delay_ms))
+            belief.from_ns < old.until_ns.saturating_add(safe_validity_ns(old.terms.lock_delay_ms))
         });
         for (earlier, old) in &open {
             let is_over = old.until_ns <= belief.from_ns;
             if old.terms.excludes(&belief.terms) {
                 let what = if is_over { "lock-delay" } else { "lease" };
-                report(&[*earlier, line], &format!("the {what} of {} excludes that", old.client));
+                report(&[*earlier, line], &format!("conflicts with the {what} of {}", old.client));
             } else if !is_over && belief.terms.shared && old.token != belief.token {
-                report(&[*earlier, line], "another reader had another token");
+                report(&[*earlier, line], "a concurrent reader had a different token");
             }
         }
-        // Different slots below n are at most n.
-        if let Some(misfit) = lease(belief).misfit(std::iter::empty()) {
-            report(&[line], &misfit);
+        // Checks that the slot number is below n. Slots are distinct, so at most n are held.
+        if let Some(conflict) = lease(belief).conflict(std::iter::empty()) {
+            report(&[line], &conflict);
         }
         let this = (line, lease(belief));
-        if let Some(found) = out_of_order(last_of_slot.insert(belief.terms.slot, this), this) {
-            report(&found.lines, &found.story);
+        if let Some(found) = check_token_order(last_of_slot.insert(belief.terms.slot, this), this) {
+            report(&found.lines, &found.message);
         }
         open.push((line, belief));
     }
@@ -209,7 +216,7 @@ mod tests {
         format!(r#"{{"slot":{number},"slots":{of}}}"#)
     }
 
-    fn broken(lines: &[String]) -> Vec<Property> {
+    fn violated_properties(lines: &[String]) -> Vec<Property> {
         let watched = concat!(
             r#"{"kind":"watched","client":"w","prefix":"","#,
             r#""after_revision":1,"through_revision":9}"#
@@ -228,7 +235,7 @@ mod tests {
         .replace('\n', "")
     }
 
-    /// Lasts 10 ms.
+    /// Returns a `belief` line for an interval of 10 ms.
     fn belief(from_ms: u64, token: &str, terms: &str) -> String {
         let (from, until) = (from_ms * 1_000_000, (from_ms + 10) * 1_000_000);
         format!(
@@ -253,64 +260,71 @@ mod tests {
             let expected = |property| Vec::from_iter((!is_allowed).then_some(property));
             let events =
                 [event(2, "a", "granted", "1", first), event(3, "b", "granted", token, second)];
-            assert_eq!(broken(&events), expected(S3Exclusion), "{first} {second}");
+            assert_eq!(violated_properties(&events), expected(S3Exclusion), "{first} {second}");
             let beliefs = [belief(0, "1", first), belief(5, token, second)];
-            assert_eq!(broken(&beliefs), expected(S4Beliefs), "{first} {second}");
+            assert_eq!(violated_properties(&beliefs), expected(S4Beliefs), "{first} {second}");
         }
     }
 
     #[test]
     fn an_answer_has_the_kind_and_the_slot_of_its_event() {
-        let story = |terms: &str, answer: &str| {
+        let history = |terms: &str, answer: &str| {
             let acquire = format!(
                 r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r",
                 "terms":{terms},"invoked_ns":1,"answered_ns":9,"outcome":{{"ok":{answer}}}}}"#
             )
             .replace('\n', "");
-            broken(&[acquire, event(2, "a", "granted", "1", &slot(1, 2))])
+            violated_properties(&[acquire, event(2, "a", "granted", "1", &slot(1, 2))])
         };
-        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1,"slot":1}"#), []);
-        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1,"slot":0}"#), [S3Exclusion]);
-        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1}"#), [S3Exclusion]);
-        assert_eq!(story(r#"{"slots":3}"#, r#"{"token":1,"slot":1}"#), [S3Exclusion]);
+        assert_eq!(history(r#"{"slots":2}"#, r#"{"token":1,"slot":1}"#), []);
+        assert_eq!(history(r#"{"slots":2}"#, r#"{"token":1,"slot":0}"#), [S3Exclusion]);
+        assert_eq!(history(r#"{"slots":2}"#, r#"{"token":1}"#), [S3Exclusion]);
+        assert_eq!(history(r#"{"slots":3}"#, r#"{"token":1,"slot":1}"#), [S3Exclusion]);
     }
 
     #[test]
     fn a_writer_needs_a_larger_token_than_the_readers_before_it() {
-        let story = |token| {
+        let history = |token| {
             [
                 event(2, "a", "granted", "5", READER),
                 event(3, "a", "released", "5", READER),
                 event(4, "b", "granted", token, WRITER),
             ]
         };
-        assert_eq!(broken(&story("6")), []);
-        assert_eq!(broken(&story("5")), [S2RealTime]);
-        assert_eq!(broken(&[belief(0, "5", READER), belief(20, "5", WRITER)]), [S4Beliefs]);
+        assert_eq!(violated_properties(&history("6")), []);
+        assert_eq!(violated_properties(&history("5")), [S2RealTime]);
+        assert_eq!(
+            violated_properties(&[belief(0, "5", READER), belief(20, "5", WRITER)]),
+            [S4Beliefs]
+        );
     }
 
     #[test]
     fn a_lease_within_a_lock_delay_is_found() {
-        let story = |at| [belief(0, "1", r#"{"lock_delay_ms":100}"#), belief(at, "2", WRITER)];
-        assert_eq!(broken(&story(110)), []);
-        assert_eq!(broken(&story(100)), [S4Beliefs]);
+        let history = |at| [belief(0, "1", r#"{"lock_delay_ms":100}"#), belief(at, "2", WRITER)];
+        assert_eq!(violated_properties(&history(110)), []);
+        assert_eq!(violated_properties(&history(100)), [S4Beliefs]);
     }
 
     #[test]
     fn a_reader_that_overtakes_a_waiting_writer_is_found() {
-        let story = |asked_ns: u64| {
+        let history = |requested_ns: u64| {
             [
                 event(2, "a", "granted", "1", READER),
                 event(3, "b", "queued", "null", WRITER),
                 format!(
                     r#"{{"kind":"acquire","client":"c","request_id":"c","resource":"r",
-                    "terms":{READER},"invoked_ns":{asked_ns},"outcome":"unknown"}}"#
+                    "terms":{READER},"invoked_ns":{requested_ns},"outcome":"unknown"}}"#
                 )
                 .replace('\n', ""),
                 event(4, "c", "granted", "1", READER),
             ]
         };
-        assert_eq!(broken(&story(1)), [], "it may have waited since before the watch");
-        assert_eq!(broken(&story(35)), [S10Fifo]);
+        assert_eq!(
+            violated_properties(&history(1)),
+            [],
+            "it may have waited since before the watch"
+        );
+        assert_eq!(violated_properties(&history(35)), [S10Fifo]);
     }
 }

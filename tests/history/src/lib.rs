@@ -1,7 +1,7 @@
-//! Checks histories: recorded requests of clients, with times and answers.
+//! Checks histories: recorded requests of clients, with times and responses.
 //!
 //! A history is a list of [`record::Record`]s with times from one clock. A [`Recorder`] writes it,
-//! or any program that follows `tests/history/README.md`. [`check`] finds broken promises.
+//! or any program that follows `tests/history/README.md`. [`check`] finds violations.
 //!
 //! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n
 //! lines. This is possible because every token and every revision is a position in a total order.
@@ -11,22 +11,23 @@
 //! A call with an unknown outcome may have taken effect at any time after it was sent, or never.
 //! The checks report only contradictions. So every violation is a proof, but a clean report is not.
 //!
-//! Reading order: [`record`] (the format), [`parse`](HistoryError), `evidence` with `grants`,
-//! `lives`, `tenures` and `watches` (shared by the checks), `s01` to `s10`, `kinds`,
-//! `revision_order` with `greedy`, [`search`].
+//! Reading order: [`record`] (the format), [`parse`](HistoryError), `index` with `grants`,
+//! `lease_revisions`, `lease_times` and `watches` (shared by the checks), `s01` to `s10`, `kinds`,
+//! `revision_order` with `real_time`, [`search`].
 
 mod counts;
-mod evidence;
 mod grants;
-mod greedy;
-mod highest;
+mod index;
 pub mod kinds;
-mod lives;
+mod lease_revisions;
+mod lease_times;
 mod parse;
+mod real_time;
 pub mod record;
 mod recorder;
 mod report;
 mod revision_order;
+mod running_max;
 mod s01_uniqueness;
 mod s02_real_time;
 mod s03_exclusion;
@@ -34,20 +35,19 @@ mod s04_beliefs;
 mod s05_fenced_store;
 mod s06_end_to_end;
 mod s07_idempotence;
-mod s08_definite;
+mod s08_definite_outcomes;
 mod s09_reads;
 mod s10_fifo;
 pub mod search;
-mod tenures;
 mod watches;
 
 pub use counts::Counts;
+pub use lease_times::safe_validity_ns;
 pub use parse::HistoryError;
 pub use recorder::Recorder;
 pub use report::{Property, Report, Violation};
-pub use tenures::surely_valid_ns;
 
-use evidence::Evidence;
+use index::IndexedHistory;
 use record::Record;
 
 /// The recorded lines in any order. Their positions have no meaning.
@@ -76,24 +76,24 @@ impl History {
 
 /// Checks every property.
 pub fn check(history: &History) -> Report {
-    let evidence = Evidence::gather(history);
+    let index = IndexedHistory::build(history);
     let checks = [
         s01_uniqueness::check,
         s02_real_time::check,
         s05_fenced_store::check,
         s06_end_to_end::check,
         s07_idempotence::check,
-        s08_definite::check,
+        s08_definite_outcomes::check,
         kinds::check,
         s10_fifo::check,
         revision_order::check,
     ];
-    let mut violations: Vec<_> = checks.iter().flat_map(|check| check(&evidence)).collect();
-    let plain = kinds::plain_part(history);
-    let plain = plain.as_ref().map(Evidence::gather);
+    let mut violations: Vec<_> = checks.iter().flat_map(|check| check(&index)).collect();
+    let plain = kinds::exclusive_only(history);
+    let plain = plain.as_ref().map(IndexedHistory::build);
     for check in [s03_exclusion::check, s04_beliefs::check, s09_reads::check] {
-        violations.extend(check(plain.as_ref().unwrap_or(&evidence)));
+        violations.extend(check(plain.as_ref().unwrap_or(&index)));
     }
     violations.sort_by_key(|violation| violation.property);
-    Report { counts: Counts::of(&evidence), violations }
+    Report { counts: Counts::of(&index), violations }
 }

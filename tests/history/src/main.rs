@@ -1,4 +1,4 @@
-//! `leasehold-history`: checks whether a recorded history breaks a promise.
+//! `leasehold-history`: checks whether a recorded history violates a guarantee.
 
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -15,9 +15,9 @@ use leasehold_history::{self as history, Counts, History, HistoryError, Report, 
     version,
     after_help = "\
 Exit codes:
-  0  every promise was kept, and enough happened to mean something
-  1  a promise was broken, or less happened than --at-least asks
-  2  the arguments are wrong, or the file is no history
+  0  no violation was found, and all minimum counts were reached
+  1  a violation was found, or a count is below its --at-least minimum
+  2  the arguments are wrong, or the file is not a valid history
 
 Examples:
   leasehold-history history.jsonl
@@ -27,7 +27,7 @@ struct CheckArgs {
     /// The file with the history; - for standard input
     file: PathBuf,
 
-    /// Fail if less happened than this, because an empty history is always correct
+    /// Fail if a count is below this minimum, because an empty history always passes
     #[arg(long, value_name = "COUNT=N,...", value_delimiter = ',', value_parser = minimum)]
     at_least: Vec<(String, u64)>,
 
@@ -39,7 +39,10 @@ struct CheckArgs {
 fn minimum(text: &str) -> Result<(String, u64), String> {
     let (name, number) = text.split_once('=').ok_or("write COUNT=N, such as grants=100")?;
     if !Counts::NAMES.contains(&name) {
-        return Err(format!("there is no count {name:?}; there are {}", Counts::NAMES.join(", ")));
+        return Err(format!(
+            "unknown count {name:?}; expected one of {}",
+            Counts::NAMES.join(", ")
+        ));
     }
     let number = number.parse().map_err(|error| format!("{number:?}: {error}"))?;
     Ok((name.to_owned(), number))
@@ -55,8 +58,8 @@ fn main() -> ExitCode {
         }
     };
     let report = history::check(&history);
-    let kept = tell(args, &history, &report);
-    match kept {
+    let passed = print_report(args, &history, &report);
+    match passed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -70,40 +73,43 @@ fn read(args: &CheckArgs) -> Result<History, HistoryError> {
     if args.file.as_os_str() == "-" {
         return History::read(io::stdin().lock());
     }
-    let file = File::open(&args.file).map_err(HistoryError::Unopened)?;
+    let file = File::open(&args.file).map_err(HistoryError::Open)?;
     History::read(BufReader::new(file))
 }
 
-/// Prints the report. Returns whether nothing is wrong and enough happened.
-fn tell(args: &CheckArgs, history: &History, report: &Report) -> io::Result<bool> {
+/// Prints the report. Returns true if there is no violation and all minimum counts are reached.
+fn print_report(args: &CheckArgs, history: &History, report: &Report) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     writeln!(out, "{report}")?;
-    let mut kept = report.is_clean();
+    let mut passed = report.is_clean();
     for (name, least) in &args.at_least {
         let count = report.counts.get(name).unwrap_or_default();
         if count < *least {
-            writeln!(out, "TOO LITTLE {name}: {count}, at least {least} were asked for")?;
-            kept = false;
+            writeln!(out, "BELOW MINIMUM {name}: {count}, at least {least} are required")?;
+            passed = false;
         }
     }
     if args.search {
-        kept &= tell_search(&mut out, history)?;
+        passed &= print_search(&mut out, history)?;
     }
-    Ok(kept)
+    Ok(passed)
 }
 
-fn tell_search(out: &mut impl Write, history: &History) -> io::Result<bool> {
-    let (mut searched, mut too_large, mut kept) = (0, 0, true);
+fn print_search(out: &mut impl Write, history: &History) -> io::Result<bool> {
+    let (mut searched, mut too_large, mut passed) = (0, 0, true);
     for (resource, verdict) in search::search(history) {
         match verdict {
             search::Verdict::Linearizable => searched += 1,
             search::Verdict::GaveUp => too_large += 1,
             search::Verdict::NotLinearizable => {
-                writeln!(out, "NOT LINEARIZABLE {resource}: no order of its calls explains them")?;
-                kept = false;
+                writeln!(
+                    out,
+                    "NOT LINEARIZABLE {resource}: no sequential order gives these responses"
+                )?;
+                passed = false;
             }
         }
     }
     writeln!(out, "search: {searched} resources linearizable, {too_large} too large to search")?;
-    Ok(kept)
+    Ok(passed)
 }

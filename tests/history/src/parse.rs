@@ -2,22 +2,22 @@
 
 use std::io::{self, BufRead};
 
-use super::record::{Outcome, Record, Standing};
+use super::record::{ClaimState, Outcome, Record};
 use super::{History, Line};
 
-/// The text is not a valid history. Then nothing is checked, because part of a history proves
-/// nothing.
+/// An error from parsing a history. No checks run after it, because a partial history is
+/// unreliable.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The file cannot be opened.
     #[error("cannot be opened: {0}")]
-    Unopened(#[source] io::Error),
+    Open(#[source] io::Error),
     /// The file cannot be read.
     #[error("line {line}: cannot be read: {source}")]
-    Unreadable {
+    Read {
         /// The line number, from 1.
         line: usize,
-        /// The error of the system.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
@@ -26,7 +26,7 @@ pub enum HistoryError {
     Malformed {
         /// The line number, from 1.
         line: usize,
-        /// What is wrong.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
@@ -35,7 +35,7 @@ pub enum HistoryError {
     Contradiction {
         /// The line number, from 1.
         line: usize,
-        /// The fields, and what is allowed.
+        /// Names the conflicting fields and the rule that they violate.
         problem: &'static str,
     },
 }
@@ -48,7 +48,7 @@ impl History {
     pub fn read(text: impl BufRead) -> Result<Self, HistoryError> {
         let mut lines = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
-            let text = text.map_err(|source| HistoryError::Unreadable { line, source })?;
+            let text = text.map_err(|source| HistoryError::Read { line, source })?;
             if text.trim().is_empty() {
                 continue;
             }
@@ -63,15 +63,15 @@ impl History {
     }
 }
 
-/// Finds lines that no correct recorder writes. An answer before its call is not an error here. It
-/// is a finding of the checks, because it shows that the times come from different clocks.
+/// Validates the fields of a line against each other. A response that precedes its call is left to
+/// the checks, which report it as a violation.
 fn contradiction(record: &Record) -> Option<&'static str> {
     match record {
-        Record::Acquire(call) => standing(&call.outcome),
+        Record::Acquire(call) => invalid_claim(&call.outcome),
         Record::Renew(call) if call.token.is_none() && call.request_id.is_none() => {
             Some("renew needs token or request_id")
         }
-        Record::Renew(call) => standing(&call.outcome),
+        Record::Renew(call) => invalid_claim(&call.outcome),
         Record::Event(event) => {
             use super::record::EventKind::{Granted, NoteSet, Queued};
             match (event.event, event.token) {
@@ -92,15 +92,15 @@ fn contradiction(record: &Record) -> Option<&'static str> {
     .or_else(|| missing_answer(record))
 }
 
-fn standing(outcome: &Outcome<Standing>) -> Option<&'static str> {
+fn invalid_claim(outcome: &Outcome<ClaimState>) -> Option<&'static str> {
     let standing = outcome.ok()?;
     let one_of_both = standing.token.is_some() != standing.place.is_some();
     (!one_of_both).then_some("an ok claim has either token (held) or place (waiting)")
 }
 
 fn missing_answer(record: &Record) -> Option<&'static str> {
-    use super::record::Fate;
-    let answered = matches!(record.fate()?, Fate::Ok | Fate::Refused);
+    use super::record::OutcomeKind;
+    let answered = matches!(record.outcome_kind()?, OutcomeKind::Ok | OutcomeKind::Refused);
     let without_time = record.span()?.answered_ns == u64::MAX;
     (answered && without_time).then_some("an ok or refused call needs answered_ns")
 }
@@ -109,7 +109,7 @@ fn missing_answer(record: &Record) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn complaint(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         History::read(text.as_bytes()).expect_err("malformed").to_string()
     }
 
@@ -119,36 +119,36 @@ mod tests {
     );
 
     #[test]
-    fn a_good_line_is_read_and_an_empty_one_passed_over() {
+    fn empty_lines_are_skipped() {
         let history = History::read(format!("\n{GOOD}\n\n{GOOD}\n").as_bytes()).expect("good");
         let numbers: Vec<usize> = history.lines.iter().map(|line| line.number).collect();
         assert_eq!(numbers, [2, 4]);
     }
 
     #[test]
-    fn a_field_that_the_format_does_not_know_is_named_with_its_line() {
+    fn an_unknown_field_is_reported_with_its_line() {
         let text = format!("{GOOD}\n{}", GOOD.replace("\"token\"", "\"tokn\""));
-        let complaint = complaint(&text);
-        assert!(complaint.starts_with("line 2: unknown field `tokn`"), "{complaint}");
+        let parse_error = parse_error(&text);
+        assert!(parse_error.starts_with("line 2: unknown field `tokn`"), "{parse_error}");
     }
 
     #[test]
-    fn token_zero_is_no_token() {
-        let complaint = complaint(&GOOD.replace(":7", ":0"));
-        assert!(complaint.contains("expected a nonzero u64"), "{complaint}");
+    fn token_zero_is_rejected() {
+        let parse_error = parse_error(&GOOD.replace(":7", ":0"));
+        assert!(parse_error.contains("expected a nonzero u64"), "{parse_error}");
     }
 
     #[test]
-    fn an_unknown_kind_is_answered_with_the_known_ones() {
-        let complaint = complaint(&GOOD.replace("release", "lock"));
-        assert!(complaint.contains("unknown variant `lock`"), "{complaint}");
-        assert!(complaint.contains("`acquire`"), "{complaint}");
+    fn the_error_for_an_unknown_kind_lists_the_valid_kinds() {
+        let parse_error = parse_error(&GOOD.replace("release", "lock"));
+        assert!(parse_error.contains("unknown variant `lock`"), "{parse_error}");
+        assert!(parse_error.contains("`acquire`"), "{parse_error}");
     }
 
     #[test]
     fn an_answer_without_a_time_is_a_contradiction() {
-        let complaint = complaint(&GOOD.replace("\"answered_ns\":2,", ""));
-        assert_eq!(complaint, "line 1: an ok or refused call needs answered_ns");
+        let parse_error = parse_error(&GOOD.replace("\"answered_ns\":2,", ""));
+        assert_eq!(parse_error, "line 1: an ok or refused call needs answered_ns");
     }
 
     #[test]
@@ -157,6 +157,6 @@ mod tests {
             r#"{"kind":"acquire","client":"c","request_id":"q","resource":"r","#,
             r#""invoked_ns":1,"answered_ns":2,"outcome":{"ok":{"revision":3}}}"#
         );
-        assert!(complaint(text).starts_with("line 1: an ok claim has either token"));
+        assert!(parse_error(text).starts_with("line 1: an ok claim has either token"));
     }
 }

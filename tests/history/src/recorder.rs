@@ -18,13 +18,13 @@ use super::record::Record;
 ///
 /// ```
 /// use leasehold_history::{History, Recorder};
-/// use leasehold_history::record::{Outcome, Record, Release, Released, Token};
+/// use leasehold_history::record::{Outcome, Record, Release, ReleaseResult, Token};
 ///
 /// # let dir = tempfile::tempdir()?;
 /// # let path = dir.path().join("history.jsonl");
 /// let recorder = Recorder::create(&path)?;
 /// let invoked_ns = recorder.now_ns(); // before the call is sent
-/// let answer = Released { was_held: true, revision: Some(12) };
+/// let answer = ReleaseResult { was_held: true, revision: Some(12) };
 /// recorder.record(&Record::Release(Release {
 ///     client: "c1".into(),
 ///     resource: "jobs/nightly".into(),
@@ -62,7 +62,7 @@ impl Recorder {
     }
 
     /// The machine's monotonic clock in nanoseconds. Read it just before a call is sent, and just
-    /// after its answer arrived.
+    /// after its response arrived.
     pub fn now_ns(&self) -> u64 {
         let now = MachineClock.read().monotonic.as_nanos();
         u64::try_from(now).expect("a machine that runs for less than 584 years")
@@ -85,11 +85,11 @@ mod tests {
 
     use super::*;
     use crate::History;
-    use crate::record::{Done, Increment, Outcome};
+    use crate::record::{Increment, IncrementResult, Outcome};
 
     #[test]
-    fn lines_of_many_threads_are_all_there_and_whole() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn concurrent_appends_are_neither_lost_nor_interleaved() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("history.jsonl");
         let recorder = Recorder::create(&path).expect("a new file");
         std::thread::scope(|scope| {
@@ -104,7 +104,7 @@ mod tests {
                             id: format!("{thread}-{number}"),
                             invoked_ns,
                             answered_ns: Some(recorder.now_ns()),
-                            outcome: Outcome::Ok(Done {}),
+                            outcome: Outcome::Ok(IncrementResult {}),
                         });
                         recorder.record(&record).expect("room on the disk");
                     }

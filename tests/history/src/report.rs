@@ -19,13 +19,13 @@ pub enum Property {
     S5FencedStore,
     /// A counter has every acknowledged increment.
     S6EndToEnd,
-    /// A request id gets one token, and a repeated write has one effect.
+    /// A request id gets at most one token, and a retried write is applied once.
     S7Idempotence,
-    /// A refused request has no effect, and a successful one has.
+    /// A refused request has no effect, and a successful request takes effect.
     S8Definite,
     /// A read shows the holder at its revision.
     S9Reads,
-    /// Waiting claims are granted in the order in which they came.
+    /// Waiting claims are granted in FIFO order.
     S10Fifo,
     /// The order of revisions agrees with real time.
     RevisionOrder,
@@ -60,13 +60,13 @@ impl fmt::Display for Property {
             Self::S7Idempotence => "S7 idempotence",
             Self::S8Definite => "S8 definite",
             Self::S9Reads => "S9 reads",
-            Self::S10Fifo => "S10 first come",
+            Self::S10Fifo => "S10 FIFO",
             Self::RevisionOrder => "revision order",
         })
     }
 }
 
-/// A broken promise, with the lines that prove it.
+/// A violation of a property, with the lines that prove it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The broken property.
@@ -74,15 +74,15 @@ pub struct Violation {
     /// The numbers of the lines that contradict each other.
     pub lines: Vec<usize>,
     /// What happened, in one sentence.
-    pub story: String,
+    pub message: String,
 }
 
 impl Violation {
-    pub(crate) fn new(property: Property, lines: &[usize], story: String) -> Self {
+    pub(crate) fn new(property: Property, lines: &[usize], message: String) -> Self {
         let mut lines = lines.to_vec();
         lines.sort_unstable();
         lines.dedup();
-        Self { property, lines, story }
+        Self { property, lines, message }
     }
 }
 
@@ -90,16 +90,16 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: Vec<String> = self.lines.iter().map(usize::to_string).collect();
         let word = if lines.len() == 1 { "line" } else { "lines" };
-        write!(f, "{}, {word} {}: {}", self.property, lines.join(", "), self.story)
+        write!(f, "{}, {word} {}: {}", self.property, lines.join(", "), self.message)
     }
 }
 
 /// The result of checking a history.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// How much there was to check.
+    /// The coverage counts of the history.
     pub counts: Counts,
-    /// The broken promises, in the order of the properties.
+    /// The violations, sorted by property.
     pub violations: Vec<Violation>,
 }
 
@@ -117,14 +117,14 @@ impl Report {
 
 /// How many violations of one property are printed. Later ones are mostly consequences of the
 /// first.
-const TOLD: usize = 10;
+const PRINTED_MAX: usize = 10;
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.counts)?;
         for property in Property::ALL {
             let mut found = self.violations.iter().filter(|found| found.property == property);
-            for violation in found.by_ref().take(TOLD) {
+            for violation in found.by_ref().take(PRINTED_MAX) {
                 writeln!(f, "VIOLATED {violation}")?;
             }
             match found.count() {

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::Evidence;
-use super::grants::Sighting;
+use super::grants::TokenOccurrence;
+use super::index::IndexedHistory;
 use super::record::Token;
 use super::report::{Property, Violation};
 
 /// Checks that all lines with a token name the same resource and the same request.
-pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let mut first: BTreeMap<Token, Sighting<'_>> = BTreeMap::new();
+pub(crate) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let mut first: BTreeMap<Token, TokenOccurrence<'_>> = BTreeMap::new();
     let mut violations = Vec::new();
-    for this in &evidence.sightings {
+    for this in &index.occurrences {
         let known = first.entry(this.token).or_insert(*this);
-        if let Some(story) = contradiction(known, this) {
+        if let Some(message) = contradiction(known, this) {
             let lines = [known.line, this.line];
-            violations.push(Violation::new(Property::S1Uniqueness, &lines, story));
+            violations.push(Violation::new(Property::S1Uniqueness, &lines, message));
         }
         if known.request.is_none() && this.request.is_some() && known.resource == this.resource {
             *known = *this;
@@ -24,7 +24,7 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-fn contradiction(known: &Sighting<'_>, this: &Sighting<'_>) -> Option<String> {
+fn contradiction(known: &TokenOccurrence<'_>, this: &TokenOccurrence<'_>) -> Option<String> {
     let token = this.token;
     if known.resource != this.resource {
         let (one, other) = (known.resource, this.resource);

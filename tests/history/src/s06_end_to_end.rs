@@ -3,24 +3,26 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::Evidence;
-use super::record::{Fate, Record, Total};
+use super::index::IndexedHistory;
+use super::record::{OutcomeKind, Record, Total};
 use super::report::{Property, Violation};
 
-type Increments<'a> = BTreeMap<&'a str, (Fate, usize)>;
+type Increments<'a> = BTreeMap<&'a str, (OutcomeKind, usize)>;
 
 /// Compares each final value with the increments of its counter.
-pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(crate) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
     let mut counters: BTreeMap<&str, Increments<'_>> = BTreeMap::new();
-    for line in &evidence.history.lines {
-        if let (Record::Increment(one), Some(fate)) = (&line.record, line.record.fate()) {
+    for line in &index.history.lines {
+        if let (Record::Increment(one), Some(outcome_kind)) =
+            (&line.record, line.record.outcome_kind())
+        {
             let increments = counters.entry(one.counter.as_str()).or_default();
-            increments.insert(one.id.as_str(), (fate, line.number));
+            increments.insert(one.id.as_str(), (outcome_kind, line.number));
         }
     }
     let none = Increments::new();
     let mut violations = Vec::new();
-    for line in &evidence.history.lines {
+    for line in &index.history.lines {
         if let Record::Total(total) = &line.record {
             let increments = counters.get(total.counter.as_str()).unwrap_or(&none);
             check_value(line.number, total, increments, &mut violations);
@@ -30,8 +32,8 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-fn violation(lines: &[usize], story: String) -> Violation {
-    Violation::new(Property::S6EndToEnd, lines, story)
+fn violation(lines: &[usize], message: String) -> Violation {
+    Violation::new(Property::S6EndToEnd, lines, message)
 }
 
 fn check_value(
@@ -40,14 +42,15 @@ fn check_value(
     increments: &Increments<'_>,
     violations: &mut Vec<Violation>,
 ) {
-    let count = |fate| increments.values().filter(|(each, _)| *each == fate).count() as u64;
-    let (least, unknown) = (count(Fate::Ok), count(Fate::Unknown));
+    let count =
+        |outcome_kind| increments.values().filter(|(each, _)| *each == outcome_kind).count() as u64;
+    let (least, unknown) = (count(OutcomeKind::Ok), count(OutcomeKind::Unknown));
     if !(least..=least + unknown).contains(&total.value) {
-        let story = format!(
+        let message = format!(
             "{} is {} after {least} acknowledged increments and {unknown} unknown ones",
             total.counter, total.value
         );
-        violations.push(violation(&[line], story));
+        violations.push(violation(&[line], message));
     }
 }
 
@@ -66,24 +69,24 @@ fn check_ids(
     for (id, times) in &times {
         match increments.get(id) {
             None => {
-                let story = format!("increment {id} is in {counter} and nobody made it");
-                violations.push(violation(&[line], story));
+                let message = format!("increment {id} is in {counter} but was never sent");
+                violations.push(violation(&[line], message));
             }
-            Some((Fate::Refused, made)) => {
-                let story = format!("increment {id} was refused and is in {counter}");
-                violations.push(violation(&[*made, line], story));
+            Some((OutcomeKind::Refused, made)) => {
+                let message = format!("increment {id} was refused and is in {counter}");
+                violations.push(violation(&[*made, line], message));
             }
             Some((_, made)) if *times > 1 => {
-                let story = format!("increment {id} is {times} times in {counter}");
-                violations.push(violation(&[*made, line], story));
+                let message = format!("increment {id} occurs {times} times in {counter}");
+                violations.push(violation(&[*made, line], message));
             }
             Some(_) => {}
         }
     }
-    for (id, (fate, made)) in increments {
-        if *fate == Fate::Ok && !times.contains_key(id) {
-            let story = format!("increment {id} was acknowledged and is not in {counter}");
-            violations.push(violation(&[*made, line], story));
+    for (id, (outcome_kind, made)) in increments {
+        if *outcome_kind == OutcomeKind::Ok && !times.contains_key(id) {
+            let message = format!("increment {id} was acknowledged and is not in {counter}");
+            violations.push(violation(&[*made, line], message));
         }
     }
 }

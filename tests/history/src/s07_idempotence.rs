@@ -1,41 +1,41 @@
-//! S7: a request id gets one token, and a token with a sequence makes one write.
+//! S7: a request id gets at most one token, and each (token, sequence) pair is written once.
 
 use std::collections::HashMap;
 
-use super::evidence::Evidence;
-use super::grants::Sighting;
+use super::grants::TokenOccurrence;
+use super::index::IndexedHistory;
 use super::record::{Record, Token};
 use super::report::{Property, Violation};
 
 /// Checks claims by their request ids, and writes by their sequences.
-pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let mut violations = claims(evidence);
-    violations.extend(writes(evidence));
+pub(crate) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let mut violations = check_claims(index);
+    violations.extend(check_writes(index));
     violations
 }
 
-fn claims(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let mut first: HashMap<&str, &Sighting<'_>> = HashMap::new();
+fn check_claims(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let mut first: HashMap<&str, &TokenOccurrence<'_>> = HashMap::new();
     let mut violations = Vec::new();
-    for this in &evidence.sightings {
+    for this in &index.occurrences {
         let Some(request) = this.request else { continue };
         let known = first.entry(request).or_insert(this);
         if known.token != this.token {
-            let story = format!(
+            let message = format!(
                 "request {request} was granted twice, as token {} and as token {}",
                 known.token, this.token
             );
             let lines = [known.line, this.line];
-            violations.push(Violation::new(Property::S7Idempotence, &lines, story));
+            violations.push(Violation::new(Property::S7Idempotence, &lines, message));
         }
     }
     violations
 }
 
-fn writes(evidence: &Evidence<'_>) -> Vec<Violation> {
+fn check_writes(index: &IndexedHistory<'_>) -> Vec<Violation> {
     let mut first: HashMap<(&str, &str, Token, u64), (u64, usize)> = HashMap::new();
     let mut violations = Vec::new();
-    for line in &evidence.history.lines {
+    for line in &index.history.lines {
         let Record::Write(write) = &line.record else { continue };
         if write.sequence == 0 {
             continue;
@@ -46,9 +46,9 @@ fn writes(evidence: &Evidence<'_>) -> Vec<Violation> {
         if revision != written.revision {
             let now = written.revision;
             let title = format!("({}, {}) on {}", write.token, write.sequence, write.resource);
-            let story = format!("write {title} was applied twice, at {revision} and at {now}");
+            let message = format!("write {title} was applied twice, at {revision} and at {now}");
             let lines = [earlier, line.number];
-            violations.push(Violation::new(Property::S7Idempotence, &lines, story));
+            violations.push(Violation::new(Property::S7Idempotence, &lines, message));
         }
     }
     violations

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 
 use super::History;
-use super::record::{Event, Record, Watched};
+use super::record::{Event, Record, WatchedRange};
 
 /// An event and its line.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SeenEvent<'a> {
+pub(crate) struct EventLine<'a> {
     pub(crate) line: usize,
     pub(crate) event: &'a Event,
 }
 
 /// A range of revisions in which every event of a resource was delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct RevisionRange {
     pub(crate) after: u64,
     pub(crate) through: u64,
 }
 
-impl Stretch {
+impl RevisionRange {
     pub(crate) fn has(self, revision: u64) -> bool {
         self.after < revision && revision <= self.through
     }
@@ -29,23 +29,23 @@ impl Stretch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watches<'a> {
     /// The events by resource and revision.
-    events: BTreeMap<&'a str, BTreeMap<u64, SeenEvent<'a>>>,
+    events: BTreeMap<&'a str, BTreeMap<u64, EventLine<'a>>>,
     /// Pairs of different events with the same revision.
-    pub(crate) clashes: Vec<(SeenEvent<'a>, SeenEvent<'a>)>,
-    watched: Vec<&'a Watched>,
+    pub(crate) conflicts: Vec<(EventLine<'a>, EventLine<'a>)>,
+    watched: Vec<&'a WatchedRange>,
 }
 
 impl<'a> Watches<'a> {
     pub(crate) fn of(history: &'a History) -> Self {
         let mut watches = Self::default();
-        let mut by_revision: BTreeMap<u64, SeenEvent<'_>> = BTreeMap::new();
+        let mut by_revision: BTreeMap<u64, EventLine<'_>> = BTreeMap::new();
         for line in &history.lines {
             match &line.record {
                 Record::Event(event) => {
-                    let seen = SeenEvent { line: line.number, event };
+                    let seen = EventLine { line: line.number, event };
                     let first = *by_revision.entry(event.revision).or_insert(seen);
                     if !is_same(first.event, event) {
-                        watches.clashes.push((first, seen));
+                        watches.conflicts.push((first, seen));
                     }
                     let events = watches.events.entry(event.resource.as_str()).or_default();
                     events.entry(event.revision).or_insert(seen);
@@ -58,18 +58,18 @@ impl<'a> Watches<'a> {
         watches
     }
 
-    /// The ranges in which every event of a resource was delivered. They are sorted and do not
-    /// touch.
-    pub(crate) fn stretches(&self, resource: &str) -> Vec<Stretch> {
-        let mut stretches: Vec<Stretch> = Vec::new();
+    /// The ranges in which every event of a resource was delivered. They are sorted, and adjacent
+    /// ones are merged.
+    pub(crate) fn watched_ranges(&self, resource: &str) -> Vec<RevisionRange> {
+        let mut watched_ranges: Vec<RevisionRange> = Vec::new();
         for watched in self.watched.iter().filter(|watched| resource.starts_with(&watched.prefix)) {
             let (after, through) = (watched.after_revision, watched.through_revision);
-            match stretches.last_mut() {
+            match watched_ranges.last_mut() {
                 Some(last) if after <= last.through => last.through = last.through.max(through),
-                _ => stretches.push(Stretch { after, through }),
+                _ => watched_ranges.push(RevisionRange { after, through }),
             }
         }
-        stretches
+        watched_ranges
     }
 
     /// The resources that have events.
@@ -77,14 +77,14 @@ impl<'a> Watches<'a> {
         self.events.keys().copied()
     }
 
-    /// A resource's events in a stretch, in order of revision.
+    /// A resource's events in a range, in revision order.
     pub(crate) fn events_in(
         &self,
         resource: &str,
-        stretch: Stretch,
-    ) -> impl Iterator<Item = SeenEvent<'a>> + '_ {
-        let Stretch { after, through } = stretch;
-        let range = move |events: &'_ BTreeMap<u64, SeenEvent<'a>>| {
+        watched_range: RevisionRange,
+    ) -> impl Iterator<Item = EventLine<'a>> + '_ {
+        let RevisionRange { after, through } = watched_range;
+        let range = move |events: &'_ BTreeMap<u64, EventLine<'a>>| {
             let within = events.range(after..=through);
             within.filter(move |(revision, _)| **revision > after).map(|(_, seen)| *seen).collect()
         };

@@ -1,26 +1,26 @@
 //! The steps that are possible in a state.
 
-use crate::config::{Config, Wait};
+use crate::config::{Config, WaitMode};
 use crate::mutant::Mutant;
-use crate::world::{Body, Entry, Intent, Told, World};
+use crate::state::{Body, ClaimStatus, ClientIntent, Entry, SystemState};
 
 /// One step. Messages, clients and writes are identified by their index in the state before the
 /// step.
-#[allow(missing_docs, reason = "the fields are told with their steps")]
+#[allow(missing_docs, reason = "each variant documents its fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Real time passes. A leader runs or is frozen during this tick.
+    /// One tick of real time passes. The leader is frozen during it unless `awake` is set.
     Tick { awake: bool },
     /// The leader loses its leadership and does not notice.
     Depose,
     /// A new leader is elected. The old leader's proposal survives or is lost. With `again`, the
     /// old leader itself is elected.
     Elect { again: bool, keeps_entry: bool },
-    /// The new leader applies its first entry and notes lease time.
-    Note,
+    /// The new leader applies its first entry and anchors its clock to the current lease time.
+    AnchorClock,
     /// The leader proposes a stamp without commands.
     Pulse,
-    /// The leader takes a request. With `copy`, a copy of the request stays on the network.
+    /// The leader receives a request. With `copy`, a duplicate stays on the network.
     Serve { message: usize, copy: bool },
     /// One more request joins the open batch.
     Join { message: usize },
@@ -34,7 +34,7 @@ pub(crate) enum Action {
     Receive { message: usize },
     /// A client begins a claim.
     Begin { client: usize, waits: bool },
-    /// A client repeats its `Acquire` with the same id.
+    /// A client retries its `Acquire` with the same id.
     Retry { client: usize },
     /// A client renews.
     Renew { client: usize },
@@ -42,11 +42,11 @@ pub(crate) enum Action {
     GiveUp { client: usize },
     /// A client stops using its lease, in order to release it.
     Stop { client: usize },
-    /// A client sends or repeats its release or cancel.
+    /// A client sends or retries its release or cancel.
     End { client: usize },
     /// A client's process crashes.
     CrashClient { client: usize },
-    /// A client checks its lease and reads from the store. Then it can pause for any time.
+    /// A client checks its lease and reads from the store. Then it can pause for arbitrarily long.
     Check { client: usize },
     /// A client's write reaches the store.
     Write { client: usize, index: usize, copy: bool },
@@ -54,15 +54,15 @@ pub(crate) enum Action {
     Sync,
     /// The store loses power.
     CrashStore,
-    /// A replaced leader proposes its stamp.
+    /// A deposed leader proposes its stamp.
     DeposedPulse,
-    /// A replaced leader's timer ends a lease (mutants only).
+    /// A deposed leader's timer ends a lease (mutants only).
     DeposedRevoke,
-    /// A replaced leader answers a request without the log (mutants only).
+    /// A deposed leader answers a request without the log (mutants only).
     DeposedAnswer { message: usize },
 }
 
-impl World {
+impl SystemState {
     /// Collects the possible steps, in a fixed order.
     pub(crate) fn actions(&self, config: &Config, actions: &mut Vec<Action>) {
         self.log_actions(config, actions);
@@ -75,7 +75,7 @@ impl World {
         if self.store.unsynced.is_some() {
             actions.push(Action::Sync);
         }
-        if self.left.store_crashes > 0 {
+        if self.budget.store_crashes > 0 {
             actions.push(Action::CrashStore);
         }
         let may_freeze = config.freezes && self.leader.is_some();
@@ -98,13 +98,13 @@ impl World {
             }
             return;
         };
-        if self.left.elections > 0 {
+        if self.budget.elections > 0 {
             actions.push(Action::Depose);
         }
         match &self.entry {
             Some(entry) if entry.closed => actions.push(Action::Commit),
             Some(_) => actions.push(Action::Close),
-            None if !leader.noted => actions.push(Action::Note),
+            None if !leader.is_anchored => actions.push(Action::AnchorClock),
             None if self.stamp_lead_ms(config) > 0 => actions.push(Action::Pulse),
             None => {}
         }
@@ -118,7 +118,7 @@ impl World {
         if deposed.ahead_ms > 0 && self.entry.is_none() {
             actions.push(Action::DeposedPulse);
         }
-        let replica = deposed.replica.facts();
+        let replica = deposed.replica.view();
         let timer_fired = replica
             .lease()
             .is_some_and(|lease| lease.deadline <= replica.now + deposed.replica_age_ms);
@@ -128,7 +128,7 @@ impl World {
     }
 
     fn message_actions(&self, config: &Config, actions: &mut Vec<Action>) {
-        for (message, content) in self.wire.iter().enumerate() {
+        for (message, content) in self.network.iter().enumerate() {
             if let Body::Reply(_) = content.body {
                 actions.push(Action::Receive { message });
             } else {
@@ -148,8 +148,8 @@ impl World {
         let is_open = |entry: &Entry| !entry.closed && entry.requests.len() < config.batch();
         if self.may_propose() {
             actions.push(Action::Serve { message, copy: false });
-            // Only clients repeat an `Acquire`, because TCP does not copy requests.
-            if self.left.copies > 0 && !matches!(body, Body::Acquire { .. }) {
+            // Only client retries duplicate an `Acquire`, because TCP does not.
+            if self.budget.copies > 0 && !matches!(body, Body::Acquire { .. }) {
                 actions.push(Action::Serve { message, copy: true });
             }
         } else if self.leader.is_some() && self.entry.as_ref().is_some_and(is_open) {
@@ -171,9 +171,9 @@ impl World {
             if self.clients[client].begun < config.claims && has_room {
                 let begin = |waits| Action::Begin { client, waits };
                 match config.wait {
-                    Wait::Never => actions.push(begin(false)),
-                    Wait::Always => actions.push(begin(true)),
-                    Wait::Either => actions.extend([begin(false), begin(true)]),
+                    WaitMode::Never => actions.push(begin(false)),
+                    WaitMode::Always => actions.push(begin(true)),
+                    WaitMode::Either => actions.extend([begin(false), begin(true)]),
                 }
             }
             return;
@@ -184,17 +184,18 @@ impl World {
         if has_room && claim.may_renew() {
             actions.push(Action::Renew { client });
         }
-        if has_room && claim.intent != Intent::Keep {
+        if has_room && claim.intent != ClientIntent::Keep {
             actions.push(Action::End { client });
         }
         if claim.may_give_up(config) {
             actions.push(Action::GiveUp { client });
         }
-        let holds = matches!(claim.told, Told::Held { .. }) && claim.intent == Intent::Keep;
+        let holds =
+            matches!(claim.status, ClaimStatus::Held { .. }) && claim.intent == ClientIntent::Keep;
         if holds && config.releases {
             actions.push(Action::Stop { client });
         }
-        if self.left.client_crashes > 0 {
+        if self.budget.client_crashes > 0 {
             actions.push(Action::CrashClient { client });
         }
     }
@@ -208,7 +209,7 @@ impl World {
         }
         for (index, write) in self.clients[client].writes.iter().enumerate() {
             actions.push(Action::Write { client, index, copy: false });
-            if self.left.copies > 0 && !write.copy {
+            if self.budget.copies > 0 && !write.copy {
                 actions.push(Action::Write { client, index, copy: true });
             }
         }

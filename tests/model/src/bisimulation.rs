@@ -7,39 +7,41 @@ use stateright::Model;
 
 use crate::configurations::small_leases;
 use crate::members::{self, Cluster};
-use crate::model::{Keyed, ProtocolModel, Searchable};
-use crate::world::World;
+use crate::model::{KeyedState, ModelState, ProtocolModel};
+use crate::state::SystemState;
 
 type Key = Box<[u8]>;
 
 /// What must be the same for states with equal keys: which properties hold, and the keys of the
 /// successors. A step that changes nothing, such as a refused proposal, does not count.
 #[derive(Debug, PartialEq, Eq)]
-struct Seen {
+struct StateSignature {
     verdicts: Vec<bool>,
     next: BTreeSet<Key>,
 }
 
-fn see<W: Searchable>(model: &ProtocolModel<W>, state: &Keyed<W>) -> (Seen, Vec<Keyed<W>>) {
+fn observe<W: ModelState>(
+    model: &ProtocolModel<W>,
+    state: &KeyedState<W>,
+) -> (StateSignature, Vec<KeyedState<W>>) {
     let verdicts = W::properties().iter().map(|p| (p.condition)(model, state)).collect();
     let mut actions = Vec::new();
     model.actions(state, &mut actions);
     let next: Vec<_> = actions.into_iter().map(|action| model.step(state, action)).collect();
     let others = next.iter().filter(|next| *next != state).map(|next| next.key().into());
-    (Seen { verdicts, next: others.collect() }, next)
+    (StateSignature { verdicts, next: others.collect() }, next)
 }
 
-/// Visits up to `states_max` states, breadth first. A second path can reach a known key with other
-/// tokens, revisions, clients or lease times in the state. Then both states must have the same
-/// successors.
-fn compare<W: Searchable>(model: &ProtocolModel<W>, states_max: usize) -> usize {
-    let mut known: BTreeMap<Key, Seen> = BTreeMap::new();
-    let mut pending: VecDeque<Keyed<W>> = model.init_states().into();
+/// Visits up to `states_max` states, breadth first. Two paths can reach the same key with different
+/// tokens, revisions, clients or lease times. Both states must then have the same successors.
+fn compare<W: ModelState>(model: &ProtocolModel<W>, states_max: usize) -> usize {
+    let mut known: BTreeMap<Key, StateSignature> = BTreeMap::new();
+    let mut pending: VecDeque<KeyedState<W>> = model.init_states().into();
     let mut compared = 0;
     while let Some(state) = pending.pop_front() {
-        let (seen, next) = see(model, &state);
+        let (seen, next) = observe(model, &state);
         if let Some(first) = known.get(state.key()) {
-            assert_eq!(first, &seen, "one key, two futures: {state:?}");
+            assert_eq!(first, &seen, "states with equal keys behave differently: {state:?}");
             compared += 1;
             continue;
         }
@@ -52,9 +54,9 @@ fn compare<W: Searchable>(model: &ProtocolModel<W>, states_max: usize) -> usize 
 }
 
 #[test]
-fn states_with_one_key_have_the_same_verdicts_and_the_same_next_keys() {
+fn states_with_equal_keys_are_bisimilar() {
     let leases = small_leases().into_iter();
-    let leases = leases.map(|c| (c.name, compare::<World>(&ProtocolModel::new(c), 2_000)));
+    let leases = leases.map(|c| (c.name, compare::<SystemState>(&ProtocolModel::new(c), 2_000)));
     let members = members::small_configurations().into_iter();
     let members = members.map(|c| (c.name, compare::<Cluster>(&ProtocolModel::new(c), 2_000)));
     for (name, compared) in leases.chain(members) {
@@ -63,9 +65,9 @@ fn states_with_one_key_have_the_same_verdicts_and_the_same_next_keys() {
 }
 
 #[test]
-fn clients_that_change_places_are_the_same_state_and_clients_with_other_clocks_are_not() {
+fn clients_are_symmetric_only_if_their_clock_rates_are_equal() {
     let begun_by = |config: &crate::config::Config, client| {
-        let model = ProtocolModel::<World>::new(config.clone());
+        let model = ProtocolModel::<SystemState>::new(config.clone());
         let first = model.init_states().swap_remove(1 % config.rates.len());
         model.step(&first, crate::action::Action::Begin { client, waits: false })
     };

@@ -1,10 +1,10 @@
 //! The behaviour of clients: a small version of the rules in the client library.
 
 use crate::config::Config;
-use crate::happening::Happening;
+use crate::coverage::CoveragePoint;
 use crate::mutant::Mutant;
-use crate::trust::proven_ns;
-use crate::world::{Body, Claim, Intent, Message, Reply, Told, World, number};
+use crate::state::{Body, Claim, ClaimStatus, ClientIntent, Message, Reply, SystemState, number};
+use crate::validity::proven_ns;
 
 impl Claim {
     fn new(ordinal: u8, waits: bool) -> Self {
@@ -13,48 +13,48 @@ impl Claim {
             waits,
             since_first: 0,
             attempts: 1,
-            told: Told::Nothing,
+            status: ClaimStatus::Unknown,
             trusted_ns: 0,
-            intent: Intent::Keep,
+            intent: ClientIntent::Keep,
             writes: 0,
             is_writing: false,
             since_latest: 0,
         }
     }
 
-    /// Whether the client may repeat its `Acquire`: it has no answer yet, and the id is recent
-    /// enough.
+    /// Whether the client may retry its `Acquire`: it has no response yet, and the retry window is
+    /// still open.
     pub(crate) fn may_retry(&self, config: &Config) -> bool {
-        let young = self.since_first <= config.retry_life;
-        let is_open = self.told == Told::Nothing && self.intent == Intent::Keep;
-        is_open && (young || config.mutant == Mutant::RetriesForEver)
+        let young = self.since_first <= config.retry_window;
+        let is_open = self.status == ClaimStatus::Unknown && self.intent == ClientIntent::Keep;
+        is_open && (young || config.mutant == Mutant::RetriesForever)
     }
 
-    /// Whether the client may give up before it knows of a grant. It always may if the id is too
-    /// old to be repeated.
+    /// Whether the client may give up before it learns of a grant. This is always allowed once the
+    /// retry window has closed.
     pub(crate) fn may_give_up(&self, config: &Config) -> bool {
-        let is_open = !matches!(self.told, Told::Held { .. }) && self.intent == Intent::Keep;
-        is_open && (config.cancels || self.since_first > config.retry_life)
+        let is_open =
+            !matches!(self.status, ClaimStatus::Held { .. }) && self.intent == ClientIntent::Keep;
+        is_open && (config.cancels || self.since_first > config.retry_window)
     }
 
-    /// Whether the client may renew. It renews only a claim for which it has had an answer.
+    /// Whether the client may renew, which requires a response to its `Acquire`.
     pub(crate) fn may_renew(&self) -> bool {
-        self.told != Told::Nothing && self.intent == Intent::Keep
+        self.status != ClaimStatus::Unknown && self.intent == ClientIntent::Keep
     }
 
-    /// Stores what an answer says, and resets the counters that matter only until there is an
-    /// answer.
-    fn learn(&mut self, told: Told) {
-        (self.told, self.attempts, self.since_first) = (told, 1, 0);
+    /// Stores the status from a response, and resets the retry counters.
+    fn learn(&mut self, status: ClaimStatus) {
+        (self.status, self.attempts, self.since_first) = (status, 1, 0);
     }
 }
 
-impl World {
+impl SystemState {
     pub(crate) fn begin(&mut self, client: usize, waits: bool) {
         let ordinal = self.clients[client].begun;
         self.clients[client].begun += 1;
         self.clients[client].claim = Some(Claim::new(ordinal, waits));
-        self.ghost.fate(number(client, ordinal)).asked_after = self.ghost.answered;
+        self.ghost.request_mut(number(client, ordinal)).max_token_at_send = self.ghost.max_received;
         self.send(Message { client, ordinal, age: 0, body: Body::Acquire { waits } });
     }
 
@@ -68,23 +68,23 @@ impl World {
     pub(crate) fn renew(&mut self, client: usize) {
         let claim = self.claim(client);
         claim.since_latest = 0;
-        let (ordinal, body) = match claim.told {
-            Told::Held { token } => (claim.ordinal, Body::RenewToken { token }),
+        let (ordinal, body) = match claim.status {
+            ClaimStatus::Held { token } => (claim.ordinal, Body::RenewToken { token }),
             _ => (claim.ordinal, Body::RenewRequest),
         };
         self.send(Message { client, ordinal, age: 0, body });
     }
 
     pub(crate) fn give_up(&mut self, client: usize) {
-        self.claim(client).intent = Intent::Cancel;
+        self.claim(client).intent = ClientIntent::Cancel;
         self.claim(client).trusted_ns = 0;
     }
 
     /// The client first stops relying on its lease, and then releases it.
     pub(crate) fn stop(&mut self, config: &Config, client: usize) {
         let claim = self.claim(client);
-        claim.intent = Intent::Release;
-        if config.mutant != Mutant::BelievesWhileReleasing {
+        claim.intent = ClientIntent::Release;
+        if config.mutant != Mutant::UsesLeaseWhileReleasing {
             claim.trusted_ns = 0;
         }
     }
@@ -92,8 +92,8 @@ impl World {
     /// Sends or repeats the client's release or cancel.
     pub(crate) fn end(&mut self, client: usize) {
         let claim = self.claim(client);
-        let body = match (claim.intent, claim.told) {
-            (Intent::Release, Told::Held { token }) => Body::Release { token },
+        let body = match (claim.intent, claim.status) {
+            (ClientIntent::Release, ClaimStatus::Held { token }) => Body::Release { token },
             _ => Body::Cancel,
         };
         let ordinal = claim.ordinal;
@@ -101,18 +101,18 @@ impl World {
     }
 
     pub(crate) fn crash_client(&mut self, client: usize) {
-        self.left.client_crashes -= 1;
-        if self.believes(client).is_some() {
-            self.happened.note(Happening::ClientCrashed);
+        self.budget.client_crashes -= 1;
+        if self.trusted_token(client).is_some() {
+            self.coverage.insert(CoveragePoint::ClientCrashed);
         }
         self.forget(client);
     }
 
-    /// Removes the claim from its client, and drops the replies that are still under way to this
+    /// Removes the claim from its client, and drops the replies that are still in flight to this
     /// client.
     fn forget(&mut self, client: usize) {
         self.clients[client].claim = None;
-        self.wire.retain(|message| message.client != client || message.body.is_request());
+        self.network.retain(|message| message.client != client || message.body.is_request());
     }
 
     pub(crate) fn receive(&mut self, config: &Config, message: &Message) {
@@ -122,7 +122,7 @@ impl World {
         let latest_ms = self.rates.clients[client];
         let Some(claim) = self.claim_mut(client, ordinal) else { return };
         let elapsed_ms = match config.mutant {
-            Mutant::LatestAttemptProves => u64::from(claim.since_latest) * latest_ms,
+            Mutant::TtlFromLatestAttempt => u64::from(claim.since_latest) * latest_ms,
             _ => elapsed_ms,
         };
         match reply {
@@ -132,44 +132,48 @@ impl World {
             }
             Reply::Granted { token } => {
                 let proven = match config.mutant {
-                    Mutant::PushProves => proven_ns(config, config.ttl_ms, 0),
+                    Mutant::TtlFromPush => proven_ns(config, config.ttl_ms, 0),
                     _ => 0,
                 };
-                if !matches!(claim.told, Told::Held { .. }) {
-                    self.happened.note(Happening::PushProvesNothing);
+                if !matches!(claim.status, ClaimStatus::Held { .. }) {
+                    self.coverage.insert(CoveragePoint::PushProvesNothing);
                     self.hold(client, token, proven);
                 }
             }
-            Reply::Waiting if claim.told == Told::Nothing => claim.learn(Told::Waiting),
-            Reply::Refused if claim.told == Told::Nothing && claim.intent == Intent::Keep => {
-                let alone = claim.attempts == 1 || config.mutant == Mutant::RefusalBelievedAtOnce;
-                if alone { self.over(client) } else { self.give_up(client) }
+            Reply::Waiting if claim.status == ClaimStatus::Unknown => {
+                claim.learn(ClaimStatus::Waiting)
+            }
+            Reply::Refused
+                if claim.status == ClaimStatus::Unknown && claim.intent == ClientIntent::Keep =>
+            {
+                let alone = claim.attempts == 1 || config.mutant == Mutant::RefusalTrustedEarly;
+                if alone { self.finish_claim(client) } else { self.give_up(client) }
             }
             Reply::Waiting | Reply::Refused => {}
             Reply::Ended | Reply::NotHolder | Reply::Released | Reply::Cancelled => {
-                self.over(client);
+                self.finish_claim(client);
             }
         }
     }
 
-    /// Handles an answer that says that the client holds the lease. A client that has given up the
-    /// lease does not rely on it again.
+    /// Handles a response that reports the lease as held. A client that has given up the lease does
+    /// not rely on it again.
     fn hold(&mut self, client: usize, token: u64, proven_ns: u64) {
-        self.ghost.told(token);
+        self.ghost.record_received_token(token);
         let claim = self.claim(client);
-        if claim.intent == Intent::Release {
+        if claim.intent == ClientIntent::Release {
             return;
         }
-        claim.learn(Told::Held { token });
-        if claim.intent == Intent::Keep {
+        claim.learn(ClaimStatus::Held { token });
+        if claim.intent == ClientIntent::Keep {
             claim.trusted_ns = claim.trusted_ns.max(proven_ns);
         }
     }
 
-    /// Ends the claim after a definite answer.
-    fn over(&mut self, client: usize) {
+    /// Ends the claim after a definite response.
+    fn finish_claim(&mut self, client: usize) {
         let ordinal = self.claim(client).ordinal;
-        self.ghost.fate(number(client, ordinal)).said_no = true;
+        self.ghost.request_mut(number(client, ordinal)).end_acknowledged = true;
         self.forget(client);
     }
 

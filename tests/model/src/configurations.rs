@@ -1,19 +1,19 @@
 //! The configurations that `check` searches, and the small ones that every test run searches.
 
-use crate::config::{Config, GrantAnswer, Log, StoreConfig, TICK_MS, Wait};
+use crate::config::{Config, GrantDelivery, LogMode, StoreConfig, TICK_MS, WaitMode};
 use crate::run::Configuration;
 use crate::{kinds, members};
 
 /// The configurations of `check`. Together they have more than ten million states.
 pub fn configurations() -> Vec<Configuration> {
     all(
-        [whole_ttl(), log(), clients(), store()].concat(),
+        [full_ttl(), log(), clients(), store()].concat(),
         members::configurations(),
         kinds::Config::new(4),
     )
 }
 
-/// The configurations of every test run. Together they show every expected event.
+/// The configurations that every test run searches. Together they hit every coverage point.
 pub fn small_configurations() -> Vec<Configuration> {
     all(small_leases(), members::small_configurations(), kinds::Config::new(3))
 }
@@ -30,43 +30,47 @@ fn all(
         .collect()
 }
 
-/// The protocol itself, with a ttl of three ticks, repeated attempts and remembered ids.
-fn whole_ttl() -> Vec<Config> {
+/// The core protocol, with a ttl of three ticks, retries and request deduplication.
+fn full_ttl() -> Vec<Config> {
     vec![
-        with("try", "no queue: try, repeat, cancel, release", |config| {
+        build_config("try", "no queue: acquire, retry, cancel, release", |config| {
             config.cancels = true;
             config.releases = true;
         }),
-        with("queue", "a queue, and a change of leader", |config| {
-            config.wait = Wait::Always;
+        build_config("queue", "a queue, and a leader change", |config| {
+            config.wait = WaitMode::Always;
             config.elections = 1;
             config.releases = true;
         }),
-        with("drift", "clocks at the edge of what is allowed, where 6 ms decide", |config| {
-            *config = config.clone().with_drift();
-        }),
+        build_config(
+            "drift",
+            "maximum allowed clock drift, where the clocks differ by 6 ms",
+            |config| {
+                *config = config.clone().with_drift();
+            },
+        ),
     ]
 }
 
-/// Changes of leader, frozen leaders, and entries that are lost or committed late.
+/// Leader changes, frozen leaders, and entries that are lost or committed late.
 fn log() -> Vec<Config> {
     vec![
-        with("split", "proposed and committed apart, and lost or kept by a new leader", |config| {
-            brief(config);
-            one_moment(config);
-            config.log = Log::Split { batch: 1 };
+        build_config("split", "uncommitted entries that a new leader keeps or loses", |config| {
+            short_ttl(config);
+            no_late_retries(config);
+            config.log = LogMode::Split { batch: 1 };
             config.elections = 1;
         }),
-        with("bound", "L2: a queue with a crash and a change of leader", |config| {
-            brief(config);
-            one_moment(config);
-            config.wait = Wait::Always;
-            config.bound = true;
+        build_config("bound", "L2: a queue with a crash and a leader change", |config| {
+            short_ttl(config);
+            no_late_retries(config);
+            config.wait = WaitMode::Always;
+            config.checks_expiry_bound = true;
             config.client_crashes = 1;
             config.elections = 1;
         }),
-        with("freeze", "a leader frozen for any time, then deposed", |config| {
-            brief(config);
+        build_config("freeze", "a leader frozen for arbitrarily long, then deposed", |config| {
+            short_ttl(config);
             config.freezes = true;
             config.cap_ms = TICK_MS;
             config.elections = 1;
@@ -74,57 +78,65 @@ fn log() -> Vec<Config> {
     ]
 }
 
-/// Clients that repeat, wait, cancel, or claim again.
+/// Clients that retry, wait, cancel, or make a second claim.
 fn clients() -> Vec<Config> {
     vec![
-        with("repeat", "attempts of one id beside each other", |config| {
-            brief(config);
-            one_moment(config);
+        build_config("repeat", "concurrent attempts with the same request id", |config| {
+            short_ttl(config);
+            no_late_retries(config);
             config.messages = 2;
         }),
-        with("mixed", "some wait, some do not, some cancel", |config| {
-            brief(config);
-            one_moment(config);
-            config.wait = Wait::Either;
+        build_config("mixed", "waiting, non-waiting and cancelling clients", |config| {
+            short_ttl(config);
+            no_late_retries(config);
+            config.wait = WaitMode::Either;
             config.cancels = true;
         }),
-        with("three", "three clients without a queue", |config| {
-            brief(config);
+        build_config("three", "three clients without a queue", |config| {
+            short_ttl(config);
             short_memory(config);
             config.clients = 3;
         }),
-        with("again", "two claims of each client, one after the other", |config| {
-            brief(config);
+        build_config("again", "two claims of each client, one after the other", |config| {
+            short_ttl(config);
             short_memory(config);
             config.claims = 2;
             config.releases = true;
         }),
-        with("heal", "a queue: from every state a fair schedule ends every claim", |config| {
-            brief(config);
-            config.wait = Wait::Always;
-            config.releases = true;
-            config.heals = true;
-        }),
+        build_config(
+            "heal",
+            "a queue: from every state a fair schedule ends every claim",
+            |config| {
+                short_ttl(config);
+                config.wait = WaitMode::Always;
+                config.releases = true;
+                config.checks_liveness = true;
+            },
+        ),
     ]
 }
 
-/// Paused writers, copied writes, and crashes of the store.
+/// Paused writers, duplicated writes, and store crashes.
 fn store() -> Vec<Config> {
     let stored = |config: &mut Config, writes, crashes| {
-        brief(config);
+        short_ttl(config);
         config.store = Some(StoreConfig { writes, crashes });
     };
     vec![
-        with("store", "writers that sleep between check and write, and a change of leader", |c| {
-            stored(c, 1, 0);
-            c.elections = 1;
-        }),
-        with("store-copies", "two writes each, and messages and writes that come twice", |c| {
+        build_config(
+            "store",
+            "writers that sleep between check and write, and a leader change",
+            |c| {
+                stored(c, 1, 0);
+                c.elections = 1;
+            },
+        ),
+        build_config("store-copies", "two writes each, and duplicated messages and writes", |c| {
             stored(c, 2, 0);
             short_memory(c);
             c.copies = 1;
         }),
-        with("store-crashes", "a store that crashes before or after its sync", |c| {
+        build_config("store-crashes", "a store that crashes before or after its fsync", |c| {
             stored(c, 1, 1);
         }),
     ]
@@ -137,23 +149,23 @@ pub(crate) fn small_leases() -> Vec<Config> {
             config.releases = true;
         }),
         quick("wait", "a queue, with grants in open calls", |config| {
-            config.wait = Wait::Always;
+            config.wait = WaitMode::Always;
             config.wait_ms = 2 * TICK_MS;
-            config.grants = GrantAnswer::OpenCall;
+            config.grants = GrantDelivery::OpenCall;
         }),
-        quick("heal", "a queue with pushes: from every state a fair schedule ends all", |config| {
-            config.wait = Wait::Always;
+        quick("heal", "pushed grants: a fair schedule always ends every claim", |config| {
+            config.wait = WaitMode::Always;
             config.releases = true;
-            config.heals = true;
+            config.checks_liveness = true;
         }),
         quick("batch", "batches stamped when closed, by a leader that freezes", |config| {
-            config.log = Log::Split { batch: 2 };
+            config.log = LogMode::Split { batch: 2 };
             config.freezes = true;
             config.elections = 1;
             config.cap_ms = TICK_MS;
             config.clients = 1;
         }),
-        quick("store", "writes that come twice, and a store that crashes", |config| {
+        quick("store", "duplicated writes, and a store that crashes", |config| {
             config.store = Some(StoreConfig { writes: 2, crashes: 1 });
             config.copies = 1;
             config.clients = 1;
@@ -161,13 +173,13 @@ pub(crate) fn small_leases() -> Vec<Config> {
         quick("stale", "a writer that slept too long", |config| {
             config.store = Some(StoreConfig { writes: 1, crashes: 0 });
         }),
-        quick("drift", "clocks at the edge of what is allowed", |config| {
+        quick("drift", "maximum allowed clock drift", |config| {
             *config = config.clone().with_drift();
             config.clients = 1;
             config.elections = 1;
         }),
-        quick("bound", "how long a dead holder lasts over two changes of leader", |config| {
-            config.bound = true;
+        quick("bound", "how long a dead holder lasts over two leader changes", |config| {
+            config.checks_expiry_bound = true;
             config.elections = 2;
             config.clients = 1;
             config.client_crashes = 1;
@@ -175,37 +187,45 @@ pub(crate) fn small_leases() -> Vec<Config> {
     ]
 }
 
-fn with(name: &'static str, about: &'static str, change: impl FnOnce(&mut Config)) -> Config {
-    let mut config = Config::new(name, about);
+fn build_config(
+    name: &'static str,
+    description: &'static str,
+    change: impl FnOnce(&mut Config),
+) -> Config {
+    let mut config = Config::new(name, description);
     change(&mut config);
     config
 }
 
-/// A configuration with a short ttl, in which clients repeat an id only within one tick.
-fn quick(name: &'static str, about: &'static str, change: impl FnOnce(&mut Config)) -> Config {
-    with(name, about, |config| {
-        brief(config);
-        one_moment(config);
+/// A configuration with a short ttl, in which clients retry only within one tick.
+fn quick(
+    name: &'static str,
+    description: &'static str,
+    change: impl FnOnce(&mut Config),
+) -> Config {
+    build_config(name, description, |config| {
+        short_ttl(config);
+        no_late_retries(config);
         change(config);
     })
 }
 
-fn brief(config: &mut Config) {
+fn short_ttl(config: &mut Config) {
     config.ttl_ms = 2 * TICK_MS;
     config.wait_ms = 3 * TICK_MS;
 }
 
-/// Clients repeat an id only within one tick. Ids are remembered for longer than their messages can
-/// last.
-fn one_moment(config: &mut Config) {
-    config.retry_life = 0;
+/// Clients retry only within one tick. Request ids are remembered for longer than a message can be
+/// in flight.
+fn no_late_retries(config: &mut Config) {
+    config.retry_window = 0;
     config.memory_ms = 3 * TICK_MS;
 }
 
-/// Like [`one_moment`], with a shorter memory. This is enough because an `Acquire` is dropped after
-/// one tick.
+/// Like [`no_late_retries`], but ids are forgotten sooner. This is safe because an `Acquire` is
+/// dropped after one tick.
 fn short_memory(config: &mut Config) {
-    config.retry_life = 0;
+    config.retry_window = 0;
     config.memory_ms = 2 * TICK_MS;
-    config.acquire_life = 1;
+    config.acquire_lifetime = 1;
 }

@@ -1,16 +1,16 @@
 //! Decides which states count as equal.
 //!
-//! A state's key is a string of bytes. It has everything that can influence later steps, and
-//! nothing else. States with equal keys have the same successors and break the same properties,
-//! because this is true of all rules of the model and of the real `apply`:
+//! A state's key is a byte string that encodes exactly what can influence later steps. States with
+//! equal keys have the same successors and violate the same properties. The reason is that the
+//! model's rules and the real `apply` have these symmetries:
 //!
 //! * They compare lease times only with lease times, and add durations to them. So the key has
 //!   lease times relative to the current one.
 //! * They compare tokens only with tokens, and a new token is always the largest. So the key has
 //!   ranks of tokens.
-//! * They depend on the order of claims, not on revisions. [`crate::facts`] lists what else of a
-//!   snapshot is left out, and why.
-//! * They treat the messages under way as a set.
+//! * They depend on the order of claims, not on revisions. [`crate::state_view`] lists what else of
+//!   a snapshot is left out, and why.
+//! * They treat the messages in flight as a set.
 //! * They treat clients with equal clock rates alike. So the key is the smallest one of all
 //!   permutations of these clients.
 //!
@@ -18,22 +18,23 @@
 //!
 //! * how much further the leader's clock is ahead after every claim has ended and every id is
 //!   forgotten;
-//! * the memory of a replaced leader, because the protocol never reads it;
+//! * the memory of a deposed leader, because the protocol never reads it;
 //! * ghost records that follow from the state. For example, the issued tokens are all tokens below
 //!   the next one. Each step checks that these records agree with the state.
 //!
-//! Some mutants read more than the protocol. Their keys have everything, with absolute tokens.
+//! Some mutants read state that the protocol ignores. Their keys include all of it, with absolute
+//! tokens.
 //!
-//! Flaws are always part of the key. Otherwise a step that breaks a property could lead to a known
-//! state, and the search would miss it.
+//! Violations are always part of the key. Otherwise a step that breaks a property could lead to a
+//! known state, and the search would miss it.
 
 use crate::config::Config;
-use crate::facts::PhaseFact;
-use crate::world::{Body, CLAIMS_MAX, Claim, Message, Reply, Told, World, Write};
+use crate::state::{Body, CLAIMS_MAX, Claim, ClaimStatus, Message, Reply, SystemState, Write};
+use crate::state_view::ClaimPhase;
 
 /// The key of a state.
-pub(crate) fn key(config: &Config, world: &World) -> Box<[u8]> {
-    let tokens = if config.mutant.reads_more() { None } else { Some(tokens(world)) };
+pub(crate) fn key(config: &Config, world: &SystemState) -> Box<[u8]> {
+    let tokens = if config.mutant.reads_extra_state() { None } else { Some(tokens(world)) };
     let orders = permutations(config, world);
     let keys = orders.iter().map(|order| {
         let mut writer = KeyWriter { bytes: Vec::with_capacity(160), order, tokens: &tokens };
@@ -45,7 +46,7 @@ pub(crate) fn key(config: &Config, world: &World) -> Box<[u8]> {
 
 /// The permutations of clients that the key may use. Clients are exchanged only if all their clocks
 /// have the same rate.
-fn permutations(config: &Config, world: &World) -> &'static [&'static [usize]] {
+fn permutations(config: &Config, world: &SystemState) -> &'static [&'static [usize]] {
     let clocks = &world.rates.clients[..config.clients];
     let alike = clocks.iter().all(|clock| *clock == clocks[0]);
     match (config.clients, alike) {
@@ -55,14 +56,14 @@ fn permutations(config: &Config, world: &World) -> &'static [&'static [usize]] {
     }
 }
 
-/// All tokens that the state can compare, in ascending order.
-fn tokens(world: &World) -> Vec<u64> {
+/// All tokens that occur in the state, in ascending order.
+fn tokens(world: &SystemState) -> Vec<u64> {
     let mut tokens = Vec::with_capacity(8);
-    tokens.extend(world.lease.facts().lease().and_then(|claim| claim.token()));
+    tokens.extend(world.lease.view().lease().and_then(|claim| claim.token()));
     let entry = world.entry.iter().flat_map(|entry| &entry.requests);
-    tokens.extend(world.wire.iter().chain(entry).filter_map(|message| body_token(message.body)));
+    tokens.extend(world.network.iter().chain(entry).filter_map(|message| body_token(message.body)));
     for client in &world.clients {
-        tokens.extend(client.claim.iter().filter_map(|claim| told_token(claim.told)));
+        tokens.extend(client.claim.iter().filter_map(|claim| held_token(claim.status)));
         tokens.extend(client.writes.iter().map(|write| write.token));
     }
     tokens.extend(world.store.mark.token().map(|token| token.get()));
@@ -81,10 +82,10 @@ fn body_token(body: Body) -> Option<u64> {
     }
 }
 
-fn told_token(told: Told) -> Option<u64> {
-    match told {
-        Told::Held { token } => Some(token),
-        Told::Nothing | Told::Waiting => None,
+fn held_token(status: ClaimStatus) -> Option<u64> {
+    match status {
+        ClaimStatus::Held { token } => Some(token),
+        ClaimStatus::Unknown | ClaimStatus::Waiting => None,
     }
 }
 
@@ -139,35 +140,35 @@ impl KeyWriter<'_> {
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
     }
 
-    fn world(&mut self, config: &Config, world: &World) {
+    fn world(&mut self, config: &Config, world: &SystemState) {
         self.lease(config, world);
         self.log(config, world);
         self.clients(config, world);
-        self.set(&world.wire, |writer, message| writer.message(message));
+        self.set(&world.network, |writer, message| writer.message(message));
         self.set(&world.calls, |writer, call| {
             writer.byte((writer.order[call.client] as u8) * CLAIMS_MAX + call.ordinal);
             writer.byte(call.age);
             writer.ms(call.applied_ms_ago);
         });
         self.store(world);
-        let left = world.left;
+        let left = world.budget;
         self.bytes.extend([left.elections, left.client_crashes, left.store_crashes, left.copies]);
         self.ms(world.rates.leader);
         self.ghost(config, world);
     }
 
-    fn lease(&mut self, config: &Config, world: &World) {
-        let facts = world.lease.facts();
-        self.byte(facts.claims.len() as u8);
-        for claim in &facts.claims {
+    fn lease(&mut self, config: &Config, world: &SystemState) {
+        let view = world.lease.view();
+        self.byte(view.claims.len() as u8);
+        for claim in &view.claims {
             self.request(claim.request);
-            self.ms(claim.deadline - facts.now);
+            self.ms(claim.deadline - view.now);
             match claim.phase {
-                PhaseFact::Waiting { until } => {
+                ClaimPhase::Waiting { until } => {
                     self.byte(0);
-                    self.ms(until - facts.now);
+                    self.ms(until - view.now);
                 }
-                PhaseFact::Held { token } => {
+                ClaimPhase::Held { token } => {
                     self.byte(1);
                     self.token(token);
                 }
@@ -175,23 +176,26 @@ impl KeyWriter<'_> {
         }
         // A remembered id matters only while a client or a message can use it. If L2 is checked,
         // every id matters, because the leader writes pulses until all ids are forgotten.
-        let matters =
-            |request| config.bound || config.mutant.reads_more() || world.is_mentioned(request);
-        for ended in facts.ended.iter().filter(|ended| matters(ended.request)) {
+        let matters = |request| {
+            config.checks_expiry_bound
+                || config.mutant.reads_extra_state()
+                || world.is_referenced(request)
+        };
+        for ended in view.ended.iter().filter(|ended| matters(ended.request)) {
             self.byte(1);
             self.request(ended.request);
             self.byte(ended.why);
-            self.ms(facts.now - ended.at);
+            self.ms(view.now - ended.at);
         }
         self.byte(0);
     }
 
-    fn log(&mut self, config: &Config, world: &World) {
+    fn log(&mut self, config: &Config, world: &SystemState) {
         self.flag(world.leader.is_some());
         if let Some(leader) = &world.leader {
-            self.flag(leader.noted);
+            self.flag(leader.is_anchored);
             self.ms(leader.ahead_ms);
-            self.ms(leader.owed_ms);
+            self.ms(leader.uncounted_ms);
         }
         self.flag(world.entry.is_some());
         if let Some(entry) = &world.entry {
@@ -200,20 +204,20 @@ impl KeyWriter<'_> {
             self.byte(entry.requests.len() as u8);
             entry.requests.iter().for_each(|request| self.message(request));
         }
-        if !config.mutant.reads_more() {
+        if !config.mutant.reads_extra_state() {
             return;
         }
         self.flag(world.deposed.is_some());
         if let Some(deposed) = &world.deposed {
             self.ms(deposed.ahead_ms);
-            self.ms(deposed.owed_ms);
+            self.ms(deposed.uncounted_ms);
             self.ms(deposed.replica_age_ms);
             self.bytes.extend_from_slice(deposed.replica.bytes());
             deposed.replaced.iter().for_each(|request| self.message(request));
         }
     }
 
-    fn clients(&mut self, config: &Config, world: &World) {
+    fn clients(&mut self, config: &Config, world: &SystemState) {
         for place in 0..config.clients {
             let index = (0..config.clients).find(|index| self.order[*index] == place);
             let client = &world.clients[index.expect("an order is a permutation")];
@@ -230,10 +234,10 @@ impl KeyWriter<'_> {
         self.flag(claim.waits);
         self.byte(claim.since_first);
         self.byte(claim.attempts);
-        match claim.told {
-            Told::Nothing => self.byte(0),
-            Told::Waiting => self.byte(1),
-            Told::Held { token } => {
+        match claim.status {
+            ClaimStatus::Unknown => self.byte(0),
+            ClaimStatus::Waiting => self.byte(1),
+            ClaimStatus::Held { token } => {
                 self.byte(2);
                 self.token(token);
             }
@@ -242,7 +246,7 @@ impl KeyWriter<'_> {
         self.byte(claim.intent as u8);
         self.byte(claim.writes);
         self.flag(claim.is_writing);
-        if config.mutant.reads_more() {
+        if config.mutant.reads_extra_state() {
             self.byte(claim.since_latest);
         }
     }
@@ -293,7 +297,7 @@ impl KeyWriter<'_> {
         }
     }
 
-    fn store(&mut self, world: &World) {
+    fn store(&mut self, world: &SystemState) {
         self.mark(world.store.mark);
         self.flag(world.store.unsynced.is_some());
         if let Some((mark, write)) = &world.store.unsynced {
@@ -312,36 +316,36 @@ impl KeyWriter<'_> {
         }
     }
 
-    fn ghost(&mut self, config: &Config, world: &World) {
+    fn ghost(&mut self, config: &Config, world: &SystemState) {
         let ghost = &world.ghost;
-        self.bytes.extend_from_slice(&ghost.flaws().to_le_bytes());
+        self.bytes.extend_from_slice(&ghost.violations().to_le_bytes());
         for place in 0..config.clients {
             let client = (0..config.clients).find(|index| self.order[*index] == place);
             let client = client.expect("an order is a permutation");
             for ordinal in 0..config.claims {
-                let request = crate::world::number(client, ordinal);
-                let fate = &ghost.fates[usize::from(request)];
-                let lives = world.lease.facts().claim(request).is_some();
-                if !lives && !config.mutant.reads_more() && !world.is_mentioned(request) {
+                let request = crate::state::number(client, ordinal);
+                let history = &ghost.requests[usize::from(request)];
+                let lives = world.lease.view().claim(request).is_some();
+                if !lives && !config.mutant.reads_extra_state() && !world.is_referenced(request) {
                     continue;
                 }
                 self.byte(ordinal);
-                self.flag(fate.token != 0);
-                self.flag(fate.said_no);
-                self.byte(fate.idle);
-                self.byte(fate.changes);
-                if config.mutant.reads_more() {
-                    self.byte(fate.token as u8);
-                    self.byte(fate.asked_after as u8);
+                self.flag(history.token != 0);
+                self.flag(history.end_acknowledged);
+                self.byte(history.idle);
+                self.byte(history.changes);
+                if config.mutant.reads_extra_state() {
+                    self.byte(history.token as u8);
+                    self.byte(history.max_token_at_send as u8);
                 }
             }
         }
         self.byte(u8::MAX);
-        if config.mutant.reads_more() {
+        if config.mutant.reads_extra_state() {
             self.number(ghost.issued);
             self.number(ghost.presented);
-            self.number(ghost.answered);
-            self.number(world.lease.facts().next_token);
+            self.number(ghost.max_received);
+            self.number(world.lease.view().next_token);
         }
     }
 }

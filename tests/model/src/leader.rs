@@ -3,22 +3,21 @@
 use leasehold_core::{Answer, ClaimAnswer, Command, EventKind, Standing};
 use leasehold_types::Refusal;
 
-use crate::config::{Config, GrantAnswer};
-use crate::ghost::Flaw;
-use crate::happening::Happening;
-use crate::judge::judge;
+use crate::checks::check_entry;
+use crate::config::{Config, GrantDelivery};
+use crate::coverage::CoveragePoint;
+use crate::ghost::Violation;
 use crate::lease::{acquire, cancel, release, renew_requests, renew_token};
 use crate::mutant::Mutant;
 use crate::protocol;
-use crate::world::{Body, Deposed, Entry, Leader, Message, Reply, World, number};
+use crate::state::{Body, DeposedLeader, Entry, Leader, Message, Reply, SystemState, number};
 
 impl Leader {
-    /// The stamp that the leader would give now. For the time in which it was frozen, it counts at
-    /// most `cap_ms`.
+    /// The stamp that the leader would assign now. A freeze counts for at most `cap_ms`.
     fn stamp_ms(&self, config: &Config) -> u64 {
         let owed = match config.mutant {
-            Mutant::NoStepCap => self.owed_ms,
-            _ => self.owed_ms.min(config.cap_ms),
+            Mutant::NoStepCap => self.uncounted_ms,
+            _ => self.uncounted_ms.min(config.cap_ms),
         };
         (self.ahead_ms + owed).min(config.horizon_ms())
     }
@@ -27,31 +26,31 @@ impl Leader {
         let stamp = self.stamp_ms(config);
         let counted = stamp.saturating_sub(self.ahead_ms);
         let keeps = config.mutant == Mutant::CapCaughtUpLater;
-        self.owed_ms = if keeps { self.owed_ms.saturating_sub(counted) } else { 0 };
+        self.uncounted_ms = if keeps { self.uncounted_ms.saturating_sub(counted) } else { 0 };
         self.ahead_ms = stamp;
         stamp
     }
 
-    /// Lets a tick pass, in which the leader's clock shows `passed_ms`.
-    pub(crate) fn pass(&mut self, config: &Config, passed_ms: u64, awake: bool) {
-        if !self.noted && config.mutant != Mutant::NoteAtElection {
+    /// Advances the leader's clock by one tick, which it measures as `passed_ms`.
+    pub(crate) fn advance_clock(&mut self, config: &Config, passed_ms: u64, awake: bool) {
+        if !self.is_anchored && config.mutant != Mutant::AnchorAtElection {
             return;
         }
-        self.owed_ms += passed_ms;
+        self.uncounted_ms += passed_ms;
         if awake {
             self.take_stamp(config);
         } else if config.mutant.drops_above_cap() {
-            self.owed_ms = self.owed_ms.min(config.cap_ms);
+            self.uncounted_ms = self.uncounted_ms.min(config.cap_ms);
         } else {
-            self.owed_ms = self.owed_ms.min(config.horizon_ms());
+            self.uncounted_ms = self.uncounted_ms.min(config.horizon_ms());
         }
     }
 }
 
-impl World {
+impl SystemState {
     /// Whether there is a leader that can propose an entry now.
     pub(crate) fn may_propose(&self) -> bool {
-        self.entry.is_none() && self.leader.as_ref().is_some_and(|leader| leader.noted)
+        self.entry.is_none() && self.leader.as_ref().is_some_and(|leader| leader.is_anchored)
     }
 
     pub(crate) fn stamp_lead_ms(&self, config: &Config) -> u64 {
@@ -60,11 +59,11 @@ impl World {
 
     /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the
     /// last stamp.
-    pub(crate) fn owes_pulse(&self, config: &Config) -> bool {
+    pub(crate) fn is_pulse_due(&self, config: &Config) -> bool {
         let lead = self.stamp_lead_ms(config);
-        let facts = self.lease.facts();
-        let is_due = facts.claims.iter().any(|claim| claim.deadline <= facts.now + lead);
-        let has_interest = !facts.claims.is_empty() || !facts.ended.is_empty();
+        let view = self.lease.view();
+        let is_due = view.claims.iter().any(|claim| claim.deadline <= view.now + lead);
+        let has_interest = !view.claims.is_empty() || !view.ended.is_empty();
         let periodic = config.mutant != Mutant::OnlyDuePulses;
         is_due || (periodic && has_interest && lead + 1 >= crate::config::TICK_MS)
     }
@@ -92,53 +91,53 @@ impl World {
         let entry = self.entry.take().expect("a proposed entry is committed");
         let lead = self.stamp_lead_ms(config);
         if lead > entry.stamp_ms {
-            self.happened.note(Happening::LateCommit);
+            self.coverage.insert(CoveragePoint::LateCommit);
         }
-        self.enter(config, &entry);
+        self.apply_entry(config, &entry);
     }
 
-    pub(crate) fn enter(&mut self, config: &Config, entry: &Entry) {
+    pub(crate) fn apply_entry(&mut self, config: &Config, entry: &Entry) {
         let before = self.lease.clone();
         let at = before.now() + entry.stamp_ms;
         let commands = entry.requests.iter().map(|request| command(config, request)).collect();
-        let entered = protocol::enter(config, &before, at, commands);
-        judge(self, config, entry, &before, &entered);
-        let advance = entered.lease.now() - before.now();
-        self.lease = entered.lease;
+        let result = protocol::apply_entry(config, &before, at, commands);
+        check_entry(self, config, entry, &before, &result);
+        let advance = result.lease.now() - before.now();
+        self.lease = result.lease;
         self.move_clocks(advance);
-        for (request, outcome) in entry.requests.iter().zip(&entered.applied.outcomes) {
+        for (request, outcome) in entry.requests.iter().zip(&result.applied.outcomes) {
             let reply = reply(config, request, &outcome.answer);
             if reply == Reply::Waiting && matches!(request.body, Body::Acquire { .. }) {
                 self.keep_open(config, request);
             }
             self.answer(request, reply);
         }
-        self.answer_replaced(entry, &entered.applied.outcomes);
-        for event in &entered.applied.events {
+        self.answer_replaced(entry, &result.applied.outcomes);
+        for event in &result.applied.events {
             if let EventKind::Granted { token, deadline, .. } = event.kind {
                 let request = event.request.as_bytes()[0];
-                self.tell_waiter(config, request, token.get(), deadline.0);
+                self.notify_waiter(config, request, token.get(), deadline.0);
             }
         }
-        let facts = self.lease.facts().clone();
-        self.calls.retain(|call| facts.claim(number(call.client, call.ordinal)).is_some());
+        let view = self.lease.view().clone();
+        self.calls.retain(|call| view.claim(number(call.client, call.ordinal)).is_some());
     }
 
-    /// Limits how far the leader's clock is ahead of lease time. Beyond the limit nothing changes,
-    /// because every claim has ended and every id is forgotten. While a proposal is under way, its
-    /// distance to the clock still matters.
-    pub(crate) fn cut_lead(&mut self, config: &Config) {
-        if self.entry.is_some() || config.bound || !config.mutant.drops_above_cap() {
+    /// Clamps how far the leader's clock is ahead of lease time. Beyond the limit, every claim has
+    /// ended and every id is forgotten. Skipped while a proposal is in flight, because the age of
+    /// its stamp still matters.
+    pub(crate) fn clamp_clock_lead(&mut self, config: &Config) {
+        if self.entry.is_some() || config.checks_expiry_bound || !config.mutant.drops_above_cap() {
             return;
         }
-        let facts = self.lease.facts();
-        let deadlines = facts.claims.iter().map(|claim| claim.last_ms() - facts.now);
-        let mentioned = facts.ended.iter().filter(|ended| self.is_mentioned(ended.request));
-        let memories = mentioned.map(|ended| ended.at + config.memory_ms - facts.now);
+        let view = self.lease.view();
+        let deadlines = view.claims.iter().map(|claim| claim.last_ms() - view.now);
+        let mentioned = view.ended.iter().filter(|ended| self.is_referenced(ended.request));
+        let memories = mentioned.map(|ended| ended.at + config.memory_ms - view.now);
         let lead = deadlines.chain(memories).max().unwrap_or(0);
         let Some(leader) = &mut self.leader else { return };
         if leader.ahead_ms >= lead {
-            (leader.ahead_ms, leader.owed_ms) = (lead, 0);
+            (leader.ahead_ms, leader.uncounted_ms) = (lead, 0);
         }
     }
 
@@ -159,20 +158,20 @@ impl World {
     }
 
     /// Informs a waiting client of its grant, by a push or through its open call.
-    fn tell_waiter(&mut self, config: &Config, request: u8, token: u64, deadline: u64) {
+    fn notify_waiter(&mut self, config: &Config, request: u8, token: u64, deadline: u64) {
         let (client, ordinal) =
-            (usize::from(request / crate::world::CLAIMS_MAX), request % crate::world::CLAIMS_MAX);
+            (usize::from(request / crate::state::CLAIMS_MAX), request % crate::state::CLAIMS_MAX);
         match config.grants {
-            GrantAnswer::Push => {
+            GrantDelivery::Push => {
                 let body = Body::Reply(Reply::Granted { token });
                 let waits = self.clients[client].claim.as_ref().is_some_and(|claim| claim.waits);
                 if waits {
                     self.send(Message { client, ordinal, age: 0, body });
                 }
             }
-            GrantAnswer::OpenCall => {
+            GrantDelivery::OpenCall => {
                 let is_for =
-                    |call: &crate::world::Call| number(call.client, call.ordinal) == request;
+                    |call: &crate::state::OpenCall| number(call.client, call.ordinal) == request;
                 let (answered, open) = self.calls.drain(..).partition(is_for);
                 self.calls = open;
                 for call in answered {
@@ -196,9 +195,9 @@ impl World {
         }
         if let Some(Answer::Claim(claim)) = outcomes.first().map(|outcome| &outcome.answer) {
             let request = number(waiting.client, waiting.ordinal);
-            let granted = self.ghost.fate(request).token != 0;
-            self.ghost.blame_if(!granted, Flaw::AnsweredWithoutEffect);
-            self.answer(&waiting, standing(claim, claim.valid_for_ms));
+            let granted = self.ghost.request_mut(request).token != 0;
+            self.ghost.flag_if(!granted, Violation::AnsweredWithoutEffect);
+            self.answer(&waiting, status_reply(claim, claim.valid_for_ms));
         }
     }
 
@@ -207,14 +206,14 @@ impl World {
         let leader = self.leader.take().expect("a leader is deposed");
         if self.entry.as_ref().is_some_and(|entry| !entry.closed) {
             self.entry = None;
-            self.happened.note(Happening::EntryLost);
+            self.coverage.insert(CoveragePoint::EntryLost);
         }
-        if config.mutant == Mutant::OldNoteKept && self.deposed.is_some() {
-            return; // The node that led earlier keeps its note.
+        if config.mutant == Mutant::StaleClockAnchor && self.deposed.is_some() {
+            return; // The earlier leader keeps its clock anchor.
         }
-        self.deposed = Some(Deposed {
+        self.deposed = Some(DeposedLeader {
             ahead_ms: leader.ahead_ms,
-            owed_ms: leader.owed_ms,
+            uncounted_ms: leader.uncounted_ms,
             replica: self.lease.clone(),
             replica_age_ms: leader.ahead_ms,
             replaced: None,
@@ -223,15 +222,15 @@ impl World {
 
     /// Elects a new leader, and decides whether the old leader's proposal survives.
     pub(crate) fn elect(&mut self, config: &Config, again: bool, keeps_entry: bool) {
-        self.left.elections -= 1;
-        if self.lease.facts().lease().is_some() {
-            self.happened.note(Happening::LeaderChanged);
+        self.budget.elections -= 1;
+        if self.lease.view().lease().is_some() {
+            self.coverage.insert(CoveragePoint::LeaderChanged);
         }
         if self.entry.is_some() {
-            self.happened.note(if keeps_entry {
-                Happening::EntryKept
+            self.coverage.insert(if keeps_entry {
+                CoveragePoint::EntryKept
             } else {
-                Happening::EntryLost
+                CoveragePoint::EntryLost
             });
         }
         if !keeps_entry && let Some(entry) = self.entry.take() {
@@ -240,29 +239,29 @@ impl World {
                 deposed.replaced = entry.requests.into_iter().next();
             }
         }
-        let mut leader = Leader { noted: config.is_atomic(), ahead_ms: 0, owed_ms: 0 };
+        let mut leader = Leader { is_anchored: config.is_atomic(), ahead_ms: 0, uncounted_ms: 0 };
         if again && let Some(deposed) = self.deposed.take() {
-            leader.owed_ms = deposed.owed_ms;
-            if config.mutant == Mutant::OldNoteKept {
+            leader.uncounted_ms = deposed.uncounted_ms;
+            if config.mutant == Mutant::StaleClockAnchor {
                 leader.ahead_ms = deposed.ahead_ms;
             }
         }
         self.leader = Some(leader);
-        for fate in &mut self.ghost.fates {
-            fate.changes = fate.changes.saturating_add(u8::from(config.bound));
+        for history in &mut self.ghost.requests {
+            history.changes = history.changes.saturating_add(u8::from(config.checks_expiry_bound));
         }
         if config.mutant == Mutant::NewLeaderRestartsTtls {
-            let live = self.lease.facts().claims.iter().map(|claim| claim.request);
+            let live = self.lease.view().claims.iter().map(|claim| claim.request);
             let renew = renew_requests(live.collect::<Vec<_>>().into_iter());
             self.lease = self.lease.apply(self.lease.now(), &[renew]).lease;
         }
     }
 
-    /// The new leader applies its first entry and notes lease time.
-    pub(crate) fn note(&mut self, config: &Config) {
-        let leader = self.leader.as_mut().expect("a leader notes lease time");
-        leader.noted = true;
-        if config.mutant != Mutant::NoteAtElection {
+    /// The new leader applies its first entry and anchors its clock to the current lease time.
+    pub(crate) fn anchor_clock(&mut self, config: &Config) {
+        let leader = self.leader.as_mut().expect("only a leader anchors its clock");
+        leader.is_anchored = true;
+        if config.mutant != Mutant::AnchorAtElection {
             leader.ahead_ms = 0;
         }
     }
@@ -284,7 +283,7 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
     match answer {
         Answer::Claim(claim) => {
             let full = config.mutant == Mutant::RepeatedAcquireSaysFullTtl;
-            standing(claim, if full { config.ttl_ms } else { claim.valid_for_ms })
+            status_reply(claim, if full { config.ttl_ms } else { claim.valid_for_ms })
         }
         Answer::Renewed(items) => match items.first() {
             Some(Ok(_))
@@ -293,8 +292,8 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
             {
                 Reply::Waiting
             }
-            Some(Ok(claim)) => standing(claim, claim.valid_for_ms),
-            Some(Err(refusal)) => refused(refusal),
+            Some(Ok(claim)) => status_reply(claim, claim.valid_for_ms),
+            Some(Err(refusal)) => refusal_reply(refusal),
             None => unreachable!("each renewal of the model has one item"),
         },
         Answer::Released { .. } => Reply::Released,
@@ -303,20 +302,20 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         | Answer::ReleasedPart { .. }
         | Answer::Forbidden(_)
         | Answer::Pulsed => {
-            unreachable!("nobody asks for this")
+            unreachable!("the model sends no such command")
         }
-        Answer::Refused(refusal) => refused(refusal),
+        Answer::Refused(refusal) => refusal_reply(refusal),
     }
 }
 
-fn standing(claim: &ClaimAnswer, valid_for_ms: u64) -> Reply {
+fn status_reply(claim: &ClaimAnswer, valid_for_ms: u64) -> Reply {
     match claim.standing {
         Standing::Waiting { .. } => Reply::Waiting,
         Standing::Held { token } => Reply::Held { token: token.get(), valid_for_ms },
     }
 }
 
-fn refused(refusal: &Refusal) -> Reply {
+fn refusal_reply(refusal: &Refusal) -> Reply {
     match refusal {
         Refusal::Held { .. } => Reply::Refused,
         Refusal::NotHolder { .. } => Reply::NotHolder,

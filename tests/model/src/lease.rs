@@ -6,45 +6,45 @@
 
 use std::sync::{Arc, LazyLock};
 
-use leasehold_core::{Acquire, Applied, Command, LeaseState, Renew, Settings};
+use leasehold_core::{Acquire, ApplyResult, Command, LeaseState, Renew, Settings};
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, WaitLimit,
 };
 
 use crate::config::Config;
-use crate::facts::Facts;
+use crate::state_view::StateView;
 
 static RESOURCE: LazyLock<ResourceName> =
-    LazyLock::new(|| ResourceName::new("r").expect("a short name is a name"));
+    LazyLock::new(|| ResourceName::new("r").expect("a valid name"));
 static HOLDER: LazyLock<Holder> = LazyLock::new(|| Holder::new("").expect("may be empty"));
 
 /// The replicated state after a log entry.
 #[derive(Clone, Debug)]
-pub(crate) struct Lease(Arc<Inner>);
+pub(crate) struct Replica(Arc<ReplicaData>);
 
 #[derive(Debug)]
-struct Inner {
+struct ReplicaData {
     snapshot: Vec<u8>,
-    facts: Facts,
+    view: StateView,
 }
 
 /// The result of applying a log entry.
-pub(crate) struct Entered {
-    pub(crate) lease: Lease,
-    pub(crate) applied: Applied,
+pub(crate) struct Transition {
+    pub(crate) lease: Replica,
+    pub(crate) applied: ApplyResult,
     /// The names of the core's invariants that are broken.
     pub(crate) broken: Vec<&'static str>,
 }
 
-impl Lease {
+impl Replica {
     pub(crate) fn new(config: &Config) -> Self {
         let settings = Settings {
             claims_max: 100,
             waiters_per_resource_max: 100,
             claims_per_client_max: 100_000_000,
             waiters_per_client_max: 100_000_000,
-            ttl_min: LeaseTtl::from_ms(1_000).expect("a second is a ttl"),
-            ttl_max: LeaseTtl::from_ms(60_000).expect("a minute is a ttl"),
+            ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
+            ttl_max: LeaseTtl::from_ms(60_000).expect("a valid ttl"),
             ended_memory_ms: config.memory_ms,
             ended_memory_max: 1_000,
             stamp_interval_ms: 250,
@@ -54,12 +54,12 @@ impl Lease {
     }
 
     pub(crate) fn of(snapshot: Vec<u8>) -> Self {
-        let facts = Facts::read(&snapshot);
-        Self(Arc::new(Inner { snapshot, facts }))
+        let view = StateView::read(&snapshot);
+        Self(Arc::new(ReplicaData { snapshot, view }))
     }
 
-    pub(crate) fn facts(&self) -> &Facts {
-        &self.0.facts
+    pub(crate) fn view(&self) -> &StateView {
+        &self.0.view
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -67,16 +67,16 @@ impl Lease {
     }
 
     pub(crate) fn now(&self) -> u64 {
-        self.0.facts.now
+        self.0.view.now
     }
 
     /// Applies one log entry with [`LeaseState::apply`].
-    pub(crate) fn apply(&self, at: u64, commands: &[Command]) -> Entered {
+    pub(crate) fn apply(&self, at: u64, commands: &[Command]) -> Transition {
         let restored = LeaseState::restore(&self.0.snapshot);
         let mut state = restored.expect("a state without broken invariants is restored");
         let applied = state.apply(LeaseTime(at), commands);
         let broken = state.broken_invariants();
-        Entered { lease: Self::of(state.snapshot()), applied, broken }
+        Transition { lease: Self::of(state.snapshot()), applied, broken }
     }
 
     /// Replaces `range` in the snapshot. Only for mutants.

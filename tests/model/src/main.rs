@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use leasehold_model::{
-    Configuration, Found, Happening, Limits, Trial, configurations, search, small_configurations,
-    trials,
+    Configuration, CoveragePoint, MutantCase, SearchLimits, SearchResult, configurations,
+    mutant_cases, search, small_configurations,
 };
 
 /// Explicit-state model checks of the lease protocol, and of the cluster's members.
@@ -15,11 +15,11 @@ use leasehold_model::{
 #[command(name = "leasehold-model", version)]
 struct Options {
     #[command(subcommand)]
-    command: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Searches all configurations, or the named ones. Fails if a property breaks, if a search does
     /// not reach its end, or if an expected event never happens.
     Check {
@@ -51,21 +51,21 @@ enum What {
 }
 
 fn main() -> ExitCode {
-    let is_good = match Options::parse().command {
-        What::Check { names, small, threads, json } => {
+    let passed = match Options::parse().command {
+        Command::Check { names, small, threads, json } => {
             let known = if small { small_configurations() } else { configurations() };
             check(known, &names, threads, json.as_deref())
         }
-        What::Mutants { json } => mutants(json.as_deref()),
-        What::Explain { mutant } => explain(&mutant),
-        What::List => list(),
+        Command::Mutants { json } => mutants(json.as_deref()),
+        Command::Explain { mutant } => explain(&mutant),
+        Command::List => list(),
     };
-    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn check(known: Vec<Configuration>, names: &[String], threads: usize, json: Option<&Path>) -> bool {
     if let Some(unknown) = names.iter().find(|name| known.iter().all(|c| c.name() != **name)) {
-        eprintln!("no configuration is named {unknown:?}; `leasehold-model list` names them");
+        eprintln!("no configuration is named {unknown:?}; `leasehold-model list` shows all names");
         return false;
     }
     let chosen =
@@ -75,23 +75,23 @@ fn check(known: Vec<Configuration>, names: &[String], threads: usize, json: Opti
         "{:<24} {:>10} {:>11} {:>5} {:>7}  result",
         "configuration", "states", "steps", "depth", "seconds"
     );
-    let limits = Limits { threads, ..Limits::default() };
-    let found: Vec<Found> = chosen
+    let limits = SearchLimits { threads, ..SearchLimits::default() };
+    let found: Vec<SearchResult> = chosen
         .into_iter()
         .map(|config| {
             let found = search(config, &limits);
-            print_found(&found);
+            print_result(&found);
             found
         })
         .collect();
-    print_sum(&found);
-    let all_seen = !names.is_empty() || print_seen(&found);
-    json.is_none_or(|file| write_figures(file, &found))
+    print_totals(&found);
+    let all_seen = !names.is_empty() || print_coverage(&found);
+    json.is_none_or(|file| write_stats(file, &found))
         && all_seen
         && found.iter().all(|found| found.is_complete)
 }
 
-fn write_figures(file: &Path, found: &[Found]) -> bool {
+fn write_stats(file: &Path, found: &[SearchResult]) -> bool {
     let states: usize = found.iter().map(|found| found.states).sum();
     let seconds: f64 = found.iter().map(|found| found.took.as_secs_f64()).sum();
     let broken: usize = found.iter().map(|found| found.broken.len()).sum();
@@ -111,21 +111,21 @@ fn write(file: &Path, figures: &str) -> bool {
     written.is_ok()
 }
 
-fn print_found(found: &Found) {
+fn print_result(found: &SearchResult) {
     let result = match (found.broken.is_empty(), found.is_complete) {
-        (true, true) => "complete, green",
-        (true, false) => "CUT, green so far",
+        (true, true) => "complete, passed",
+        (true, false) => "INCOMPLETE, no violation so far",
         (false, _) => "BROKEN",
     };
     let seconds = found.took.as_secs_f64();
-    let Found { name, states, steps, depth, .. } = found;
+    let SearchResult { name, states, steps, depth, .. } = found;
     println!("{name:<24} {states:>10} {steps:>11} {depth:>5} {seconds:>7.1}  {result}");
-    for (property, story) in &found.broken {
-        println!("{property} is broken after {} steps:\n{story}", story.len());
+    for (property, trace) in &found.broken {
+        println!("{property} is broken after {} steps:\n{trace}", trace.len());
     }
 }
 
-fn print_sum(found: &[Found]) {
+fn print_totals(found: &[SearchResult]) {
     let states: usize = found.iter().map(|found| found.states).sum();
     let seconds: f64 = found.iter().map(|found| found.took.as_secs_f64()).sum();
     println!("{:<24} {states:>10} {:>25.1}", "all", seconds);
@@ -134,13 +134,13 @@ fn print_sum(found: &[Found]) {
     checked.iter().for_each(|property| println!("  {property}"));
 }
 
-/// Prints in how many steps each expected event happened, and the configuration that saw it most
-/// often. Returns whether all events happened.
-fn print_seen(found: &[Found]) -> bool {
-    println!("\nwhat happened, at how many of the steps:");
+/// Prints how often each coverage point was hit, and which configuration hit it most. Returns
+/// whether all were hit.
+fn print_coverage(found: &[SearchResult]) -> bool {
+    println!("\ncoverage (number of steps per event):");
     let mut all_seen = true;
-    for what in Happening::ALL {
-        let times = |found: &Found| found.seen[*what as usize].1;
+    for what in CoveragePoint::ALL {
+        let times = |found: &SearchResult| found.seen[*what as usize].1;
         let sum: u64 = found.iter().map(times).sum();
         all_seen &= sum > 0;
         let most = found.iter().max_by_key(|found| times(found)).map_or("", |found| found.name);
@@ -151,55 +151,55 @@ fn print_seen(found: &[Found]) -> bool {
 
 fn mutants(json: Option<&Path>) -> bool {
     println!("{:<28} {:>8} {:>5}  {:<52} result", "mutant", "states", "steps", "must break");
-    let (mut all_good, mut noticed) = (true, 0);
-    for trial in trials() {
-        let found = trial.run();
-        let is_good = trial.is_good(&found);
-        all_good &= is_good;
-        noticed += u32::from(is_good && trial.breaks.is_some());
+    let (mut all_passed, mut noticed) = (true, 0);
+    for case in mutant_cases() {
+        let found = case.run();
+        let passed = case.passed(&found);
+        all_passed &= passed;
+        noticed += u32::from(passed && case.breaks.is_some());
         let steps =
-            trial.counter_example(&found).map_or_else(String::new, |story| story.len().to_string());
-        let result = match (is_good, trial.breaks) {
+            case.counter_example(&found).map_or_else(String::new, |trace| trace.len().to_string());
+        let result = match (passed, case.breaks) {
             (true, Some(_)) => "counter-example",
-            (true, None) => "complete, green",
+            (true, None) => "complete, passed",
             (false, _) => "NOT AS EXPECTED",
         };
-        let (name, breaks) = (format!("{:?}", trial.mutant), trial.breaks.unwrap_or("nothing"));
+        let (name, breaks) = (format!("{:?}", case.mutant), case.breaks.unwrap_or("nothing"));
         println!("{name:<28} {:>8} {steps:>5}  {breaks:<52} {result}", found.states);
     }
     let figures = format!("{{\"planted_bugs_noticed\":{noticed}}}\n");
-    json.is_none_or(|file| write(file, &figures)) && all_good
+    json.is_none_or(|file| write(file, &figures)) && all_passed
 }
 
 fn explain(mutant: &str) -> bool {
-    let named = |trial: &Trial| format!("{:?}", trial.mutant).eq_ignore_ascii_case(mutant);
-    let Some(trial) = trials().into_iter().find(named) else {
-        eprintln!("no mutant is named {mutant:?}; `leasehold-model list` names them");
+    let named = |case: &MutantCase| format!("{:?}", case.mutant).eq_ignore_ascii_case(mutant);
+    let Some(case) = mutant_cases().into_iter().find(named) else {
+        eprintln!("no mutant is named {mutant:?}; `leasehold-model list` shows all names");
         return false;
     };
-    println!("{:?}: {}.", trial.mutant, trial.what);
-    let found = trial.run();
-    match (trial.breaks, trial.counter_example(&found)) {
-        (Some(property), Some(story)) => {
-            println!("Breaks {property:?} in {} steps:\n{story}", story.len())
+    println!("{:?}: {}.", case.mutant, case.what);
+    let found = case.run();
+    match (case.breaks, case.counter_example(&found)) {
+        (Some(property), Some(trace)) => {
+            println!("Breaks {property:?} in {} steps:\n{trace}", trace.len())
         }
-        (None, None) => println!("Breaks nothing: {} states, all of them seen.", found.states),
+        (None, None) => println!("Breaks nothing: {} states, search complete.", found.states),
         _ => println!(
-            "Not as expected: broken are {:?}",
+            "Unexpected result; violated properties: {:?}",
             found.broken.iter().map(|b| b.0).collect::<Vec<_>>()
         ),
     }
-    trial.is_good(&found)
+    case.passed(&found)
 }
 
 fn list() -> bool {
     println!("configurations:");
     for config in configurations() {
-        println!("  {:<24} {}", config.name(), config.about());
+        println!("  {:<24} {}", config.name(), config.description());
     }
     println!("mutants:");
-    for trial in trials() {
-        println!("  {:<28} {}", format!("{:?}", trial.mutant), trial.what);
+    for case in mutant_cases() {
+        println!("  {:<28} {}", format!("{:?}", case.mutant), case.what);
     }
     true
 }

@@ -8,11 +8,11 @@ use stateright::{Model, Property};
 
 use crate::action::Action;
 use crate::config::Config;
-use crate::happening::{Happening, Happenings};
-use crate::world::World;
+use crate::coverage::{CoveragePoint, CoverageSet};
+use crate::state::SystemState;
 
 /// The states of a model, and the steps between them.
-pub(crate) trait Searchable: Clone + Debug + Send + Sync + 'static {
+pub(crate) trait ModelState: Clone + Debug + Send + Sync + 'static {
     /// The limits of a search.
     type Config: Clone + Debug + Send + Sync + 'static;
     type Action: Copy + Debug + PartialEq + Send + Sync + 'static;
@@ -22,25 +22,25 @@ pub(crate) trait Searchable: Clone + Debug + Send + Sync + 'static {
     /// Collects the possible steps, in a fixed order.
     fn actions(&self, config: &Self::Config, actions: &mut Vec<Self::Action>);
 
-    /// The state after `action`, which [`Searchable::actions`] must have offered.
+    /// The state after `action`, which [`ModelState::actions`] must have offered.
     fn after(&self, config: &Self::Config, action: Self::Action) -> Self;
 
     /// The events of the step that led to this state.
-    fn happened(&self) -> Happenings;
+    fn coverage(&self) -> CoverageSet;
 
     /// States with equal keys count as one state.
     fn key(&self, config: &Self::Config) -> Box<[u8]>;
 
     fn properties() -> Vec<Property<ProtocolModel<Self>>>;
 
-    /// The action in words, for a counter-example.
+    /// Describes the action for a counter-example.
     fn describe_action(&self, action: Self::Action) -> String;
 
-    /// The most important facts of this state in words, for a counter-example.
+    /// Summarises this state for a counter-example.
     fn describe(&self) -> String;
 }
 
-impl Searchable for World {
+impl ModelState for SystemState {
     type Config = Config;
     type Action = Action;
 
@@ -56,8 +56,8 @@ impl Searchable for World {
         Self::after(self, config, action)
     }
 
-    fn happened(&self) -> Happenings {
-        self.happened
+    fn coverage(&self) -> CoverageSet {
+        self.coverage
     }
 
     fn key(&self, config: &Config) -> Box<[u8]> {
@@ -69,22 +69,22 @@ impl Searchable for World {
     }
 
     fn describe_action(&self, action: Action) -> String {
-        crate::story::Step { before: self, action: &action }.to_string()
+        crate::trace::ActionDisplay { before: self, action: &action }.to_string()
     }
 
     fn describe(&self) -> String {
-        crate::story::Situation(self).to_string()
+        crate::trace::StateDisplay(self).to_string()
     }
 }
 
 /// A state with its key. States with equal keys count as one state.
 #[derive(Clone, Debug)]
-pub(crate) struct Keyed<W = World> {
+pub(crate) struct KeyedState<W = SystemState> {
     world: W,
     key: Box<[u8]>,
 }
 
-impl<W: Searchable> Keyed<W> {
+impl<W: ModelState> KeyedState<W> {
     fn new(config: &W::Config, world: W) -> Self {
         let key = world.key(config);
         Self { world, key }
@@ -96,7 +96,7 @@ impl<W: Searchable> Keyed<W> {
     }
 }
 
-impl<W> std::ops::Deref for Keyed<W> {
+impl<W> std::ops::Deref for KeyedState<W> {
     type Target = W;
 
     fn deref(&self) -> &W {
@@ -104,13 +104,13 @@ impl<W> std::ops::Deref for Keyed<W> {
     }
 }
 
-impl<W> Hash for Keyed<W> {
+impl<W> Hash for KeyedState<W> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write(&self.key);
     }
 }
 
-impl<W> PartialEq for Keyed<W> {
+impl<W> PartialEq for KeyedState<W> {
     fn eq(&self, other: &Self) -> bool {
         self.key == other.key
     }
@@ -118,47 +118,47 @@ impl<W> PartialEq for Keyed<W> {
 
 /// One configuration as a transition system.
 #[derive(Debug)]
-pub(crate) struct ProtocolModel<W: Searchable = World> {
-    /// The limits of the world.
+pub(crate) struct ProtocolModel<W: ModelState = SystemState> {
+    /// The bounds of the search.
     pub(crate) config: W::Config,
-    /// In how many steps each event happened. The search does not depend on this.
+    /// The hit count of each coverage point. The search does not depend on it.
     seen: Vec<AtomicU64>,
 }
 
-impl<W: Searchable> ProtocolModel<W> {
+impl<W: ModelState> ProtocolModel<W> {
     /// Creates the transition system of this configuration.
     pub(crate) fn new(config: W::Config) -> Self {
-        let seen = Happening::ALL.iter().map(|_| AtomicU64::new(0)).collect();
+        let seen = CoveragePoint::ALL.iter().map(|_| AtomicU64::new(0)).collect();
         Self { config, seen }
     }
 
-    /// In how many steps the event happened.
-    pub(crate) fn seen(&self, what: Happening) -> u64 {
+    /// The hit count of a coverage point.
+    pub(crate) fn seen(&self, what: CoveragePoint) -> u64 {
         self.seen[what as usize].load(Ordering::Relaxed)
     }
 
     /// Takes a step without counting its events.
-    pub(crate) fn step(&self, state: &Keyed<W>, action: W::Action) -> Keyed<W> {
-        Keyed::new(&self.config, state.after(&self.config, action))
+    pub(crate) fn step(&self, state: &KeyedState<W>, action: W::Action) -> KeyedState<W> {
+        KeyedState::new(&self.config, state.after(&self.config, action))
     }
 }
 
-impl<W: Searchable> Model for ProtocolModel<W> {
-    type State = Keyed<W>;
+impl<W: ModelState> Model for ProtocolModel<W> {
+    type State = KeyedState<W>;
     type Action = W::Action;
 
-    fn init_states(&self) -> Vec<Keyed<W>> {
+    fn init_states(&self) -> Vec<KeyedState<W>> {
         let worlds = W::initial(&self.config).into_iter();
-        worlds.map(|world| Keyed::new(&self.config, world)).collect()
+        worlds.map(|world| KeyedState::new(&self.config, world)).collect()
     }
 
-    fn actions(&self, state: &Keyed<W>, actions: &mut Vec<W::Action>) {
+    fn actions(&self, state: &KeyedState<W>, actions: &mut Vec<W::Action>) {
         W::actions(state, &self.config, actions);
     }
 
-    fn next_state(&self, state: &Keyed<W>, action: W::Action) -> Option<Keyed<W>> {
+    fn next_state(&self, state: &KeyedState<W>, action: W::Action) -> Option<KeyedState<W>> {
         let next = self.step(state, action);
-        for what in next.happened().iter() {
+        for what in next.coverage().iter() {
             self.seen[what as usize].fetch_add(1, Ordering::Relaxed);
         }
         Some(next)

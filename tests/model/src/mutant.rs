@@ -9,66 +9,65 @@ pub enum Mutant {
     /// A waiting claim that is granted gets a new deadline: a ttl from now.
     PromotionResetsDeadline,
     /// Waiting claims have no deadline.
-    WaitersLiveForEver,
+    WaitersNeverExpire,
     /// Ended ids are not remembered.
     NoEndedMemory,
-    /// Ended ids are remembered for a shorter time than a message can be under way.
+    /// Ended ids are remembered for a shorter time than a message can be in flight.
     MemoryTooShort,
     /// A cancel of an unknown id is answered, but not remembered.
     CancelOfUnknownForgotten,
-    /// A release ends the current lease of the resource, even if the token is another one.
+    /// A release ends the resource's current lease, even if the token does not match.
     ReleaseByResource,
     /// Expired claims end one by one. After each one, the resource is granted to the next client.
     ExpireOneByOne,
-    /// The token counter starts again when there are no claims.
+    /// The token counter is reset when there are no claims.
     TokensRestart,
-    /// The answer to a repeated `Acquire` says a whole ttl, although the deadline has not moved.
+    /// The response to a retried `Acquire` reports a full ttl, although the deadline has not moved.
     RepeatedAcquireSaysFullTtl,
-    /// The answer to a renewal says only that the claim is alive, not whether it is held.
+    /// The response to a renewal says only that the claim is alive, not whether it is held.
     RenewAnswerWithoutToken,
-    /// The log accepts a pulse of a replaced leader, with its stamp.
+    /// The log accepts a pulse of a deposed leader, with its stamp.
     DeposedPulseAccepted,
-    /// A timer of a replaced leader ends a lease.
+    /// A timer of a deposed leader ends a lease.
     RevokeByTimer,
-    /// A node that leads again continues from the lease time that it noted in its earlier
-    /// leadership.
-    OldNoteKept,
-    /// A new leader gives every claim a whole ttl again.
+    /// A re-elected leader keeps the clock anchor of its earlier term.
+    StaleClockAnchor,
+    /// A new leader resets every claim to a full ttl.
     NewLeaderRestartsTtls,
     /// The leader writes a pulse only when a claim is due.
     OnlyDuePulses,
-    /// A new leader notes lease time at its election, not at its first applied entry.
-    NoteAtElection,
+    /// A new leader anchors its clock at its election, not at its first applied entry.
+    AnchorAtElection,
     /// A leader that was frozen counts the whole pause.
     NoStepCap,
-    /// A leader that was frozen counts the rest of a long pause later, even in its next leadership.
+    /// After a long freeze, a leader catches up on the time above the cap, even in its next term.
     CapCaughtUpLater,
     /// A batch is stamped when it is opened.
     StampWhenOpened,
     /// Renewals are applied after expired claims have ended.
     RenewalsAfterExpiry,
-    /// A replaced leader answers a repeated `Acquire` from its own replica.
+    /// A deposed leader answers a retried `Acquire` from its own replica.
     DeposedAnswersRetry,
-    /// A replaced leader answers renewals without the log.
+    /// A deposed leader answers renewals without the log.
     DeposedAnswersRenew,
     /// A proposal is answered with the outcome of any entry that was committed at its index.
     ReplyByIndex,
     /// A node cancels a claim because the client's call broke.
     NodeCancelsBrokenCall,
-    /// A client counts its lease from the arrival of the answer.
+    /// A client measures its lease's validity from the arrival of the response.
     TtlFromReceipt,
-    /// A client counts a whole ttl from the arrival of a push.
-    PushProves,
-    /// A client counts from its latest attempt, even if an earlier one was answered.
-    LatestAttemptProves,
+    /// A client counts a full ttl from the arrival of a push.
+    TtlFromPush,
+    /// A client measures validity from its latest attempt, even if an earlier one was answered.
+    TtlFromLatestAttempt,
     /// A client leaves no margin for clocks with different rates.
     NoDriftMargin,
     /// A client takes a refusal as definite while other attempts are unanswered.
-    RefusalBelievedAtOnce,
-    /// A client repeats the same id for longer than it is remembered.
-    RetriesForEver,
-    /// A client relies on its lease while its release is under way.
-    BelievesWhileReleasing,
+    RefusalTrustedEarly,
+    /// A client retries the same id for longer than it is remembered.
+    RetriesForever,
+    /// A client relies on its lease while its release is in flight.
+    UsesLeaseWhileReleasing,
     /// The store does not check tokens.
     UnfencedStore,
     /// The store checks only the token, not the sequence.
@@ -81,35 +80,35 @@ pub enum Mutant {
     AnswerBeforeSync,
     /// The voters change in one step, without a joint membership.
     OneStep,
-    /// One voter changes in one step, in a leadership that has not committed an entry yet (Ongaro's
-    /// bug of 2015).
+    /// A single voter changes in one step, before the leader has committed an entry of its term
+    /// (Ongaro's bug of 2015).
     OneMemberAtOnce,
-    /// Within a joint change, only a majority of the new voters is needed.
+    /// During joint consensus, only a majority of the new voters is needed.
     NewMajorityOnly,
-    /// Within a joint change, only a majority of the old voters is needed.
+    /// During joint consensus, only a majority of the old voters is needed.
     OldMajorityOnly,
-    /// Within a joint change, a majority of all voters together is enough.
+    /// During joint consensus, a majority of the union of both voter sets is enough.
     MajorityOfUnion,
-    /// A change of members begins before the earlier one is committed.
+    /// A membership change begins before the earlier one is committed.
     ChangeTooEarly,
-    /// A leader takes a joint change back, or gives it another goal, before it is complete.
-    JointTakenBack,
-    /// Votes and acknowledgements of nodes that are not voters count.
-    RemovedCount,
-    /// A node on an old copy of its disk is believed.
-    CopiesBelieved,
+    /// A leader rolls back or retargets a joint change before it is complete.
+    JointRolledBack,
+    /// Votes and acknowledgements from non-voters are counted.
+    RemovedVotersCount,
+    /// A node on a stale copy of its disk is accepted.
+    StaleCopyAccepted,
     /// Nodes do not compare how far the log of a disk was synced.
-    GroupsIgnored,
+    SyncPositionIgnored,
     /// Nodes do not compare the list of earlier starts of a disk.
-    PastIgnored,
-    /// An old copy of a disk can meet a node that never heard of what the copy lacks. The product
-    /// cannot prevent this, so this is no bug but a missing assumption.
-    CopyBeforeNews,
-    /// A node with an emptied disk keeps its id.
+    StartHistoryIgnored,
+    /// A node on a stale disk copy can reach a peer that has seen nothing newer. Leasehold cannot
+    /// prevent this, so this mutant drops an assumption instead of adding a bug.
+    UndetectedStaleCopy,
+    /// A node with a wiped disk keeps its id.
     EmptiedKeepsId,
-    /// A writer is granted beside readers.
+    /// A writer is granted a lease while readers hold the resource.
     WriterJoinsReaders,
-    /// A resource has one slot more than its clients name.
+    /// A resource has one more slot than its clients requested.
     OneSlotTooMany,
     /// A reader joins other readers although a writer waits.
     ReadersOvertake,
@@ -126,9 +125,9 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// Whether a node that leads again remembers its earlier leadership.
+    /// Whether a re-elected leader keeps state from its earlier term.
     pub(crate) fn leads_again(self) -> bool {
-        matches!(self, Self::OldNoteKept | Self::CapCaughtUpLater)
+        matches!(self, Self::StaleClockAnchor | Self::CapCaughtUpLater)
     }
 
     /// Whether a leader drops the part of a pause that is above the limit.
@@ -138,7 +137,7 @@ impl Mutant {
 
     /// Whether the mutant reads something that the protocol does not read. The key of a state must
     /// then include it.
-    pub(crate) fn reads_more(self) -> bool {
+    pub(crate) fn reads_extra_state(self) -> bool {
         self.leads_again()
             || matches!(
                 self,
@@ -148,7 +147,7 @@ impl Mutant {
                     | Self::DeposedAnswersRetry
                     | Self::DeposedAnswersRenew
                     | Self::ReplyByIndex
-                    | Self::LatestAttemptProves
+                    | Self::TtlFromLatestAttempt
             )
     }
 }

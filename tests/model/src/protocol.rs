@@ -1,25 +1,30 @@
-//! Applies a log entry with the real [`Lease::apply`], or with the change that a mutant makes.
+//! Applies a log entry with the real [`Replica::apply`], or with the change that a mutant makes.
 
 use leasehold_core::{Answer, Command, EventKind};
 
 use crate::config::Config;
-use crate::facts::{PhaseFact, number_bytes};
-use crate::lease::{Entered, Lease, cancel, release, renew_requests};
+use crate::lease::{Replica, Transition, cancel, release, renew_requests};
 use crate::mutant::Mutant;
+use crate::state_view::{ClaimPhase, number_bytes};
 
 /// Applies one log entry with stamp `at`.
-pub(crate) fn enter(config: &Config, lease: &Lease, at: u64, commands: Vec<Command>) -> Entered {
+pub(crate) fn apply_entry(
+    config: &Config,
+    lease: &Replica,
+    at: u64,
+    commands: Vec<Command>,
+) -> Transition {
     match config.mutant {
-        Mutant::PromotionResetsDeadline => promote_afresh(lease, at, &commands),
-        Mutant::WaitersLiveForEver => keep_waiters(lease, at, commands),
+        Mutant::PromotionResetsDeadline => promote_with_new_deadline(lease, at, &commands),
+        Mutant::WaitersNeverExpire => keep_waiters(lease, at, commands),
         Mutant::NoEndedMemory => {
-            let entered = lease.apply(at, &commands);
-            let range = entered.lease.facts().ended_bytes.clone();
-            Entered { lease: entered.lease.rewritten(range, &[0]), ..entered }
+            let result = lease.apply(at, &commands);
+            let range = result.lease.view().ended_bytes.clone();
+            Transition { lease: result.lease.rewritten(range, &[0]), ..result }
         }
         Mutant::CancelOfUnknownForgotten => forget_unknown_cancels(lease, at, commands),
         Mutant::ReleaseByResource => {
-            let current = lease.facts().lease().and_then(|claim| claim.token());
+            let current = lease.view().lease().and_then(|claim| claim.token());
             let commands: Vec<Command> = commands
                 .into_iter()
                 .map(|command| match (&command, current) {
@@ -32,13 +37,13 @@ pub(crate) fn enter(config: &Config, lease: &Lease, at: u64, commands: Vec<Comma
         Mutant::ExpireOneByOne => expire_one_by_one(lease, at, &commands),
         Mutant::RenewalsAfterExpiry => after(lease.apply(at, &[Command::Pulse]), at, &commands),
         Mutant::TokensRestart => {
-            let entered = lease.apply(at, &commands);
-            let facts = entered.lease.facts();
-            if !facts.claims.is_empty() {
-                return entered;
+            let result = lease.apply(at, &commands);
+            let view = result.lease.view();
+            if !view.claims.is_empty() {
+                return result;
             }
-            let lease = entered.lease.rewritten(facts.next_token_bytes.clone(), &number_bytes(1));
-            Entered { lease, ..entered }
+            let lease = result.lease.rewritten(view.next_token_bytes.clone(), &number_bytes(1));
+            Transition { lease, ..result }
         }
         _ => lease.apply(at, &commands),
     }
@@ -46,60 +51,60 @@ pub(crate) fn enter(config: &Config, lease: &Lease, at: u64, commands: Vec<Comma
 
 /// Applies a second entry. The result has the events of both entries, and the outcomes of the
 /// second.
-fn after(first: Entered, at: u64, commands: &[Command]) -> Entered {
+fn after(first: Transition, at: u64, commands: &[Command]) -> Transition {
     let mut second = first.lease.apply(at, commands);
     second.applied.events.splice(0..0, first.applied.events);
     second
 }
 
-fn promote_afresh(lease: &Lease, at: u64, commands: &[Command]) -> Entered {
-    let entered = lease.apply(at, commands);
+fn promote_with_new_deadline(lease: &Replica, at: u64, commands: &[Command]) -> Transition {
+    let result = lease.apply(at, commands);
     let waited =
-        |request: &u8| lease.facts().claim(*request).is_some_and(|claim| claim.token().is_none());
-    let granted = entered.applied.events.iter().filter_map(|event| match event.kind {
+        |request: &u8| lease.view().claim(*request).is_some_and(|claim| claim.token().is_none());
+    let granted = result.applied.events.iter().filter_map(|event| match event.kind {
         EventKind::Granted { .. } => Some(event.request.as_bytes()[0]),
         _ => None,
     });
     let promoted: Vec<u8> = granted.filter(waited).collect();
-    let renewed = entered.lease.apply(at, &[renew_requests(promoted.into_iter())]);
-    Entered { lease: renewed.lease, ..entered }
+    let renewed = result.lease.apply(at, &[renew_requests(promoted.into_iter())]);
+    Transition { lease: renewed.lease, ..result }
 }
 
-fn keep_waiters(lease: &Lease, at: u64, mut commands: Vec<Command>) -> Entered {
-    commands.push(renew_requests(lease.facts().waiting().map(|claim| claim.request)));
-    let mut entered = lease.apply(at, &commands);
-    entered.applied.outcomes.pop();
-    entered
+fn keep_waiters(lease: &Replica, at: u64, mut commands: Vec<Command>) -> Transition {
+    commands.push(renew_requests(lease.view().waiting().map(|claim| claim.request)));
+    let mut result = lease.apply(at, &commands);
+    result.applied.outcomes.pop();
+    result
 }
 
-fn forget_unknown_cancels(lease: &Lease, at: u64, mut commands: Vec<Command>) -> Entered {
-    let facts = lease.facts();
-    let live = |command: &Command| facts.claims.iter().any(|c| cancel(c.request) == *command);
+fn forget_unknown_cancels(lease: &Replica, at: u64, mut commands: Vec<Command>) -> Transition {
+    let view = lease.view();
+    let live = |command: &Command| view.claims.iter().any(|c| cancel(c.request) == *command);
     for command in &mut commands {
         if matches!(command, Command::Cancel { .. }) && !live(command) {
             *command = Command::Pulse;
         }
     }
-    let mut entered = lease.apply(at, &commands);
-    for outcome in &mut entered.applied.outcomes {
+    let mut result = lease.apply(at, &commands);
+    for outcome in &mut result.applied.outcomes {
         if outcome.answer == Answer::Pulsed {
             outcome.answer = Answer::Cancelled { ended: None };
         }
     }
-    entered
+    result
 }
 
-fn expire_one_by_one(lease: &Lease, at: u64, commands: &[Command]) -> Entered {
-    let due = |lease: &Lease| {
-        let dues = lease.facts().claims.iter().map(|claim| match claim.phase {
-            PhaseFact::Waiting { until } => until.min(claim.deadline),
-            PhaseFact::Held { .. } => claim.deadline,
+fn expire_one_by_one(lease: &Replica, at: u64, commands: &[Command]) -> Transition {
+    let due = |lease: &Replica| {
+        let dues = lease.view().claims.iter().map(|claim| match claim.phase {
+            ClaimPhase::Waiting { until } => until.min(claim.deadline),
+            ClaimPhase::Held { .. } => claim.deadline,
         });
         dues.min().filter(|due| *due <= at)
     };
-    let mut entered = lease.apply(lease.now(), &[]);
-    while let Some(due) = due(&entered.lease) {
-        entered = after(entered, due, &[Command::Pulse]);
+    let mut result = lease.apply(lease.now(), &[]);
+    while let Some(due) = due(&result.lease) {
+        result = after(result, due, &[Command::Pulse]);
     }
-    after(entered, at, commands)
+    after(result, at, commands)
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use stateright::{Checker, HasDiscoveries, Model, Path};
 
 use crate::config::Config;
-use crate::happening::Happening;
-use crate::model::{Keyed, ProtocolModel, Searchable};
+use crate::coverage::CoveragePoint;
+use crate::model::{KeyedState, ModelState, ProtocolModel};
 use crate::mutant::Mutant;
-use crate::world::World;
+use crate::state::SystemState;
 use crate::{kinds, members};
 
 /// A configuration of one of the models. Each configuration is one finite search.
@@ -34,12 +34,12 @@ impl Configuration {
         }
     }
 
-    /// The purpose, in one line.
-    pub fn about(&self) -> &'static str {
+    /// A one-line description.
+    pub fn description(&self) -> &'static str {
         match self {
-            Self::Leases(config) => config.about,
-            Self::Members(config) => config.about,
-            Self::Kinds(config) => config.about,
+            Self::Leases(config) => config.description,
+            Self::Members(config) => config.description,
+            Self::Kinds(config) => config.description,
         }
     }
 
@@ -57,15 +57,15 @@ impl Configuration {
 
 /// The limits of a search.
 #[derive(Clone, Debug)]
-pub struct Limits {
-    /// Number of threads. With one thread, each search of a configuration finds the same.
+pub struct SearchLimits {
+    /// Number of threads. With one thread, the search is deterministic.
     pub threads: usize,
     /// Approximate maximum number of distinct states. The search stops after eight times as many
     /// steps, and is then not complete.
     pub states: usize,
 }
 
-impl Default for Limits {
+impl Default for SearchLimits {
     fn default() -> Self {
         Self { threads: 1, states: 50_000_000 }
     }
@@ -73,7 +73,7 @@ impl Default for Limits {
 
 /// The result of a search.
 #[derive(Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// The configuration's name.
     pub name: &'static str,
     /// Number of distinct states.
@@ -89,19 +89,19 @@ pub struct Found {
     /// The names of the properties that were checked.
     pub checked: Vec<&'static str>,
     /// The broken properties, each with its counter-example.
-    pub broken: Vec<(&'static str, Story)>,
-    /// In how many steps each event happened.
-    pub seen: Vec<(Happening, u64)>,
+    pub broken: Vec<(&'static str, Trace)>,
+    /// The hit count of each coverage point.
+    pub seen: Vec<(CoveragePoint, u64)>,
 }
 
-/// A path from an initial state, in words.
+/// A formatted path from an initial state.
 #[derive(Clone, Debug)]
-pub struct Story {
+pub struct Trace {
     steps: usize,
     words: String,
 }
 
-impl Story {
+impl Trace {
     /// Number of steps.
     pub fn len(&self) -> usize {
         self.steps
@@ -112,13 +112,14 @@ impl Story {
         self.steps == 0
     }
 
-    fn new<W: Searchable>(path: Path<Keyed<W>, W::Action>) -> Self {
+    fn new<W: ModelState>(path: Path<KeyedState<W>, W::Action>) -> Self {
         let path = path.into_vec();
         let mut words = String::new();
         for (index, pair) in path.windows(2).enumerate() {
             let ((before, action), (after, _)) = (&pair[0], &pair[1]);
             let action = action.expect("only the last state has no step");
-            let events: Vec<&str> = after.happened().iter().map(|what| what.words()).collect();
+            let events: Vec<&str> =
+                after.coverage().iter().map(|what| what.description()).collect();
             let events = events.join("; ");
             let action = before.describe_action(action);
             words += &format!("{:3}. {action} [{events}]\n", index + 1).replace(" []", "");
@@ -131,37 +132,45 @@ impl Story {
     }
 }
 
-impl fmt::Display for Story {
+impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.words)
     }
 }
 
 /// Searches until all states are seen or any property is broken.
-pub fn search(config: Configuration, limits: &Limits) -> Found {
+pub fn search(config: Configuration, limits: &SearchLimits) -> SearchResult {
     search_until(config, limits, HasDiscoveries::AnyFailures)
 }
 
 /// Searches until all states are seen or *this* property is broken.
-pub fn search_for(config: Configuration, limits: &Limits, property: &'static str) -> Found {
+pub fn search_for(
+    config: Configuration,
+    limits: &SearchLimits,
+    property: &'static str,
+) -> SearchResult {
     search_until(config, limits, HasDiscoveries::AllOf(BTreeSet::from([property])))
 }
 
-fn search_until(config: Configuration, limits: &Limits, until: HasDiscoveries) -> Found {
+fn search_until(
+    config: Configuration,
+    limits: &SearchLimits,
+    until: HasDiscoveries,
+) -> SearchResult {
     let name = config.name();
     match config {
-        Configuration::Leases(config) => run::<World>(name, config, limits, until),
+        Configuration::Leases(config) => run::<SystemState>(name, config, limits, until),
         Configuration::Members(config) => run::<members::Cluster>(name, config, limits, until),
         Configuration::Kinds(config) => run::<kinds::Resource>(name, config, limits, until),
     }
 }
 
-fn run<W: Searchable>(
+fn run<W: ModelState>(
     name: &'static str,
     config: W::Config,
-    limits: &Limits,
+    limits: &SearchLimits,
     until: HasDiscoveries,
-) -> Found {
+) -> SearchResult {
     let begun = Instant::now();
     let checker = ProtocolModel::<W>::new(config)
         .checker()
@@ -172,10 +181,10 @@ fn run<W: Searchable>(
         .join();
     let took = begun.elapsed();
     let broken = checker.discoveries().into_iter();
-    let mut broken: Vec<_> = broken.map(|(name, path)| (name, Story::new::<W>(path))).collect();
-    broken.sort_by_key(|(name, story)| (story.len(), *name));
+    let mut broken: Vec<_> = broken.map(|(name, path)| (name, Trace::new::<W>(path))).collect();
+    broken.sort_by_key(|(name, trace)| (trace.len(), *name));
     let (states, steps) = (checker.unique_state_count(), checker.state_count());
-    Found {
+    SearchResult {
         name,
         states,
         steps,
@@ -184,6 +193,6 @@ fn run<W: Searchable>(
         is_complete: broken.is_empty() && steps < limits.states.saturating_mul(8),
         checked: W::properties().iter().map(|property| property.name).collect(),
         broken,
-        seen: Happening::ALL.iter().map(|what| (*what, checker.model().seen(*what))).collect(),
+        seen: CoveragePoint::ALL.iter().map(|what| (*what, checker.model().seen(*what))).collect(),
     }
 }

@@ -2,18 +2,18 @@
 
 use crate::action::Action;
 use crate::config::Config;
-use crate::happening::{Happening, Happenings};
+use crate::coverage::{CoveragePoint, CoverageSet};
 use crate::lease::release;
 use crate::mutant::Mutant;
-use crate::world::{Body, Entry, Message, Reply, World, number};
+use crate::state::{Body, Entry, Message, Reply, SystemState, number};
 
-impl World {
-    /// The state after `action`, which [`World::actions`] must have offered.
+impl SystemState {
+    /// The state after `action`, which [`SystemState::actions`] must have offered.
     pub(crate) fn after(&self, config: &Config, action: Action) -> Self {
         let mut next = self.clone();
-        next.happened = Happenings::default();
+        next.coverage = CoverageSet::default();
         next.take(config, action);
-        next.cut_lead(config);
+        next.clamp_clock_lead(config);
         next
     }
 
@@ -22,11 +22,11 @@ impl World {
             Action::Tick { awake } => self.tick(config, awake),
             Action::Depose => self.depose(config),
             Action::Elect { again, keeps_entry } => self.elect(config, again, keeps_entry),
-            Action::Note => self.note(config),
+            Action::AnchorClock => self.anchor_clock(config),
             Action::Pulse => self.propose(config, Vec::new()),
             Action::Serve { message, copy } => self.serve(config, message, copy),
             Action::Join { message } => {
-                let request = self.wire.remove(message);
+                let request = self.network.remove(message);
                 let entry = self.entry.as_mut().expect("there is an open batch");
                 entry.requests.push(request);
             }
@@ -34,7 +34,7 @@ impl World {
             Action::Commit => self.commit(config),
             Action::Lose { message } => self.lose(config, message),
             Action::Receive { message } => {
-                let reply = self.wire.remove(message);
+                let reply = self.network.remove(message);
                 self.receive(config, &reply);
             }
             Action::Begin { client, waits } => self.begin(client, waits),
@@ -56,16 +56,16 @@ impl World {
 
     fn serve(&mut self, config: &Config, message: usize, copy: bool) {
         let request = if copy {
-            self.left.copies -= 1;
-            self.happened.note(Happening::Copied);
-            self.wire[message].clone()
+            self.budget.copies -= 1;
+            self.coverage.insert(CoveragePoint::Copied);
+            self.network[message].clone()
         } else {
-            self.wire.remove(message)
+            self.network.remove(message)
         };
         self.propose(config, vec![request]);
     }
 
-    /// Opens a batch. Closes it at once if it is full, and commits it at once if the log is atomic.
+    /// Opens a batch. Also closes it if it is full, and commits it if the log is atomic.
     fn propose(&mut self, config: &Config, requests: Vec<Message>) {
         let is_full = requests.is_empty() || requests.len() >= config.batch();
         self.open(config, requests);
@@ -78,44 +78,44 @@ impl World {
     }
 
     fn lose(&mut self, config: &Config, message: usize) {
-        let lost = self.wire.remove(message);
-        self.happened.note(Happening::MessageLost);
+        let lost = self.network.remove(message);
+        self.coverage.insert(CoveragePoint::MessageLost);
         let was_claimed = matches!(lost.body, Body::Reply(Reply::Held { .. } | Reply::Waiting));
         if config.mutant == Mutant::NodeCancelsBrokenCall && was_claimed {
             self.send(Message { body: Body::Cancel, ..lost });
         }
     }
 
-    /// The log refuses the proposal, because a proposal is valid only in the leadership in which it
-    /// was made.
+    /// The log rejects the proposal, because a proposal is valid only in the term in which it was
+    /// made.
     fn deposed_pulse(&mut self, config: &Config) {
         if config.mutant != Mutant::DeposedPulseAccepted {
-            self.happened.note(Happening::DeposedRefused);
+            self.coverage.insert(CoveragePoint::DeposedRefused);
             return;
         }
         let stamp_ms = self.deposed.as_ref().map_or(0, |deposed| deposed.ahead_ms);
-        self.enter(config, &Entry { requests: Vec::new(), stamp_ms, closed: true });
+        self.apply_entry(config, &Entry { requests: Vec::new(), stamp_ms, closed: true });
     }
 
     fn deposed_revoke(&mut self) {
         let deposed = self.deposed.take().expect("there is a deposed leader");
-        let token = deposed.replica.facts().lease().and_then(|lease| lease.token());
+        let token = deposed.replica.view().lease().and_then(|lease| lease.token());
         if let Some(token) = token {
             self.lease = self.lease.apply(self.lease.now(), &[release(token)]).lease;
         }
     }
 
     fn deposed_answer(&mut self, config: &Config, message: usize) {
-        let request = self.wire.remove(message);
+        let request = self.network.remove(message);
         let deposed = self.deposed.as_ref().expect("there is a deposed leader");
-        let facts = deposed.replica.facts();
-        let claim = facts.claim(number(request.client, request.ordinal));
+        let view = deposed.replica.view();
+        let claim = view.claim(number(request.client, request.ordinal));
         let Some((claim, token)) = claim.and_then(|claim| Some((claim, claim.token()?))) else {
             return;
         };
         let valid_for_ms = match config.mutant {
             Mutant::DeposedAnswersRenew => config.ttl_ms,
-            _ => claim.deadline - facts.now,
+            _ => claim.deadline - view.now,
         };
         self.answer(&request, Reply::Held { token, valid_for_ms });
     }

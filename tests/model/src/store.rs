@@ -1,24 +1,26 @@
 //! The fenced store, with the real fence rule.
 //!
 //! A holder checks its lease, reads a value with its token, and later writes the value plus one. In
-//! between, its process can pause for any time. The store first admits a write in memory. Then it
-//! makes the write and the mark durable in one transaction, and answers. A crash before that loses
-//! the write.
+//! between, its process can pause for arbitrarily long. The store first admits a write in memory.
+//! Then it makes the write and the mark durable in one transaction, and answers. A crash before
+//! that loses the write.
 
 use leasehold_fence::{Admission, Mark, Stale};
 
 use crate::config::Config;
-use crate::ghost::Flaw;
-use crate::happening::Happening;
+use crate::coverage::CoveragePoint;
+use crate::ghost::Violation;
 use crate::lease::token;
 use crate::mutant::Mutant;
-use crate::world::{Told, World, Write};
+use crate::state::{ClaimStatus, SystemState, Write};
 
-impl World {
+impl SystemState {
     /// Whether a client that relies on its lease may begin another write. It sends one write at a
     /// time.
     pub(crate) fn may_check(&self, config: &Config, client: usize) -> bool {
-        let (Some(store), Some(_)) = (config.store, self.believes(client)) else { return false };
+        let (Some(store), Some(_)) = (config.store, self.trusted_token(client)) else {
+            return false;
+        };
         let Some(claim) = &self.clients[client].claim else { return false };
         claim.writes < store.writes && !claim.is_writing && self.store.unsynced.is_none()
     }
@@ -26,7 +28,7 @@ impl World {
     /// The client checks its lease and reads from the store. The store raises its mark durably
     /// before it answers.
     pub(crate) fn check_and_read(&mut self, config: &Config, client: usize) {
-        let held = self.believes(client).expect("only who believes reads");
+        let held = self.trusted_token(client).expect("only a client with a valid lease reads");
         if config.mutant != Mutant::ReadDoesNotRaise {
             let raised = self.store.mark.raise(token(held));
             self.present(held, &raised);
@@ -34,7 +36,7 @@ impl World {
             self.store.mark = mark;
         }
         let client = &mut self.clients[client];
-        let claim = client.claim.as_mut().expect("only who has a claim believes");
+        let claim = client.claim.as_mut().expect("a client with a lease has a claim");
         claim.writes += 1;
         claim.is_writing = true;
         let sequence = u64::from(claim.writes);
@@ -45,8 +47,8 @@ impl World {
     pub(crate) fn admit(&mut self, config: &Config, client: usize, index: usize, copy: bool) {
         let write = self.clients[client].writes.remove(index);
         if copy {
-            self.left.copies -= 1;
-            self.happened.note(Happening::Copied);
+            self.budget.copies -= 1;
+            self.coverage.insert(CoveragePoint::Copied);
             self.clients[client].writes.push(Write { copy: true, ..write });
         }
         let sequence = match config.mutant {
@@ -61,10 +63,10 @@ impl World {
         match admitted {
             Ok(Admission::Accept(mark)) => self.accept(config, mark, write),
             Ok(Admission::Repeat) => {
-                self.happened.note(Happening::RepeatedWrite);
+                self.coverage.insert(CoveragePoint::RepeatedWrite);
                 self.acknowledge(write);
             }
-            Err(Stale::Sequence { .. }) => self.happened.note(Happening::StaleSequence),
+            Err(Stale::Sequence { .. }) => self.coverage.insert(CoveragePoint::StaleSequence),
             Err(_) => {}
         }
     }
@@ -73,18 +75,18 @@ impl World {
     /// presented before.
     fn present<T>(&mut self, presented: u64, verdict: &Result<T, Stale>) {
         if let Err(Stale::Token { .. }) = verdict {
-            self.happened.note(Happening::StaleWrite);
-            self.ghost.blame_if(self.ghost.presented <= presented, Flaw::StoreFalseRefusal);
+            self.coverage.insert(CoveragePoint::StaleWrite);
+            self.ghost.flag_if(self.ghost.presented <= presented, Violation::StoreFalseRefusal);
         }
         self.ghost.presented = self.ghost.presented.max(presented);
         let marked = self.store.mark.to_parts().0;
-        self.ghost.blame_if(marked > self.ghost.presented, Flaw::NotesDiffer);
+        self.ghost.flag_if(marked > self.ghost.presented, Violation::GhostStateDiverged);
     }
 
     fn accept(&mut self, config: &Config, mark: Mark, write: Write) {
-        self.ghost.blame_if(write.token < self.ghost.accepted, Flaw::StoreOrder);
-        self.ghost.blame_if(!write.fresh, Flaw::UpdateLost);
-        self.ghost.blame_if(mark < self.store.mark, Flaw::MarkDecreased);
+        self.ghost.flag_if(write.token < self.ghost.accepted, Violation::StoreOrder);
+        self.ghost.flag_if(!write.fresh, Violation::UpdateLost);
+        self.ghost.flag_if(mark < self.store.mark, Violation::MarkDecreased);
         self.store.unsynced = Some((mark, write));
         if config.store.is_none_or(|store| store.crashes == 0) {
             self.sync();
@@ -93,12 +95,12 @@ impl World {
 
     /// Makes the mark and the data durable in one transaction, and then answers.
     pub(crate) fn sync(&mut self) {
-        let (mark, write) = self.store.unsynced.take().expect("something is to be synced");
+        let (mark, write) = self.store.unsynced.take().expect("there is an unsynced write");
         self.store.mark = mark;
         self.ghost.accepted = self.ghost.accepted.max(write.token);
-        self.happened.note(Happening::Written);
+        self.coverage.insert(CoveragePoint::Written);
         self.acknowledge(write);
-        // All writes under way are now based on an old value. This includes copies of this write,
+        // All writes in flight are now based on an old value. This includes copies of this write,
         // which would count twice.
         for other in self.clients.iter_mut().flat_map(|client| &mut client.writes) {
             other.fresh = false;
@@ -108,7 +110,7 @@ impl World {
     /// Answers the writer, if it still holds the lease.
     fn acknowledge(&mut self, write: Write) {
         for claim in self.clients.iter_mut().filter_map(|client| client.claim.as_mut()) {
-            let holds = claim.told == Told::Held { token: write.token };
+            let holds = claim.status == ClaimStatus::Held { token: write.token };
             if holds && u64::from(claim.writes) == write.sequence {
                 claim.is_writing = false;
             }
@@ -118,14 +120,14 @@ impl World {
     /// The store loses power, and with it the write that is not durable yet. That write was not
     /// answered.
     pub(crate) fn crash_store(&mut self, config: &Config) {
-        self.left.store_crashes -= 1;
+        self.budget.store_crashes -= 1;
         if let Some((_, write)) = self.store.unsynced.take() {
-            self.happened.note(Happening::StoreCrashed);
+            self.coverage.insert(CoveragePoint::StoreCrashed);
             let answered = config.mutant == Mutant::AnswerBeforeSync;
-            self.ghost.blame_if(answered && !write.copy, Flaw::AcknowledgedLost);
+            self.ghost.flag_if(answered && !write.copy, Violation::AcknowledgedLost);
         }
         if config.mutant == Mutant::MarkNotDurable {
-            self.ghost.blame_if(self.store.mark > Mark::NONE, Flaw::MarkDecreased);
+            self.ghost.flag_if(self.store.mark > Mark::NONE, Violation::MarkDecreased);
             self.store.mark = Mark::NONE;
         }
     }

@@ -1,42 +1,43 @@
 //! A tick: the same real time passes for all parts, and each clock counts it at its own rate.
 
 use crate::config::{Config, TICK_MS};
-use crate::happening::Happening;
-use crate::trust::left_ns;
-use crate::world::{Body, Intent, Message, Reply, Told, World, number};
+use crate::coverage::CoveragePoint;
+use crate::state::{Body, ClaimStatus, ClientIntent, Message, Reply, SystemState, number};
+use crate::validity::remaining_ns;
 
 impl Message {
-    /// Makes the message one tick older. Only the age of a message that can prove a lease matters,
-    /// and only while the proof can still be valid. All other messages can take any time.
-    fn grow_older(&mut self, config: &Config) {
+    /// Ages the message by one tick. Age is tracked only for messages that can extend a lease's
+    /// validity, and only up to the validity horizon.
+    fn advance_age(&mut self, config: &Config) {
         let matters = match self.body {
             Body::Acquire { .. } | Body::RenewRequest | Body::RenewToken { .. } => true,
             Body::Reply(reply) => matches!(reply, Reply::Held { .. }),
             Body::Release { .. } | Body::Cancel => false,
         };
         if matters {
-            self.age = (self.age + 1).min(config.proof_life());
+            self.age = (self.age + 1).min(config.validity_horizon());
         }
     }
 }
 
-impl World {
+impl SystemState {
     /// Whether a tick may pass. A running leader must close its batch first, but a frozen leader
     /// leaves it open. If L2 is checked, pulses that are due must be written first.
     pub(crate) fn may_tick(&self, config: &Config, awake: bool) -> bool {
         let has_open_batch = self.entry.as_ref().is_some_and(|entry| !entry.closed);
-        let waits_for_pulse = config.bound && self.may_propose() && self.owes_pulse(config);
+        let waits_for_pulse =
+            config.checks_expiry_bound && self.may_propose() && self.is_pulse_due(config);
         !(waits_for_pulse || awake && has_open_batch)
     }
 
     pub(crate) fn tick(&mut self, config: &Config, awake: bool) {
         let leader_ms = self.rates.leader;
         if !awake {
-            self.happened.note(Happening::Frozen);
+            self.coverage.insert(CoveragePoint::Frozen);
         }
         let has_leader = self.leader.is_some();
         if let Some(leader) = &mut self.leader {
-            leader.pass(config, leader_ms, awake);
+            leader.advance_clock(config, leader_ms, awake);
         }
         if let Some(deposed) = &mut self.deposed {
             let horizon = config.horizon_ms();
@@ -47,22 +48,22 @@ impl World {
         for client in 0..self.clients.len() {
             self.age_claim(config, client);
         }
-        if config.bound && has_leader {
-            for claim in &self.lease.facts().claims {
-                let fate = &mut self.ghost.fates[usize::from(claim.request)];
-                fate.idle = fate.idle.saturating_add(1);
+        if config.checks_expiry_bound && has_leader {
+            for claim in &self.lease.view().claims {
+                let history = &mut self.ghost.requests[usize::from(claim.request)];
+                history.idle = history.idle.saturating_add(1);
             }
         }
     }
 
     fn age_messages(&mut self, config: &Config) {
-        let under_way = self.wire.iter_mut();
+        let in_flight = self.network.iter_mut();
         let proposed = self.entry.iter_mut().flat_map(|entry| &mut entry.requests);
-        under_way.chain(proposed).for_each(|message| message.grow_older(config));
+        in_flight.chain(proposed).for_each(|message| message.advance_age(config));
         let is_gone = |message: &Message| {
-            matches!(message.body, Body::Acquire { .. }) && message.age >= config.acquire_life
+            matches!(message.body, Body::Acquire { .. }) && message.age >= config.acquire_lifetime
         };
-        self.wire.retain(|message| !is_gone(message));
+        self.network.retain(|message| !is_gone(message));
         let call_life = u8::try_from(config.wait_ms / TICK_MS).unwrap_or(u8::MAX);
         self.calls.iter_mut().for_each(|call| call.age += 1);
         self.calls.retain(|call| call.age <= call_life);
@@ -71,19 +72,19 @@ impl World {
     fn age_claim(&mut self, config: &Config, client: usize) {
         let passed_ms = self.rates.clients[client];
         let Some(claim) = &mut self.clients[client].claim else { return };
-        claim.since_latest = (claim.since_latest + 1).min(config.proof_life());
-        if claim.told == Told::Nothing && claim.intent == Intent::Keep {
-            claim.since_first = (claim.since_first + 1).min(config.retry_life + 1);
+        claim.since_latest = (claim.since_latest + 1).min(config.validity_horizon());
+        if claim.status == ClaimStatus::Unknown && claim.intent == ClientIntent::Keep {
+            claim.since_first = (claim.since_first + 1).min(config.retry_window + 1);
         }
-        let left = left_ns(claim.trusted_ns, passed_ms);
+        let left = remaining_ns(claim.trusted_ns, passed_ms);
         let bound_passed = claim.trusted_ns > 0 && left == 0;
         claim.trusted_ns = left;
         if bound_passed {
-            claim.intent = Intent::Release;
+            claim.intent = ClientIntent::Release;
             let request = number(client, claim.ordinal);
-            self.happened.note(Happening::BoundPassed);
-            if self.lease.facts().claim(request).is_some() {
-                self.happened.note(Happening::GhostHolds);
+            self.coverage.insert(CoveragePoint::BoundPassed);
+            if self.lease.view().claim(request).is_some() {
+                self.coverage.insert(CoveragePoint::LeaseOutlivesValidity);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Checks that the tests can fail: plants bugs in a copy of the sources, one at a time.
 //!
-//! A *mutation* is a bug of a few lines, together with the one test that must notice it. The test
+//! A *mutation* is a bug of a few lines, together with the one test that must detect it. The test
 //! must pass without the mutation, and fail with it.
 //!
 //! Mutations are patches, one file each in `tests/mutations/bugs`. They are not features or traits,
@@ -16,8 +16,8 @@ mod scratch;
 mod target;
 mod trial;
 
-pub use mutation::{KilledBy, Mutation, Unusable};
+pub use mutation::{Mutation, MutationError, TestId};
 pub use report::Report;
-pub use scratch::{Planted, Scratch};
-pub use target::{Target, sources, tests_in};
+pub use scratch::{AppliedMutation, ScratchWorkspace};
+pub use target::{TestTarget, sources, tests_in};
 pub use trial::{Outcome, Verdict, baseline, verdict};

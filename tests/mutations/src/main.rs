@@ -1,4 +1,4 @@
-//! `leasehold-mutations`: lists the planted bugs, or checks that a test notices each of them.
+//! `leasehold-mutations`: lists the planted bugs, or checks that a test detects each of them.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use leasehold_mutations::{KilledBy, Mutation, Report, Scratch, Verdict, baseline, verdict};
+use leasehold_mutations::{Mutation, Report, ScratchWorkspace, TestId, Verdict, baseline, verdict};
 
 /// Plants bugs in a copy of the sources, one at a time, and checks that the named test fails for
 /// each.
@@ -16,35 +16,35 @@ use leasehold_mutations::{KilledBy, Mutation, Report, Scratch, Verdict, baseline
 #[command(name = "leasehold-mutations", version)]
 struct Options {
     #[command(subcommand)]
-    command: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Lists all mutations, each with the rule that it breaks and the test that must fail.
     List,
     /// Runs mutations. Fails if a mutation does not compile, or if its test does not run, passes
     /// with the mutation, or fails without it. Needs git, and cargo with the workspace's toolchain.
-    Run(Run),
+    Run(RunArgs),
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false, args = ["names", "all", "shard"])]
-struct Chosen {
-    /// Names of mutations, or the beginnings of names.
+struct Selection {
+    /// Names or name prefixes of mutations.
     names: Vec<String>,
     /// All mutations.
     #[arg(long)]
     all: bool,
-    /// One part of all mutations, as K/N with K from 1 to N.
+    /// Run only shard K of N, with K from 1 to N.
     #[arg(long, value_name = "K/N")]
     shard: Option<Shard>,
 }
 
 #[derive(Debug, Args)]
-struct Run {
+struct RunArgs {
     #[command(flatten)]
-    chosen: Chosen,
+    chosen: Selection,
     /// The time limit for a test, in seconds.
     #[arg(long, default_value_t = 300)]
     test_seconds: u64,
@@ -76,7 +76,7 @@ impl FromStr for Shard {
 }
 
 fn main() -> ExitCode {
-    match begin(Options::parse().command) {
+    match execute(Options::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(why) => {
@@ -86,24 +86,24 @@ fn main() -> ExitCode {
     }
 }
 
-fn begin(what: What) -> Result<bool, Box<dyn Error>> {
+fn execute(what: Command) -> Result<bool, Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     match what {
-        What::List => list(&root),
-        What::Run(run) => mutation_all(&root, &run),
+        Command::List => list(&root),
+        Command::Run(run) => run_mutations(&root, &run),
     }
 }
 
 fn list(root: &Path) -> Result<bool, Box<dyn Error>> {
     for mutation in Mutation::all(root)? {
         let Mutation { name, breaks, killed_by, .. } = mutation;
-        let KilledBy { package, target, test } = killed_by;
+        let TestId { package, target, test } = killed_by;
         println!("{name}\n    {breaks}\n    {package} {target} {test}");
     }
     Ok(true)
 }
 
-impl Chosen {
+impl Selection {
     fn of(&self, mutations: Vec<Mutation>) -> Result<Vec<Mutation>, String> {
         if let Some(Shard { part, of }) = self.shard {
             let (from, to) = (mutations.len() * (part - 1) / of, mutations.len() * part / of);
@@ -125,27 +125,27 @@ impl Chosen {
     }
 }
 
-fn mutation_all(root: &Path, run: &Run) -> Result<bool, Box<dyn Error>> {
+fn run_mutations(root: &Path, run: &RunArgs) -> Result<bool, Box<dyn Error>> {
     let mutations = run.chosen.of(Mutation::all(root)?)?;
-    let folder = run.scratch.clone().unwrap_or_else(|| root.join("target/mutations"));
-    let scratch = Scratch::new(root, &folder)?;
-    let most = Duration::from_secs(run.test_seconds);
-    let mut green = BTreeMap::new();
+    let directory = run.scratch.clone().unwrap_or_else(|| root.join("target/mutations"));
+    let scratch = ScratchWorkspace::new(root, &directory)?;
+    let timeout = Duration::from_secs(run.test_seconds);
+    let mut baselines = BTreeMap::new();
     let (mut report, mut killed) = (Report::default(), 0);
     let total = mutations.len();
     for (number, mutation) in (1..).zip(mutations) {
         let began = Instant::now();
         let test = &mutation.killed_by;
-        // The test runs without a mutation just before its first mutation, so that its package is
-        // built once, not twice.
-        if !green.contains_key(test) {
-            green.insert(test.clone(), baseline(scratch.run(test, most)?));
+        // Runs the baseline just before the test's first mutation, so that its package is built
+        // only once.
+        if !baselines.contains_key(test) {
+            baselines.insert(test.clone(), baseline(scratch.run(test, timeout)?));
         }
-        let verdict = match &green[test] {
+        let verdict = match &baselines[test] {
             Ok(()) => {
                 let planted = scratch.apply(&mutation)?;
-                let outcome = scratch.run(test, most);
-                planted.take_out()?;
+                let outcome = scratch.run(test, timeout);
+                planted.revert()?;
                 verdict(outcome?)
             }
             Err(why) => Verdict::Broken(format!("{} {why}", test.test)),

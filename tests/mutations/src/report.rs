@@ -36,7 +36,7 @@ impl Report {
         for (mutation, verdict, _) in &self.rows {
             match verdict {
                 Verdict::Killed => {}
-                Verdict::Survived => println!("\n{}: its test stays green", mutation.name),
+                Verdict::Survived => println!("\n{}: its test still passes", mutation.name),
                 Verdict::Broken(why) => println!("\n{}: {why}", mutation.name),
             }
         }

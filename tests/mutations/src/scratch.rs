@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-use crate::{Mutation, Unusable};
+use crate::{Mutation, MutationError};
 
 /// A copy of every file that git tracks or would add, with its own target directory.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchWorkspace {
     source: PathBuf,
     tree: PathBuf,
     target: PathBuf,
@@ -18,28 +18,28 @@ pub struct Scratch {
 /// A bug that was planted in the copy.
 #[derive(Debug)]
 #[must_use = "what is planted has to be taken out again"]
-pub struct Planted {
+pub struct AppliedMutation {
     path: PathBuf,
     source: String,
 }
 
-impl Planted {
+impl AppliedMutation {
     /// Removes the bug. Writes the file again, because cargo rebuilds only files that have changed
     /// since the last build.
-    pub fn take_out(self) -> io::Result<()> {
+    pub fn revert(self) -> io::Result<()> {
         fs::write(self.path, self.source)
     }
 }
 
-impl Scratch {
-    /// Copies the sources from `source` to a directory below `folder`. Files that are already equal
-    /// are not written, so that cargo does not build them again. Bugs that a killed run has left
-    /// are removed.
-    pub fn new(source: &Path, folder: &Path) -> io::Result<Self> {
+impl ScratchWorkspace {
+    /// Copies the sources from `source` to a directory below `directory`. Files that are already
+    /// equal are not written, so that cargo does not build them again. Bugs that a killed run has
+    /// left are removed.
+    pub fn new(source: &Path, directory: &Path) -> io::Result<Self> {
         let scratch = Self {
             source: source.to_owned(),
-            tree: folder.join("tree"),
-            target: folder.join("target"),
+            tree: directory.join("tree"),
+            target: directory.join("target"),
         };
         scratch.synchronise()?;
         Ok(scratch)
@@ -55,13 +55,14 @@ impl Scratch {
         &self.target
     }
 
-    /// Plants a bug in the text of the copy, because the real sources can have changed since.
-    pub fn apply(&self, mutation: &Mutation) -> Result<Planted, Unusable> {
+    /// Applies a mutation to the copy. Reads the copied file, because the original may have
+    /// changed.
+    pub fn apply(&self, mutation: &Mutation) -> Result<AppliedMutation, MutationError> {
         let path = self.tree.join(&mutation.file);
-        let failed = |why| Unusable::Io(mutation.file.clone(), why);
+        let failed = |why| MutationError::Io(mutation.file.clone(), why);
         let source = fs::read_to_string(&path).map_err(failed)?;
-        fs::write(&path, mutation.planted_in(&source)?).map_err(failed)?;
-        Ok(Planted { path, source })
+        fs::write(&path, mutation.apply_to(&source)?).map_err(failed)?;
+        Ok(AppliedMutation { path, source })
     }
 
     fn synchronise(&self) -> io::Result<()> {
@@ -72,8 +73,8 @@ impl Scratch {
             if fs::read(&to).is_ok_and(|there| there == wanted) {
                 continue;
             }
-            if let Some(folder) = to.parent() {
-                fs::create_dir_all(folder)?;
+            if let Some(directory) = to.parent() {
+                fs::create_dir_all(directory)?;
             }
             fs::write(to, wanted)?;
         }
@@ -103,8 +104,8 @@ fn files_of(source: &Path) -> io::Result<BTreeSet<PathBuf>> {
     Ok(names.filter(|name| source.join(name).is_file()).collect())
 }
 
-fn walk(folder: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn walk(directory: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
             walk(&path, found)?;

@@ -4,17 +4,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::KilledBy;
+use crate::TestId;
 
 /// The source of one test target.
 #[derive(Debug)]
-pub struct Target {
+pub struct TestTarget {
     files: Vec<PathBuf>,
 }
 
-impl Target {
+impl TestTarget {
     /// The files that can contain `test`. There are none if the target does not exist.
-    pub fn of(root: &Path, test: &KilledBy) -> Self {
+    pub fn of(root: &Path, test: &TestId) -> Self {
         let package = match test.package.strip_prefix("leasehold-") {
             Some(name) => root.join("crates").join(name),
             None => root.join("crates/cli"),
@@ -23,7 +23,7 @@ impl Target {
         if test.target == "lib" {
             files = sources(&package.join("src"));
         } else if test.package == "leasehold" {
-            // The tests of the command are at the top of the repository.
+            // The CLI's integration tests are in `tests/e2e`.
             let module = test.test.split("::").next().unwrap_or_default();
             files.push(root.join(format!("tests/e2e/{module}.rs")));
             files.extend(sources(&root.join("tests/e2e").join(module)));
@@ -37,7 +37,7 @@ impl Target {
 
     /// Whether one of the files has a test function with this name. If the test's path has modules,
     /// the file or its directory must have the name of one of them.
-    pub fn has(&self, test: &KilledBy) -> bool {
+    pub fn has(&self, test: &TestId) -> bool {
         let mut modules: Vec<_> = test.test.split("::").collect();
         let name = modules.pop().unwrap_or_default();
         modules.retain(|module| *module != "tests");
@@ -54,9 +54,9 @@ impl Target {
 }
 
 /// All Rust files below a directory. There are none if the directory does not exist.
-pub fn sources(folder: &Path) -> Vec<PathBuf> {
+pub fn sources(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
             files.extend(sources(&path));

@@ -1,5 +1,5 @@
-//! Whole clusters in virtual time: [`simulation`] injects faults from a seed, and [`damage`] harms
-//! files.
+//! Deterministic simulation of whole clusters: [`simulation`] injects faults from a seed, and
+//! [`damage`] corrupts files.
 
 pub mod damage;
 pub mod simulation;

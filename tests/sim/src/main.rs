@@ -1,4 +1,4 @@
-//! The `leasehold-sim` command: one command a file in [`commands`].
+//! The `leasehold-sim` binary. Each subcommand has its own file in [`commands`].
 
 mod commands;
 
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Checks what Leasehold promises.
+/// Checks Leasehold's guarantees by deterministic simulation.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-sim", version, max_term_width = 100)]
 struct Cli {

@@ -1,10 +1,10 @@
-//! Tests the directed slow worlds, and the reports of the simulator itself.
+//! Tests the fixed slow scenarios, and the simulator's own reports.
 //!
 //! The tests run the binary, because linking the library a second time would take minutes.
 
 use std::process::Command;
 
-/// Runs a command line that must end with this code. Returns its output.
+/// Runs the simulator, asserts its exit code, and returns its output.
 fn sim(code: i32, line: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold-sim"));
     let output = command.args(line.split(' ')).output().expect("it was built for this test");
@@ -14,26 +14,26 @@ fn sim(code: i32, line: &str) -> String {
 }
 
 #[test]
-fn a_red_sweep_prints_its_seed_and_the_broken_property() {
+fn a_failed_sweep_prints_its_seed_and_the_violated_property() {
     let printed = sim(1, "sweep --seeds 0..60 --few --failures 1 --threads 1 --mutation sync-lies");
     let is_report = |line: &str| {
-        line.starts_with("seed ") && line.contains("S11 applied is on a majority's disks")
+        line.starts_with("seed ") && line.contains("S11 applied entries are durable on a majority")
     };
     assert!(printed.lines().any(is_report), "{printed}");
 }
 
 #[test]
-fn two_seeds_differ_and_one_is_too_few_for_a_sweep() {
+fn seeds_give_different_runs_and_one_seed_misses_the_coverage_minimums() {
     assert_ne!(sim(0, "run --seed 3 --hash"), sim(0, "run --seed 4 --hash"));
     let printed = sim(1, "sweep --seeds 3..4");
     assert!(
-        printed.contains("TOO FEW hubs") || printed.contains("TOO FEW dead holders"),
+        printed.contains("TOO FEW star topologies") || printed.contains("TOO FEW dead holders"),
         "{printed}"
     );
 }
 
-/// Runs a slow world, and checks that its fault had an effect.
-fn holds(world: &str, effect: &str) {
+/// Runs a slow scenario, and checks that its fault had an effect.
+fn assert_scenario_passes(world: &str, effect: &str) {
     let printed = sim(0, &format!("run --seed 0 --slow {world}"));
     let mut figures = printed.split([',', ':', '\n']);
     let count = figures.find_map(|it| it.trim().strip_prefix(effect)?.trim().parse::<u64>().ok());
@@ -41,48 +41,48 @@ fn holds(world: &str, effect: &str) {
 }
 
 #[test]
-fn a_holder_keeps_its_lease_when_answers_turn_slow() {
-    holds("slow-answers", "messages on slow links");
+fn a_holder_keeps_its_lease_when_latency_rises() {
+    assert_scenario_passes("slow-answers", "messages on slow links");
 }
 
 #[test]
 fn nodes_with_slow_disks_elect_a_leader_and_replace_it() {
-    holds("slow-disks", "slow syncs");
+    assert_scenario_passes("slow-disks", "slow fsyncs");
 }
 
 #[test]
 fn an_idle_cluster_serves_although_the_links_of_its_leader_are_slow() {
-    holds("slow-leader", "messages on slow links");
+    assert_scenario_passes("slow-leader", "messages on slow links");
 }
 
 #[test]
 fn a_leader_that_cannot_be_called_is_replaced_and_no_lease_is_lost() {
-    holds("unreachable-leader", "drops by firewalls");
+    assert_scenario_passes("unreachable-leader", "drops by firewalls");
 }
 
 #[test]
 fn a_leader_that_cannot_be_called_is_replaced_although_it_cannot_probe_all_followers() {
-    holds("leader-calls-few", "drops by firewalls");
+    assert_scenario_passes("leader-calls-few", "drops by firewalls");
 }
 
 #[test]
 fn a_stall_of_all_disks_does_not_delay_the_failover_after_its_end() {
-    holds("stalled-disks", "slow syncs");
+    assert_scenario_passes("stalled-disks", "slow fsyncs");
 }
 
 #[test]
-fn a_hand_over_to_a_successor_that_is_cut_off_is_given_up() {
-    holds("cut-off-successor", "leaders replaced");
+fn a_leadership_transfer_to_an_isolated_node_is_aborted() {
+    assert_scenario_passes("cut-off-successor", "leaders replaced");
 }
 
 #[test]
 fn a_crashed_leader_is_replaced_before_any_timeout() {
-    holds("crashing-leaders", "leaders replaced");
+    assert_scenario_passes("crashing-leaders", "leaders replaced");
 }
 
 #[test]
-fn a_follower_that_gets_refusals_deposes_no_leader() {
-    holds("refused-follower", "drops by firewalls");
+fn a_follower_with_refused_connections_does_not_depose_the_leader() {
+    assert_scenario_passes("refused-follower", "drops by firewalls");
     // Only some seeds send the pre-vote before a restarted follower gets its first heartbeat.
     for seed in 1..12 {
         sim(0, &format!("run --seed {seed} --slow refused-follower"));

@@ -61,6 +61,21 @@ def block(document, words, language=None):
     return found[0]
 
 
+def markdown_table(header, rows):
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join("| " + " | ".join(" ".join(cell.split()).replace("|", r"\|") for cell in line) + " |" for line in lines)
+
+
+def check_generated(page, paragraphs):
+    """Checks the generated part of a page in docs/reference. With GENERATE in the environment, updates it first."""
+    file = ROOT / "docs" / "reference" / page
+    before, start, _, end, after = re.split("(<!-- generated -->|<!-- end -->)", file.read_text())
+    expected = "\n\n".join([before + start, *map(str.strip, paragraphs), end + after])
+    if "GENERATE" in os.environ:
+        file.write_text(expected)
+    expect(file.read_text() == expected, f"{file} is out of date; run this test with GENERATE=1, and review the diff")
+
+
 def run_script(main):
     """Runs `main`. A signal raises an exception, so that temporary directories are deleted."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

@@ -19,37 +19,36 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{Outcome, Process, free_address};
 
-/// The timeout for a daemon to serve. It is long because it only ends failed tests.
+/// The startup timeout of a daemon. It is generous, because only failing tests reach it.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-type OpenStderr = Arc<dyn Fn(&Process) -> io::Result<Stdio> + Send + Sync>;
-type MakeCommand = Box<dyn Fn(&str, &Path) -> Command + Send + Sync>;
+type StderrFactory = Arc<dyn Fn(&Process) -> io::Result<Stdio> + Send + Sync>;
+type CommandFactory = Box<dyn Fn(&str, &Path) -> Command + Send + Sync>;
 
-/// What all daemons of a cluster have in common.
+/// The configuration that all daemons of a cluster share.
 pub struct Setup {
-    /// The `leasehold` program.
+    /// The `leasehold` binary.
     pub binary: PathBuf,
-    /// The directory for configs, and for a directory of each daemon.
+    /// The root directory. It contains the config files and a subdirectory for each daemon.
     pub directory: PathBuf,
     /// The directory for logs.
     pub logs: PathBuf,
-    /// The place of the data inside a daemon's directory. Empty: that directory itself.
+    /// The data directory, relative to the daemon's subdirectory. May be empty.
     pub data: &'static str,
-    /// The end of each node's config. `{name}` stands for the node's name.
+    /// TOML to append to each node's config. `{name}` stands for the node's name.
     pub node_config: String,
-    /// The end of each store's config.
+    /// TOML to append to each store's config.
     pub store_config: String,
-    /// Makes the command that runs the program for the daemon with this name, for example in a
-    /// namespace.
-    pub command: MakeCommand,
+    /// Builds the command that starts the named daemon, for example inside a network namespace.
+    pub command: CommandFactory,
     /// Opens the stderr for each start of a daemon. Without it, stderr goes to the log.
-    pub stderr: Option<OpenStderr>,
+    pub stderr: Option<StderrFactory>,
 }
 
 impl Setup {
-    /// The default config, and nothing around the program.
+    /// Creates the default setup, which runs the binary without a wrapper.
     pub fn new(binary: &Path, directory: &Path) -> Self {
         Self {
             binary: binary.to_owned(),
@@ -67,19 +66,20 @@ impl Setup {
 /// A node or a store.
 pub struct Daemon {
     process: Process,
-    /// The address for clients.
+    /// The client address.
     pub address: SocketAddr,
-    /// The address for other nodes. A store has none.
+    /// The peer address. A store has none.
     pub peer_address: Option<SocketAddr>,
     /// The config file.
     pub config: PathBuf,
     /// The data directory.
     pub data: PathBuf,
-    /// The arguments of the `leasehold` program.
+    /// The arguments of the `leasehold` binary.
     pub arguments: [String; 3],
     command: Mutex<Command>,
-    stderr: Option<OpenStderr>,
-    /// It stays open, so that it still works while an attack takes all connections.
+    stderr: Option<StderrFactory>,
+    /// A persistent connection, so that status calls work while an attack exhausts the connection
+    /// limit.
     channel: OnceLock<Channel>,
 }
 
@@ -126,9 +126,9 @@ impl Daemon {
 /// A leader that a majority follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Leader {
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// Its index among the nodes.
+    /// The leader's index among the nodes.
     pub node: usize,
 }
 
@@ -146,13 +146,13 @@ impl Leader {
     }
 }
 
-/// Nodes and stores. Dropping the cluster ends its processes, and no others.
+/// A cluster of node and store processes. Dropping it kills them.
 pub struct Cluster {
     /// The lease nodes, named `node-1` and so on.
     pub nodes: Vec<Daemon>,
     /// The stores.
     pub stores: Vec<Daemon>,
-    /// What the daemons have in common.
+    /// The configuration that the daemons share.
     pub setup: Setup,
 }
 
@@ -226,7 +226,7 @@ impl Cluster {
         self.start_daemons()?;
         self.init().await?;
         if self.wait_for_leader(START_TIMEOUT).await.is_none() {
-            return Err(format!("no leader came\n{}", self.logs()).into());
+            return Err(format!("no leader was elected\n{}", self.logs()).into());
         }
         self.bind_stores().await
     }
@@ -272,7 +272,7 @@ impl Cluster {
             if leader.is_some() || Instant::now() > deadline {
                 return leader;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -284,7 +284,7 @@ impl Cluster {
                 if Instant::now() > deadline {
                     return Err(format!("{} does not answer\n{}", store.name, self.logs()).into());
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -295,7 +295,7 @@ impl Cluster {
         self.nodes.iter().chain(&self.stores)
     }
 
-    /// The addresses of the nodes for clients.
+    /// The client addresses of the nodes.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.to_string()).collect()
     }
@@ -312,7 +312,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// A channel in plain text that connects when it is first used.
+/// A plaintext channel that connects when it is first used.
 ///
 /// # Panics
 /// If `address` is not a host with a port.

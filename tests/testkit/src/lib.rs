@@ -1,4 +1,4 @@
-//! What the suites share: a [`Cluster`] of real processes, and [`clients`] that record a history.
+//! Shared test support: a [`Cluster`] of real processes, and [`clients`] that record a history.
 
 pub mod clients;
 mod cluster;
@@ -14,5 +14,5 @@ pub use ports::free_address;
 pub use process::{Process, pause};
 pub use small_disk::{SmallDisk, fill};
 
-/// The result of a step of a test. An error means that the test has no verdict.
+/// The result of a test step. An error means that the test could not be completed.
 pub type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -38,7 +38,7 @@ mod linux {
         Ok(last.expect("this thread runs"))
     }
 
-    /// Lets this thread run only on `cpu`.
+    /// Pins this thread to `cpu`.
     pub fn pin_to_cpu(cpu: usize) -> io::Result<()> {
         let mut one = CpuSet::new();
         one.set(cpu);
@@ -57,7 +57,7 @@ mod linux {
     }
 
     pub(crate) fn unmount(directory: &Path) -> io::Result<()> {
-        // With DETACH, a process that is still ending does not prevent this.
+        // With DETACH, the unmount succeeds even if an exiting process still uses the directory.
         Ok(rustix::mount::unmount(directory, UnmountFlags::DETACH)?)
     }
 }
@@ -87,7 +87,8 @@ mod portable {
     }
 
     fn ps(arguments: &[&str]) -> String {
-        // On macOS, a daemon that another thread starts could inherit a pipe, and keep it open.
+        // Uses a file, not a pipe: on macOS, a concurrently spawned daemon could inherit the pipe
+        // and keep it open.
         let output = tempfile::NamedTempFile::new().expect("a file for the output");
         let stdout = output.reopen().expect("the file exists");
         Command::new("ps").args(arguments).stdout(stdout).status().expect("POSIX has `ps`");

@@ -1,15 +1,15 @@
-//! Ports that no other test takes, even while their daemon is down.
+//! Allocates ports that stay reserved even while their daemon is down.
 //!
-//! Ports come in blocks. The process that listens on the first port of a block owns the whole
-//! block. The kit for Python follows the same rule.
+//! Ports are reserved in blocks. The process that listens on the first port of a block owns the
+//! whole block. The Python test kit follows the same rule.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
 
 use parking_lot::Mutex;
 
-/// These are below the ports of `leasehold dev` and of outgoing connections, which could take the
-/// port of a stopped node.
+/// The range lies below the ports of `leasehold dev` and the ephemeral ports, so neither can take
+/// the port of a stopped node.
 const PORTS: Range<u16> = 10_000..18_000;
 const BLOCK: u16 = 100;
 
@@ -22,8 +22,8 @@ pub fn free_address() -> SocketAddr {
     let mut unused = UNUSED.lock();
     loop {
         match unused.next().map(loopback) {
-            // This does not bind the port, because a child that another thread starts would hold it
-            // for a moment.
+            // Probes with connect instead of bind, because a concurrently spawned child would
+            // briefly inherit the bound socket.
             Some(address) if TcpStream::connect(address).is_err() => return address,
             Some(_) => {}
             None => *unused = take_block(),

@@ -19,9 +19,9 @@ const TAIL_LINES: usize = 15;
 /// dropped.
 #[derive(Debug)]
 pub struct Process {
-    /// The name in messages, and of the log.
+    /// The name used in messages and for the log file.
     pub name: String,
-    /// The file that the output of all starts is appended to.
+    /// The log file. Restarts append to it.
     pub log_file: PathBuf,
     state: Mutex<State>,
 }
@@ -44,7 +44,7 @@ impl Process {
     /// # Panics
     /// If the process is up.
     pub fn spawn(&self, command: &mut Command, stderr: Option<Stdio>) -> io::Result<()> {
-        assert!(!self.is_up(), "{} runs already", self.name);
+        assert!(!self.is_up(), "{} is already running", self.name);
         let log = File::options().create(true).append(true).open(&self.log_file)?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(stderr.unwrap_or(log.into()));
         *self.state.lock() = State { child: Some(command.spawn()?), is_paused: false };
@@ -56,12 +56,13 @@ impl Process {
         self.state.lock().child.as_ref().map(Pid::from_child)
     }
 
-    /// Whether the process was started, and its end was not noticed yet.
+    /// Whether the process was started and has not been reaped yet.
     pub fn is_up(&self) -> bool {
         self.pid().is_some()
     }
 
-    /// The exit status, if the process has ended without [`Self::kill`]. It is returned only once.
+    /// Returns the exit status if the process has exited without [`Self::kill`]. The status is
+    /// returned only once.
     pub fn ended(&self) -> io::Result<Option<ExitStatus>> {
         let mut state = self.state.lock();
         let status = state.child.as_mut().map(Child::try_wait).transpose()?.flatten();
@@ -71,7 +72,7 @@ impl Process {
         Ok(status)
     }
 
-    /// Sends SIGKILL and waits for the end. Returns false if the process had ended before.
+    /// Sends SIGKILL and reaps the process. Returns false if it had already exited.
     pub fn kill(&self) -> io::Result<bool> {
         let Some(mut child) = std::mem::take(&mut *self.state.lock()).child else {
             return Ok(false);
@@ -88,7 +89,7 @@ impl Process {
         }
     }
 
-    /// Sends SIGSTOP and waits until the process has stopped. Returns false if it has ended.
+    /// Sends SIGSTOP and waits until the process has stopped. Returns false if it has exited.
     pub fn pause(&self) -> bool {
         let is_paused = self.pid().is_some_and(pause);
         self.state.lock().is_paused = is_paused;
@@ -126,12 +127,12 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // This fails only if the process has already ended.
+        // This fails only if the process has already exited.
         let _ = self.kill();
     }
 }
 
-/// Sends SIGSTOP to a process and waits until it has stopped. Returns false if it has ended.
+/// Sends SIGSTOP to a process and waits until it has stopped. Returns false if it has exited.
 pub fn pause(pid: Pid) -> bool {
     let deadline = Instant::now() + PAUSE_TIMEOUT;
     let is_sent = kill_process(pid, Signal::STOP).is_ok();

@@ -27,7 +27,7 @@ impl SmallDisk {
         Self::mount(&directory, mebibytes).expect("the test runs as root")
     }
 
-    /// The directory.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -49,7 +49,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The test has its verdict already.
+        // Best-effort cleanup: an error here does not affect the test's result.
         let _ = unmount(&self.0).and_then(|()| std::fs::remove_dir(&self.0));
     }
 }

@@ -1,8 +1,8 @@
-// Package clock measures time for the holder of a lease, who must never count too little of it.
+// Package clock measures time for a lease holder, which must never underestimate elapsed time.
 //
-// Go's monotonic clock is not enough. On Linux it stands still while the machine is suspended, and a time service can
-// slow it by 8 %. So a [Reading] has three clocks: MONOTONIC, MONOTONIC_RAW, which no time service adjusts, and
-// BOOTTIME, which is MONOTONIC plus the suspended time.
+// Go's monotonic clock is not enough. On Linux it stops while the machine is suspended, and a time service can slow it
+// by 8 %. So a [Reading] has three clocks: MONOTONIC, MONOTONIC_RAW, which no time service adjusts, and BOOTTIME, which
+// is MONOTONIC plus the suspended time.
 package clock
 
 import (

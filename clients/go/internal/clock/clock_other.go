@@ -4,8 +4,8 @@ package clock
 
 import "time"
 
-// read takes the time of day as the boot clock, because Go's monotonic clock stands still while a Mac sleeps. A step
-// of the time of day can only add to [Reading.Since], so it can end a lease early. Only a step back in the same
+// read takes the wall-clock time as the boot clock, because Go's monotonic clock stops while a Mac sleeps. A step of
+// the wall-clock time can only add to [Reading.Since], so it can end a lease early. Only a step back in the same
 // interval as a sleep hides a part of that sleep.
 func read() Reading {
 	now := time.Now()

@@ -105,7 +105,7 @@ func acquire(ctx context.Context, r request) {
 	if slot, ok := lease.Slot(); ok {
 		fields["slot"] = slot
 	}
-	// Both calls read the clock. After the answer, they could do the work that the library must do by itself.
+	// Both calls read the clock. Make them before responding, so that they cannot mask a missing timer in the library.
 	notice, lost := lease.Context().Done(), lease.Lost()
 	answer(r, fields, nil)
 	<-notice

@@ -29,7 +29,7 @@ class Cluster:
 
     The block replaces all LEASEHOLD_* variables, so new clients and child processes use this cluster. The clients and
     stores that exist already are redirected to it, whatever their settings are. They never return to those settings,
-    because a thread that outlives its test must not reach production. The servers also end if this process is killed.
+    because a thread that outlives its test must not reach production. The servers also exit if this process is killed.
 
     Attributes:
         endpoints: The address of the node for the application, as in LEASEHOLD_ENDPOINTS.
@@ -70,19 +70,19 @@ class Cluster:
             flush()
 
     def cut_off(self) -> None:
-        """Disconnects the application's clients from the node, also in child processes. They still reach the store."""
+        """Disconnects the application's clients from the node, even in child processes. They still reach the store."""
         self._tell_relay("cut")
 
     def reconnect(self) -> None:
-        """Ends `cut_off`. The clients connect again by themselves."""
+        """Ends `cut_off`. The clients reconnect automatically."""
         self._tell_relay("reconnect")
 
     def take_over(self, resource: str) -> Lease:
         """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival.
 
         The store has already seen the rival's token. The old holder may not know of its loss yet, as after a pause.
-        Claims that wait before the rival are granted and ended in turn. Of a semaphore, the rival takes slot 0.
-        The rival keeps its lease until you release it or the test ends, also during `cut_off`.
+        Claims that wait before the rival are granted and ended in turn. For a semaphore, the rival takes slot 0.
+        The rival keeps its lease until you release it or the test ends, even during `cut_off`.
         """
         name = f"rival-{len(self._rivals) + 1}"
         rival = Client(self._node, holder=name, timeout=_TIMEOUT)

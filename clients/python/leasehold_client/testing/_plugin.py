@@ -13,7 +13,7 @@ Connection.defers_errors = True
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call() -> Generator[None, object, None]:
-    """Within a test, a client reports bad settings at once, as it does without pytest."""
+    """Within a test, a client reports bad settings immediately, as it does without pytest."""
     Connection.defers_errors = False
     yield
     Connection.defers_errors = True

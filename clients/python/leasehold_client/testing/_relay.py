@@ -11,7 +11,7 @@ from asyncio import StreamReader, StreamWriter
 from contextlib import closing, suppress
 from subprocess import PIPE, Popen
 
-# `dev` ends with its command, and `cat` ends with this process, even after SIGKILL.
+# `dev` exits with its command, and `cat` exits with this process, even after SIGKILL.
 _COMMAND = ["sh", "-c", 'echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; exec cat']
 
 
@@ -35,7 +35,7 @@ class Relay:
                 target.write(data)
                 await target.drain()
 
-    async def obey(self) -> None:
+    async def read_commands(self) -> None:
         commands = StreamReader()
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(commands), sys.stdin)
         while (command := await commands.readline()) in (b"cut\n", b"reconnect\n"):
@@ -57,8 +57,8 @@ async def main(binary: str) -> None:
         if addresses := await asyncio.to_thread(dev.stdout.readline):
             relay.node, store = addresses.split()
             print(address, relay.node, store, flush=True)
-            commands = asyncio.create_task(relay.obey())
-            # The end of the input is not enough, because a forked child of a killed test keeps the pipe open.
+            commands = asyncio.create_task(relay.read_commands())
+            # EOF on stdin is not enough, because a forked child of a killed test keeps the pipe open.
             while not commands.done() and os.getppid() == test:
                 await asyncio.wait([commands], timeout=0.5)
 

@@ -8,18 +8,18 @@ use leasehold_client::ClientConfig;
 use leasehold_net::Channel;
 use serde::Serialize;
 
-/// A clock is read this often, unless that takes longer than [`READS_FOR`].
+/// A clock is read this many times, unless that takes longer than [`READS_FOR`].
 const READS: usize = 10;
 const READS_FOR: Duration = Duration::from_millis(100);
-/// A rate is measured over this time at most, so that it shows a change soon.
+/// The sliding window for measuring a clock rate. It is short, so that changes show up quickly.
 const SAMPLES_KEPT: Duration = Duration::from_secs(60);
 
-/// A measured value, which can be wrong by at most `uncertainty`.
+/// A measured value, with an error of at most `uncertainty`.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Estimate {
     /// The most likely value.
     pub value: f64,
-    /// In the unit of the value.
+    /// The maximum error, in the same unit as `value`.
     pub uncertainty: f64,
 }
 
@@ -33,7 +33,7 @@ struct Sample {
     offset_ms: f64,
     /// `CLOCK_BOOTTIME` of this machine, which also runs while it is suspended.
     taken: Duration,
-    /// Identifies the server's process, because a new connection can lead to another machine.
+    /// Identifies the server's process, because a new connection can reach another machine.
     started_ms: u64,
 }
 
@@ -52,7 +52,7 @@ impl ClockSamples {
             let call = service.diagnose(DiagnoseRequest { only_clocks: true });
             let answer = config.runtime.timeout(READS_FOR * 20, call).await?.ok()?.into_inner();
             let round_trip = clock.read().raw.saturating_sub(sent.raw);
-            let middle_ms = clock.time_of_day_ms() as f64 - round_trip.as_secs_f64() * 1e3 / 2.0;
+            let middle_ms = clock.wall_clock_ms() as f64 - round_trip.as_secs_f64() * 1e3 / 2.0;
             samples.push(Sample {
                 own: sent.raw + round_trip / 2,
                 remote: Duration::from_nanos(answer.clock_raw_ns),
@@ -68,7 +68,7 @@ impl ClockSamples {
         Some(())
     }
 
-    /// How far the server's time of day is ahead, in milliseconds.
+    /// How far the server's wall clock is ahead, in milliseconds.
     pub(super) fn offset_ms(&self) -> Option<Estimate> {
         let Sample { offset_ms, round_trip, .. } = *self.0.last()?;
         Some(Estimate { value: offset_ms, uncertainty: round_trip.as_secs_f64() * 1e3 / 2.0 + 1.0 })
@@ -84,7 +84,7 @@ impl ClockSamples {
     }
 }
 
-/// The clocks that surely differ from another one by more than `limit`. Of the two that differ
+/// The clocks that provably differ from another one by more than `limit`. Of the two that differ
 /// most, the one farther from the median is the outlier. Each result has both names, and their
 /// difference. `clocks` must not be empty.
 pub(super) fn outliers(

@@ -9,11 +9,11 @@ use serde::Serialize;
 use super::Inspector;
 use super::clocks::Estimate;
 use super::findings::{Checks, Finding, Severity};
-use super::survey::{Server, newest};
+use super::survey::{Server, newest_report};
 use crate::error::Error;
 use crate::node::NodeReport;
 
-/// The least time between two readings of a clock.
+/// The minimum time between two readings of a clock.
 const CLOCK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The condition of a cluster and its stores.
@@ -23,11 +23,11 @@ pub struct Health {
     pub verdict: &'static str,
     /// Empty if no member answers, or if the members belong to several clusters.
     pub cluster_id: String,
-    /// The name that this client has proven. Empty if no server answers.
+    /// This client's authenticated name. Empty if no server answers.
     pub principal: String,
     /// `None` unless the cluster commits.
     pub leader_id: Option<u64>,
-    /// How many more voters may fail, whichever they are.
+    /// How many more voter failures the cluster tolerates in the worst case.
     pub spare_voters: u32,
     /// The number of claims in the cluster.
     pub claims: u64,
@@ -35,12 +35,12 @@ pub struct Health {
     pub servers: Vec<ServerHealth>,
     /// What is wrong, in the order in which an operator should act.
     pub findings: Vec<Finding>,
-    /// The refusal, if no server lets this client ask.
+    /// The access error, if a server denies this client and none responds successfully.
     #[serde(skip)]
     pub denial: Option<Error>,
 }
 
-/// The measurements of one server. They are `None` if it gives no answer.
+/// The measurements of one server. They are `None` if it gives no response.
 #[derive(Clone, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "the message DiagnoseResponse explains the other fields")]
 pub struct ServerHealth {
@@ -51,9 +51,9 @@ pub struct ServerHealth {
     pub node_id: Option<u64>,
     /// The role of a node, or "store".
     pub role: String,
-    /// Why it gives no answer.
+    /// Why the server does not respond.
     pub error: Option<String>,
-    /// Whether it answers this machine or another member.
+    /// Whether the server responds to this machine or to another member.
     pub up: bool,
     /// How long a commit through this node took, if it succeeded.
     pub commit_ms: Option<u64>,
@@ -66,11 +66,11 @@ pub struct ServerHealth {
     pub round_trip_us: Option<u64>,
     pub disk_free_bytes: Option<u64>,
     pub uptime_ms: Option<u64>,
-    /// The time until its first certificate ends.
+    /// The time until the first of the server's certificates expires.
     pub certificate_left_ms: Option<i64>,
-    /// How much faster its clock runs than that of this machine, in parts per million.
+    /// How much faster the server's clock runs than that of this machine, in parts per million.
     pub clock_rate_ppm: Option<Estimate>,
-    /// How far its time of day is ahead of that of this machine.
+    /// How far the server's wall clock is ahead of this machine's.
     pub clock_offset_ms: Option<Estimate>,
     /// The status of a node.
     #[serde(skip)]
@@ -81,9 +81,9 @@ pub struct ServerHealth {
 }
 
 impl Inspector {
-    /// Runs all checks. Commits an entry that changes nothing through each node, and tests each
-    /// link. Each step waits up to the request timeout. The rates of the clocks become more precise
-    /// with each call, for up to a minute.
+    /// Runs all checks. Commits a no-op entry through each node, and tests each link. Each step
+    /// waits up to the request timeout. The rates of the clocks become more precise with each call,
+    /// for up to a minute.
     pub async fn health(&self) -> Health {
         let mut servers = self.find_servers(self.admin.timeout()).await;
         let process = |it: &Server| (it.address.clone(), it.answer.started_ms);
@@ -94,33 +94,34 @@ impl Inspector {
             }
         }
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
-        // The stores come first, so that the cluster then knows every token that they have seen.
+        // Read the stores first, so that the cluster then knows every token that they have seen.
         join_all(servers.iter_mut().map(|server| self.read_store(server))).await;
         let clocks_run = self.admin.config.runtime.sleep(CLOCK_INTERVAL_MIN);
         tokio::join!(self.test_members(&mut servers, true), clocks_run);
-        // One stall or election is no fault, so a failure must show twice.
+        // Test again before reporting a failure, because a single stall or election is normal.
         if servers.iter().any(Server::may_have_stalled) {
             self.test_members(&mut servers, true).await;
         }
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
         self.known.lock().clone_from(&servers);
-        self.sum_up(&servers)
+        self.summarise(&servers)
     }
 
-    /// Why the cluster or the stores give no answer, for the text of an error. `None` if they do.
-    /// It reads no clocks, and tests links only if one seems broken, because many clients may ask.
+    /// Explains why the cluster or the stores do not respond, for an error message. `None` if they
+    /// do. Because many clients may call this, it reads no clocks, and tests links only if one
+    /// seems broken.
     pub async fn outage(&self) -> Option<Finding> {
         let mut servers = self.find_servers(self.admin.timeout()).await;
         self.test_members(&mut servers, false).await;
         let is_link = |it: &Finding| (it.severity, it.reason) == (Severity::Down, "BROKEN_LINK");
-        let mut health = self.sum_up(&servers);
+        let mut health = self.summarise(&servers);
         if health.findings.iter().any(is_link) {
             self.test_members(&mut servers, true).await;
-            health = self.sum_up(&servers);
+            health = self.summarise(&servers);
         }
         let Health { leader_id, denial, findings, .. } = health;
         let has_store = servers.iter().any(|it| it.is_store && it.error.is_none());
-        // The client library reports another cluster itself, if that stops the request.
+        // If a cluster id mismatch fails the request, the client library reports it.
         let first = findings.into_iter().next().filter(|it| it.reason != "OTHER_CLUSTER");
         first.filter(|_| leader_id.is_none() && !has_store && denial.is_none())
     }
@@ -129,7 +130,7 @@ impl Inspector {
         server.clock.read(&self.admin.config, server.channel.clone()?).await
     }
 
-    pub(super) fn sum_up(&self, servers: &[Server]) -> Health {
+    pub(super) fn summarise(&self, servers: &[Server]) -> Health {
         let certificates = (self.read_dates)(&self.admin.config.connector.certificates());
         let checks = Checks::run(&self.admin.config, &certificates, servers);
         let answer = servers.iter().find(|server| server.error.is_none());
@@ -148,7 +149,7 @@ impl Inspector {
                 .and_then(|it| it.leader_id)
                 .filter(|_| checks.serves),
             spare_voters: checks.spare_voters,
-            claims: newest(servers).map_or(0, |node| node.claims),
+            claims: newest_report(servers).map_or(0, |node| node.claims),
             servers: servers.iter().map(|server| measurements(server, &checks)).collect(),
             denial: denial.filter(|_| answer.is_none()).cloned(),
             findings: checks.found,
@@ -162,7 +163,7 @@ fn measurements(server: &Server, checks: &Checks<'_>) -> ServerHealth {
     let up = server.error.is_none() || node_id.is_some_and(|id| checks.is_up(id));
     let named = ServerHealth { name, address, kind, node_id, up, ..Default::default() };
     if server.error.is_some() {
-        return ServerHealth { error: Some(server.why_silent()), ..named };
+        return ServerHealth { error: Some(server.failure_reason()), ..named };
     }
     let ends = answer.certificates.iter().map(|it| it.end_ms as i64 - answer.time_ms as i64);
     ServerHealth {

@@ -1,7 +1,7 @@
-//! Joins the histories of the servers.
+//! Merges the histories of the servers.
 //!
-//! The leases come from the node that has the most of the asked time. The leaders come from all
-//! nodes, because one node cannot tell a cluster without a leader from its own broken link.
+//! The leases come from the node that covers most of the requested period. The leaders come from
+//! all nodes, because one node cannot tell a cluster without a leader from its own broken link.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,24 +13,24 @@ use leasehold_types::BadField;
 use serde::Serialize;
 
 use super::Inspector;
-use super::survey::{Server, conflict};
+use super::survey::{Server, cluster_conflict};
 use crate::error::Error;
-use crate::handle::human;
+use crate::handle::format_duration;
 use crate::node::straggler_wait;
-use crate::unreachable::silence;
+use crate::unreachable::timeout_error;
 
 /// A history with the longest names and notes has about 5 MB.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Answers whose times differ by more than this have different clocks.
+/// Nodes whose reported times differ by more than this have clock skew.
 const CLOCKS_APART_MS: u64 = 5_000;
-/// A leader records its term a moment after its first grant at the latest.
+/// The maximum delay between a leader's first grant and the recording of its term.
 const NOTICE_MS: u64 = 50;
 /// The time in which the nodes usually notice that they have no leader.
 const OUTAGE_NOTICE_MS: u64 = 2_000;
-/// A node whose last log entry is older by this much than that of another node is behind.
+/// A node counts as lagging if its last log entry is this much older than another node's.
 const BEHIND_MS: u64 = 2_000;
 
-/// Which resources and which time a history is about.
+/// The resources and the time range of a history request.
 pub type HistoryQuery = HistoryRequest;
 
 /// What has happened to leases. All times are unix milliseconds by the clock of `source`.
@@ -41,11 +41,11 @@ pub struct History {
     pub source: String,
     pub now_ms: u64,
     pub since_ms: u64,
-    /// Whether a node knows a leader now. Otherwise the living claims may be out of date.
+    /// Whether a node knows a leader now. Otherwise the live claims may be out of date.
     pub has_leader: bool,
     pub gaps: Vec<pb::Gap>,
-    /// Oldest first. A time without a leader has an empty name. A time that all nodes have
-    /// forgotten is left out.
+    /// The leaders, oldest first. A leaderless period has an empty name. Periods that no node
+    /// remembers are omitted.
     pub leaders: Vec<pb::LeaderSpan>,
     pub resources: Vec<pb::ResourceSummary>,
     pub more_resources: bool,
@@ -55,13 +55,13 @@ pub struct History {
     pub refusals: Vec<pb::StaleRefusal>,
     /// The time from which `refusals` is complete. `None` if no store answers.
     pub refusals_since_ms: Option<u64>,
-    /// The nodes that have not answered. They may know more.
+    /// The nodes that did not respond, whose records are therefore missing.
     pub silent_nodes: Vec<String>,
-    /// What else the reader should know.
+    /// Additional remarks for the user.
     pub notes: Vec<String>,
 }
 
-/// A living claim, or a lease that has ended.
+/// A live claim, or a lease that has ended.
 #[derive(Clone, Debug, Serialize)]
 #[expect(missing_docs, reason = "the message ClaimRecord explains the other fields")]
 pub struct ClaimRecord {
@@ -80,53 +80,53 @@ pub struct ClaimRecord {
     pub ttl_ms: u64,
     pub lock_delay_ms: u64,
     pub note: String,
-    /// Why a lease has ended, if `state` does not say it all.
+    /// Why a lease has ended, if `state` alone does not explain it.
     pub explanation: String,
 }
 
 /// A unix time in milliseconds as `2026-12-28 03:12:45 UTC`.
 pub fn utc(time_ms: u64) -> String {
-    // The format ends with the year 9999.
+    // RFC 3339 cannot represent years after 9999.
     let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
 }
 
 /// A duration in milliseconds as `385ms`, or from two seconds on as `1m 13s`.
 pub fn rounded(ms: u64) -> String {
-    human(Duration::from_millis(if ms < 2_000 { ms } else { (ms + 500) / 1_000 * 1_000 }))
+    format_duration(Duration::from_millis(if ms < 2_000 { ms } else { (ms + 500) / 1_000 * 1_000 }))
 }
 
 impl Inspector {
-    /// Reads the history. Needs the right `inspect`, and one node that answers.
+    /// Reads the history. Needs the `inspect` permission, and one node that answers.
     pub async fn history(&self, query: HistoryQuery) -> Result<History, Error> {
         query.clone().checked()?;
         let mut servers = self.known.lock().clone();
         if servers.is_empty() {
             servers = self.find_servers(straggler_wait(self.admin.timeout() / 10)).await;
         }
-        conflict(&servers, &self.admin.config.cluster_id).map_or(Ok(()), Err)?;
+        cluster_conflict(&servers, &self.admin.config.cluster_id).map_or(Ok(()), Err)?;
         let brief = HistoryRequest { limit: 0, ..query.clone() };
-        let calls = Vec::from_iter(servers.iter().map(|it| self.history_of(it, brief.clone())));
+        let calls = Vec::from_iter(servers.iter().map(|it| self.fetch_history(it, brief.clone())));
         let answers = self.gather(calls, |it| it.as_ref().is_ok_and(|it| !it.is_store)).await;
         let mut all = Vec::new();
         for (server, answer) in servers.iter().cloned().zip(answers) {
-            let answer = answer.unwrap_or_else(|| Err(silence(&server.address)));
+            let answer = answer.unwrap_or_else(|| Err(timeout_error(&server.address)));
             all.push((server, answer));
         }
         let answers = all.iter().filter_map(|(server, it)| Some((server, it.as_ref().ok()?)));
         let (stores, mut nodes): (Vec<_>, Vec<_>) =
             answers.partition(|(server, _)| server.is_store);
-        keep_right_clocks(&mut nodes, self.admin.config.clock.time_of_day_ms());
+        drop_skewed_clocks(&mut nodes, self.admin.config.clock.wall_clock_ms());
         let errors = || all.iter().filter_map(|(server, it)| Some((server, it.as_ref().err()?)));
         let Some(source) = best_node(&nodes, &query) else {
             let of_nodes = || errors().filter(|(server, _)| !server.is_store).map(|it| it.1);
             let denial = of_nodes().find(|error| error.is_denial()).cloned();
-            let outage = self.sum_up(&servers).findings.into_iter().next();
+            let outage = self.summarise(&servers).findings.into_iter().next();
             let outage = outage.filter(|_| servers.iter().all(|server| server.node.is_none()));
             let why = outage.map_or("no lease node answers".into(), |found| found.to_string());
             return Err(denial.unwrap_or(Error::NoAnswer(why)));
         };
-        let whole = self.history_of(source, query.clone()).await?;
+        let whole = self.fetch_history(source, query.clone()).await?;
 
         let now_ms =
             nodes.iter().find(|(it, _)| std::ptr::eq(*it, source)).map_or(0, |(_, it)| it.now_ms);
@@ -156,8 +156,10 @@ impl Inspector {
         let mut refusals: Vec<_> = refusals.collect();
         refusals.sort_by_key(|refusal| refusal.time_ms);
         let forced: Vec<_> = nodes.iter().flat_map(|(_, node)| &node.forced_releases).collect();
-        let claims =
-            whole.claims.into_iter().map(|claim| explained(claim, &leaders, &whole.slow, &forced));
+        let claims = whole
+            .claims
+            .into_iter()
+            .map(|claim| explain_claim(claim, &leaders, &whole.slow, &forced));
         let silent = errors().filter(|(server, _)| server.is_store);
         let silent = silent.map(|(it, why)| {
             format!("The store {} does not say which writes it has refused: {why}.", it.name)
@@ -185,15 +187,15 @@ impl Inspector {
         })
     }
 
-    async fn history_of(
+    async fn fetch_history(
         &self,
         server: &Server,
         query: HistoryQuery,
     ) -> Result<HistoryResponse, Error> {
-        // The address of a silent member can lead to another node.
+        // The address of an unresponsive member may now belong to another node.
         let is_unfit = |error: &Error| server.node_id.is_some() || *error == Error::WrongService;
         if server.error.as_ref().is_some_and(is_unfit) {
-            return Err(Error::NoAnswer(server.why_silent()));
+            return Err(Error::NoAnswer(server.failure_reason()));
         }
         let channel =
             server.channel.clone().map_or_else(|| self.admin.channel(&server.address), Ok);
@@ -202,8 +204,8 @@ impl Inspector {
     }
 }
 
-/// Leaves out the nodes whose time of day is far from the median of all nodes and this machine.
-fn keep_right_clocks(nodes: &mut Vec<(&Server, &HistoryResponse)>, own_ms: u64) {
+/// Drops the nodes whose wall clock is far from the median of all nodes and this machine.
+fn drop_skewed_clocks(nodes: &mut Vec<(&Server, &HistoryResponse)>, own_ms: u64) {
     let mut times = Vec::from_iter(nodes.iter().map(|(_, node)| node.now_ms).chain([own_ms]));
     times.sort_unstable();
     let error_ms = |node: &HistoryResponse| node.now_ms.abs_diff(times[times.len() / 2]);
@@ -211,9 +213,9 @@ fn keep_right_clocks(nodes: &mut Vec<(&Server, &HistoryResponse)>, own_ms: u64) 
     nodes.retain(|(_, node)| error_ms(node) <= least_ms + CLOCKS_APART_MS);
 }
 
-/// The node that lacks the least of the asked time. Then the one that has known a leader for the
-/// longest part of it, because a node that catches up can only estimate times. Then a follower,
-/// because the leader has more work.
+/// Picks the node that covers most of the requested period. Ties go to the node that knew a leader
+/// for longest, because a node that catches up can only estimate times. Remaining ties go to a
+/// follower, because the leader is busier.
 fn best_node<'a>(
     nodes: &[(&'a Server, &HistoryResponse)],
     query: &HistoryQuery,
@@ -224,7 +226,7 @@ fn best_node<'a>(
         let known = node.leaders.iter().filter(|span| !span.name.is_empty());
         known.map(|span| overlap_ms((span.from_ms, span.to_ms), asked)).sum()
     };
-    // A node without a cluster has known no leader.
+    // An uninitialised node has never seen a leader.
     let members = || nodes.iter().map(|(_, node)| *node).filter(|node| !node.leaders.is_empty());
     let (least_idle_ms, most_seen_ms) =
         (members().map(idle_ms).min(), members().map(seen_ms).max());
@@ -271,7 +273,7 @@ fn merge_leaders(nodes: &[Vec<pb::LeaderSpan>], now_ms: u64) -> Vec<pb::LeaderSp
     }
     let last_ms = merged.last().map(|span| span.to_ms).filter(|to_ms| *to_ms < now_ms);
     merged.extend(last_ms.map(|from_ms| none(from_ms, now_ms)));
-    // Only a node that remembers all of a time can say that it had no leader.
+    // A period counts as leaderless only if some node remembers all of it.
     let remembers = |node: &[pb::LeaderSpan], time: (u64, u64)| {
         let mut forgotten = node.iter().filter(|span| span.name.is_empty());
         node.first().is_some_and(|first| first.from_ms <= time.0)
@@ -283,17 +285,17 @@ fn merge_leaders(nodes: &[Vec<pb::LeaderSpan>], now_ms: u64) -> Vec<pb::LeaderSp
     merged
 }
 
-/// The trouble of the cluster before the end of a lease, if that can have cost the lease. A holder
-/// renews after a third of its ttl, and must have the answer before the end.
-fn trouble(
+/// Describes an outage or slowdown that may have caused the loss of a lease. A holder renews after
+/// a third of its ttl, and must have the response before expiry.
+fn describe_disruption(
     claim: &pb::ClaimRecord,
     leaders: &[pb::LeaderSpan],
     slow: &[pb::SlowSpan],
 ) -> Option<String> {
-    // The last renewal can have been committed when the holder had given up already.
+    // The last renewal may have been committed after the holder had given up.
     let last = (claim.renewed_ms.saturating_sub(claim.ttl_ms).max(claim.since_ms), claim.end_ms);
     let part_ms = |span: &pb::LeaderSpan| overlap_ms((span.from_ms, span.to_ms), last);
-    // A later outage is no excuse, because the holder had missed its renewal before.
+    // A later outage is not the cause, because the holder had already missed its renewal.
     let missed_ms = claim.renewed_ms + claim.ttl_ms / 3 + OUTAGE_NOTICE_MS.max(claim.ttl_ms / 3);
     let holes = leaders.iter().filter(|span| span.name.is_empty() && span.from_ms < missed_ms);
     let leaderless_ms: u64 = holes.map(part_ms).sum();
@@ -304,17 +306,17 @@ fn trouble(
     } else if leaderless_ms > claim.ttl_ms / 3 {
         Some(format!("had no leader for {}", rounded(leaderless_ms)))
     } else {
-        latency_ms.map(|ms| format!("was slow, with syncs and round trips of {}", rounded(ms)))
+        latency_ms.map(|ms| format!("was slow, with fsyncs and round trips of {}", rounded(ms)))
     }
 }
 
-fn explained(
+fn explain_claim(
     claim: pb::ClaimRecord,
     leaders: &[pb::LeaderSpan],
     slow: &[pb::SlowSpan],
     forced: &[&pb::ForcedRelease],
 ) -> Result<ClaimRecord, BadField> {
-    let (state, ttl) = (claim.state(), human(Duration::from_millis(claim.ttl_ms)));
+    let (state, ttl) = (claim.state(), format_duration(Duration::from_millis(claim.ttl_ms)));
     let (was_renewed, unrenewed_ms) =
         (claim.renewed_ms > claim.since_ms, claim.end_ms.saturating_sub(claim.renewed_ms));
     // A holder that never renews can release at any time.
@@ -325,7 +327,7 @@ fn explained(
             "" | "anonymous" => ("An operator".to_owned(), &it.reason),
             principal => (format!("An operator ({principal})"), &it.reason),
         });
-    let mut explanation = match (state, trouble(&claim, leaders, slow)) {
+    let mut explanation = match (state, describe_disruption(&claim, leaders, slow)) {
         (ClaimState::Expired, trouble) => {
             let silence = match was_renewed {
                 true => format!("No renewal came after {}", &utc(claim.renewed_ms)[11..19]),
@@ -334,7 +336,7 @@ fn explained(
             let healthy = "was working, so the holder was paused, dead or cut off";
             format!("{silence} (ttl {ttl}). The cluster {}.", trouble.as_deref().unwrap_or(healthy))
         }
-        // After a crash, this would be said of every earlier lease.
+        // The history must cover the period. Otherwise a crash would flag every earlier lease.
         (ClaimState::Released, Some(trouble))
             if leaders.iter().any(|it| (it.from_ms + 1..=it.to_ms).contains(&claim.end_ms)) =>
         {
@@ -393,13 +395,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_cut_off_makes_no_time_without_a_leader() {
+    fn a_partitioned_node_does_not_create_a_leaderless_period() {
         let merged = merged(&[&[("a", 1, 0, 20), ("a", 1, 80, 100)], &[("a", 1, 1, 100)]]);
         assert_eq!(merged, spans(&[("a", 1, 0, 100)]));
     }
 
     #[test]
-    fn a_paused_leader_ends_when_the_next_begins_and_a_hole_has_no_name() {
+    fn a_new_term_ends_the_previous_span_and_gaps_are_leaderless() {
         let others = [("b", 2, 30, 50), ("c", 3, 60, 70)];
         let merged = merged(&[&[("a", 1, 0, 90)], &[("a", 1, 40, 45)], &others]);
         let expected = [("a", 1, 0, 30), others[0], ("", 0, 50, 60), others[1], ("", 0, 70, 100)];
@@ -407,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_all_nodes_have_forgotten_is_no_time_without_a_leader() {
+    fn a_period_that_no_node_remembers_is_not_reported_as_leaderless() {
         let (before, after) = (("a", 1, 0, 20), ("a", 2, 80, 100));
         let crashed = [before, ("", 0, 21, 79), after];
         assert_eq!(merged(&[&crashed, &[after]]), spans(&[before, after]));
@@ -421,7 +423,11 @@ mod tests {
         for (from_ms, is_the_cause) in [(1_000, true), (12_000, true), (25_000, false)] {
             let to_ms = from_ms + 60_000;
             let leaders = [("a", 1, 0, from_ms), ("", 0, from_ms, to_ms), ("a", 2, to_ms, 99_000)];
-            assert_eq!(trouble(&claim, &spans(&leaders), &[]).is_some(), is_the_cause, "{from_ms}");
+            assert_eq!(
+                describe_disruption(&claim, &spans(&leaders), &[]).is_some(),
+                is_the_cause,
+                "{from_ms}"
+            );
         }
     }
 }

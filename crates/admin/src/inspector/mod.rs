@@ -1,8 +1,8 @@
-//! [`Inspector`]: asks every node and store what it has seen, and joins the answers.
+//! [`Inspector`]: queries every node and store, and merges the responses.
 //!
-//! `survey` collects the facts, and `clocks` compares the clocks. `findings` has the one list of
-//! checks, which `health` sums up. `history` joins the records of leases. The inspector also works
-//! without a leader.
+//! `survey` collects the facts, and `clocks` compares the clocks. `findings` has the checks, which
+//! `health` summarises. `history` merges the records of leases. The inspector also works without a
+//! leader.
 
 pub(crate) mod clocks;
 pub(crate) mod findings;
@@ -47,7 +47,7 @@ impl Admin {
 }
 
 impl Inspector {
-    fn answer_of<T>(&self, answer: Result<Response<T>, Status>) -> Result<T, Error> {
+    fn to_result<T>(&self, answer: Result<Response<T>, Status>) -> Result<T, Error> {
         answer.map(Response::into_inner).map_err(|status| match status.code() {
             Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => status.into(),
             Code::Unimplemented => {
@@ -57,8 +57,8 @@ impl Inspector {
         })
     }
 
-    /// Runs all calls at once, for up to the request timeout. After a result that `decides`, it
-    /// waits only briefly for the others. A call that is late gives `None`.
+    /// Runs all calls concurrently, for up to the request timeout. Once `decides` accepts a result,
+    /// waits only briefly for the rest. A call that times out yields `None`.
     async fn gather<T>(
         &self,
         calls: Vec<impl Future<Output = T>>,

@@ -1,7 +1,8 @@
 //! Collects the facts for the checks: finds the servers, commits through each node, and tests each
 //! link.
 //!
-//! Each survey opens new connections, because an open one outlives its certificate.
+//! Each survey opens new connections, because an existing connection would hide an expired
+//! certificate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,15 +22,15 @@ use tonic::{Response, Status};
 use super::Inspector;
 use super::clocks::ClockSamples;
 use crate::error::Error;
-use crate::handle::{AdminService, bare};
-use crate::node::{Commit, Contact, Member, NodeReport, straggler_wait};
-use crate::unreachable::silence;
+use crate::handle::{AdminService, strip_scheme};
+use crate::node::{Commit, Member, NodeConnection, NodeReport, straggler_wait};
+use crate::unreachable::timeout_error;
 
-/// How often an endpoint is asked until a node with a leader answers, because a balancer may first
-/// choose one that is down or cut off.
+/// Attempts per endpoint to reach a node that knows a leader. A load balancer may first pick a node
+/// that is down or partitioned.
 const ATTEMPTS: usize = 3;
-/// A store's status is reused for this multiple of the time that it took, because PostgreSQL counts
-/// all rows for it.
+/// A store's status is cached for this multiple of its response time, because PostgreSQL counts all
+/// rows to compute it.
 const STATUS_REUSE: u32 = 50;
 
 /// What a survey has found out about one server.
@@ -39,21 +40,22 @@ pub(super) struct Server {
     pub(super) name: String,
     pub(super) address: String,
     pub(super) is_store: bool,
-    /// Whether another cluster answers at the address that a member announces.
+    /// Whether another cluster answers at the address that a member advertises.
     pub(super) is_foreign: bool,
-    /// Also known for a member that does not answer.
+    /// The node's id. It is set even for a member that does not respond.
     pub(super) node_id: Option<u64>,
-    /// Why it gives no answer. Then the following fields are empty.
+    /// Why the server does not respond. If set, the following fields are empty.
     pub(super) error: Option<Error>,
     pub(super) answer: DiagnoseResponse,
     pub(super) answer_time: Duration,
-    /// Further calls use this connection, because a balancer may lead a new one to another node.
+    /// Further calls use this connection, because a load balancer may route a new one to another
+    /// node.
     pub(super) channel: Option<Channel>,
     pub(super) node: Option<NodeReport>,
     pub(super) commit: Option<Result<Commit, Error>>,
     /// The tests of a node's links, by the id of the called member.
     pub(super) pings: BTreeMap<u64, PingResponse>,
-    /// A store's status, and until when it is reused.
+    /// A store's cached status, and its expiry.
     pub(super) store: Option<(Result<StoreStatus, Error>, Instant)>,
     pub(super) clock: ClockSamples,
 }
@@ -69,13 +71,13 @@ impl Server {
         self.node.as_ref().filter(|node| !node.members.is_empty() && !node.is_removed())
     }
 
-    /// Whether a member answers this node's small messages.
+    /// Whether member `id` responds to this node, at least to small messages.
     pub(super) fn reaches(&self, id: u64) -> bool {
         let is_probed = self.member().is_some_and(|node| node.round_trips_us.contains_key(&id));
         self.pings.get(&id).map_or(is_probed, |ping| ping.answered)
     }
 
-    /// Whether a test has failed, although the other side answers.
+    /// Whether a commit or link test failed although the server is up, which suggests a stall.
     pub(super) fn may_have_stalled(&self) -> bool {
         let Some(node) = self.member() else { return false };
         let mut failed = self.pings.iter().filter(|(_, ping)| !ping.error.is_empty());
@@ -83,13 +85,14 @@ impl Server {
             || node.leader.is_some() && matches!(self.commit, Some(Err(_)))
     }
 
-    /// The percentile alone is slow to show a disk that has just become slow.
+    /// The fsync latency: the p99 or the latest writes, whichever is larger, because the p99 reacts
+    /// slowly.
     pub(super) fn sync_us(&self) -> u64 {
         self.answer.sync_p99_us.max(self.node.as_ref().map_or(0, |node| node.sync_us))
     }
 
-    /// Why this server is of no use, without a remedy.
-    pub(super) fn why_silent(&self) -> String {
+    /// Why this server is unusable. The text includes no remedy.
+    pub(super) fn failure_reason(&self) -> String {
         match &self.error {
             Some(Error::WrongService) if self.is_store => "it is a lease node, not a store".into(),
             Some(Error::WrongService) => "it is a store, not a lease node".into(),
@@ -101,48 +104,55 @@ impl Server {
 }
 
 /// The status with the newest list of members.
-pub(super) fn newest(servers: &[Server]) -> Option<&NodeReport> {
+pub(super) fn newest_report(servers: &[Server]) -> Option<&NodeReport> {
     servers.iter().filter_map(Server::member).max_by_key(|node| node.applied_index)
 }
 
 /// The fault if the nodes belong to several clusters, or not to the `pinned` one.
-pub(super) fn conflict(servers: &[Server], pinned: &str) -> Option<Fault> {
+pub(super) fn cluster_conflict(servers: &[Server], pinned: &str) -> Option<Fault> {
     let clusters = servers.iter().filter_map(|it| Some((&it.address, &*it.member()?.cluster_id)));
     find_conflict(Some(pinned).filter(|id| !id.is_empty()), clusters)
 }
 
 impl Inspector {
-    /// Asks the nodes and the stores. The result has each node once, by name, and then the stores.
+    /// Queries all servers. Returns the deduplicated nodes, sorted by name, and then the stores.
     pub(super) async fn find_servers(&self, store_timeout: Duration) -> Vec<Server> {
-        let stores = self.stores.iter().map(|address| self.ask(bare(address), true, store_timeout));
+        let stores = self
+            .stores
+            .iter()
+            .map(|address| self.query_server(strip_scheme(address), true, store_timeout));
         let (nodes, stores) = tokio::join!(self.find_nodes(), join_all(stores));
         [nodes, stores].concat()
     }
 
-    /// Asks the endpoints, and then the other members at the addresses that they announce.
+    /// Asks the endpoints, and then the other members at the addresses that they advertise.
     async fn find_nodes(&self) -> Vec<Server> {
-        let names = Vec::from_iter(self.admin.config.endpoints.iter().map(|name| bare(name)));
+        let names =
+            Vec::from_iter(self.admin.config.endpoints.iter().map(|name| strip_scheme(name)));
         let lookups = Vec::from_iter(names.iter().map(|name| self.admin.addresses_of(name)));
         let (began, mut endpoints) = (self.admin.now(), Vec::new());
         for (found, name) in self.gather(lookups, |_| true).await.into_iter().zip(names) {
             endpoints.extend(found.unwrap_or_else(|| vec![name.to_owned()]));
         }
-        let calls = Vec::from_iter(endpoints.iter().map(|at| self.ask_endpoint(at)));
+        let calls = Vec::from_iter(endpoints.iter().map(|at| self.query_endpoint(at)));
         let (answers, mut all) = (self.gather(calls, |it| it.member().is_some()).await, Vec::new());
         for (answer, at) in answers.into_iter().zip(&endpoints) {
-            all.push(answer.unwrap_or_else(|| Server::failed(at, false, silence(at))));
+            all.push(answer.unwrap_or_else(|| Server::failed(at, false, timeout_error(at))));
         }
         let wait = straggler_wait(self.admin.now() - began).min(self.admin.timeout());
-        // The list of a removed node is out of date, so it only leads to the present one.
+        // Two rounds, because a removed node's member list is stale, and only helps to find the
+        // current one.
         for _ in 0..2 {
             let removed = all.iter().flat_map(|it| &it.node).find(|node| node.is_removed());
-            let Some(list) = newest(&all).or(removed).cloned() else { break };
+            let Some(list) = newest_report(&all).or(removed).cloned() else { break };
             let unasked =
                 list.members.iter().filter(|Member { node_id, client_address, .. }| {
                     all.iter()
                         .all(|it| it.node_id != Some(*node_id) && it.address != *client_address)
                 });
-            let calls = Vec::from_iter(unasked.map(|it| self.ask(&it.client_address, false, wait)));
+            let calls = Vec::from_iter(
+                unasked.map(|it| self.query_server(&it.client_address, false, wait)),
+            );
             for server in join_all(calls).await {
                 let other = server.member().filter(|it| it.cluster_id != list.cluster_id);
                 let why = other.map(|it| format!("cluster {} answers there", it.cluster_id));
@@ -151,24 +161,24 @@ impl Inspector {
                 all.push(failed.map_or(server, |failed| Server { is_foreign: true, ..failed }));
             }
         }
-        each_node_once(all, &endpoints)
+        deduplicate_nodes(all, &endpoints)
     }
 
-    async fn ask_endpoint(&self, address: &str) -> Server {
+    async fn query_endpoint(&self, address: &str) -> Server {
         let mut attempts = Vec::<Server>::new();
         let rank = |it: &Server| it.node.as_ref().map(|it| (it.leader.is_some(), it.members.len()));
         while attempts.len() < ATTEMPTS && attempts.last().and_then(rank) < Some((true, 0)) {
-            attempts.push(self.ask(address, false, self.admin.timeout()).await);
+            attempts.push(self.query_server(address, false, self.admin.timeout()).await);
         }
         attempts.into_iter().max_by_key(rank).unwrap_or_default()
     }
 
-    async fn ask(&self, address: &str, is_store: bool, timeout: Duration) -> Server {
+    async fn query_server(&self, address: &str, is_store: bool, timeout: Duration) -> Server {
         let began = self.admin.now();
         let call = self.admin.hedged(|| async {
             let channel = self.admin.channel(address)?;
             let mut service = DiagnosticsServiceClient::new(channel.clone());
-            let mut answer = self.answer_of(service.diagnose(DiagnoseRequest::default()).await)?;
+            let mut answer = self.to_result(service.diagnose(DiagnoseRequest::default()).await)?;
             let node = answer.node.take().map(NodeReport::from);
             if node.is_some() == is_store {
                 return Err(Error::WrongService);
@@ -186,7 +196,7 @@ impl Inspector {
             })
         });
         let answer = self.admin.config.runtime.timeout(timeout, call).await;
-        let answer = answer.unwrap_or_else(|| Err(silence(address)));
+        let answer = answer.unwrap_or_else(|| Err(timeout_error(address)));
         answer.unwrap_or_else(|error| Server::failed(address, is_store, error))
     }
 
@@ -196,7 +206,9 @@ impl Inspector {
         server: &Server,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Error> {
-        self.answer_of(self.admin.in_time(call).await.ok_or_else(|| silence(&server.address))?)
+        self.to_result(
+            self.admin.with_timeout(call).await.ok_or_else(|| timeout_error(&server.address))?,
+        )
     }
 
     pub(super) async fn read_store(&self, server: &mut Server) {
@@ -209,9 +221,9 @@ impl Inspector {
         }
     }
 
-    /// Commits through each member, and with `links` lets each one call all others.
+    /// Commits a no-op through each member. If `links` is set, each member also pings its peers.
     pub(super) async fn test_members(&self, servers: &mut [Server], links: bool) {
-        if conflict(servers, &self.admin.config.cluster_id).is_none() {
+        if cluster_conflict(servers, &self.admin.config.cluster_id).is_none() {
             join_all(servers.iter_mut().map(|server| self.test_member(server, links))).await;
         }
     }
@@ -220,15 +232,16 @@ impl Inspector {
         let (report, channel) = (server.member()?, server.channel.as_ref()?);
         let others = report.members.iter().filter(|it| links && it.node_id != report.node_id);
         let pings = join_all(others.map(|to| self.ping(server, channel.clone(), to.node_id)));
-        let mut node = Contact { report: report.clone(), channel: channel.clone() };
+        let mut node = NodeConnection { report: report.clone(), channel: channel.clone() };
         let commit = async {
-            // Otherwise the commit waits for an election that may be under way.
+            // Fail fast if the node reaches no majority. Otherwise the commit waits for a possible
+            // election.
             if report.leader.is_none() && report.round_trips_us.len() < report.voters().count() / 2
             {
                 return Err(Error::NoAnswer("it knows no leader".into()));
             }
-            let tested = self.admin.in_time(self.admin.test_node(&mut node)).await;
-            tested.ok_or_else(|| silence(&server.address))?
+            let tested = self.admin.with_timeout(self.admin.test_node(&mut node)).await;
+            tested.ok_or_else(|| timeout_error(&server.address))?
         };
         let (commit, pings) = tokio::join!(commit, pings);
         (server.node, server.commit) = (Some(node.report), Some(commit));
@@ -244,15 +257,16 @@ impl Inspector {
     }
 }
 
-/// Drops second answers of a node, and gives each silent member the error of its address.
-fn each_node_once(all: Vec<Server>, endpoints: &[String]) -> Vec<Server> {
+/// Deduplicates the nodes, and attaches to each unresponsive member the error for its address.
+fn deduplicate_nodes(all: Vec<Server>, endpoints: &[String]) -> Vec<Server> {
     let (failed, mut nodes): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.error.is_some());
     nodes.sort_by_key(|node| node.node_id);
     nodes.dedup_by_key(|node| node.node_id);
     for Member { node_id, name, client_address, .. } in
-        newest(&nodes).map(|list| list.members.clone()).unwrap_or_default()
+        newest_report(&nodes).map(|list| list.members.clone()).unwrap_or_default()
     {
-        // In a container network, a node's host has its name, but it announces a published port.
+        // In a container network, the host name is the node's name, but the node advertises a
+        // published port.
         let host = format!("{name}:");
         let own =
             failed.iter().find(|it| it.address == client_address || it.address.starts_with(&host));

@@ -7,10 +7,10 @@ pub struct ForceReleaseRequest {
     /// The token of the lease, as Get shows it. So a newer lease is never ended by mistake.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Why the lease is ended. It stands in the node's log. 1 to 256 bytes.
+    /// Why the lease is ended. Written to the node's log. 1 to 256 bytes.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Whether the work under the lease has stopped for sure. Then there is no lock-delay, and one that has begun ends.
+    /// Whether the work under the lease is known to have stopped. If true, the lock-delay is skipped, or ended if it has begun.
     /// For a shared token, this must be true of all its readers.
     #[prost(bool, tag = "4")]
     pub work_stopped: bool,
@@ -21,20 +21,20 @@ pub struct ForceReleaseResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
-/// A node as it is written into the list of members.
+/// A node's entry in the member list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
-    /// The id of the node's disk, 16 bytes. 53 of its bits are the node id. A program that knows the other bits can
-    /// take the node into a cluster, as long as it belongs to none. From then on, the node shows them as zeros.
+    /// The id of the node's disk, 16 bytes. 53 of its bits are the node id. The other bits are a secret that allows adding the
+    /// node to a cluster. Once the node is a member, it reports them as zeros.
     #[prost(bytes = "bytes", tag = "1")]
     pub disk_id: ::prost::bytes::Bytes,
-    /// The name by which people know the node.
+    /// The node's human-readable name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The node's address for clients, "host:port".
+    /// The node's client address, "host:port".
     #[prost(string, tag = "3")]
     pub client_address: ::prost::alloc::string::String,
-    /// The node's address for other nodes, "host:port".
+    /// The node's peer address, "host:port".
     #[prost(string, tag = "4")]
     pub peer_address: ::prost::alloc::string::String,
 }
@@ -48,10 +48,10 @@ pub struct NodeInfoResponse {
     /// The node's id.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
-    /// The name of the cluster, as the node's config has it.
+    /// The cluster name in the node's config.
     #[prost(string, tag = "3")]
     pub cluster_name: ::prost::alloc::string::String,
-    /// The node itself, as other requests name it.
+    /// The node's entry, to pass to Init, ChangeMembers or Readdress.
     #[prost(message, optional, tag = "4")]
     pub node: ::core::option::Option<Node>,
     /// The first token of a cluster that this node initialises now: the unix time in seconds times 2^20, plus the microseconds.
@@ -73,11 +73,11 @@ pub struct NodeInfoResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
-    /// All first members, as NodeInfo returns them.
+    /// The initial members, as NodeInfo returns them.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Node>,
     /// The first token of the cluster. It must be larger than every token that an earlier cluster of the same clients and
-    /// stores has issued. 0 takes `first_token_now` of this node.
+    /// stores has issued. 0 means `first_token_now` of this node.
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
     /// The grace period: for this long the cluster grants nothing, because clients may still hold leases of an earlier cluster.
@@ -98,10 +98,10 @@ pub struct InitResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeMembersRequest {
-    /// Nodes to add, as NodeInfo returns them. Members among them change nothing.
+    /// Nodes to add, as NodeInfo returns them. Existing members are ignored.
     #[prost(message, repeated, tag = "1")]
     pub add: ::prost::alloc::vec::Vec<Node>,
-    /// Ids of members to remove. Other ids change nothing.
+    /// Ids of members to remove. Unknown ids are ignored.
     #[prost(uint64, repeated, tag = "2")]
     pub remove_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -110,13 +110,13 @@ pub struct ChangeMembersResponse {
     /// Whether the change is complete and committed.
     #[prost(bool, tag = "1")]
     pub done: bool,
-    /// New members that do not vote yet, because they do not have the whole log.
+    /// Learners that are still catching up.
     #[prost(message, repeated, tag = "2")]
     pub catching_up: ::prost::alloc::vec::Vec<CatchingUp>,
     /// With `done`: the committed members.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<ListedNode>,
-    /// With `done`: the last 32 nodes whose removal was begun. A node that is not among `members` has been removed.
+    /// With `done`: the last 32 nodes whose removal was started. A node that is not among `members` has been removed.
     #[prost(message, repeated, tag = "4")]
     pub leavers: ::prost::alloc::vec::Vec<ListedNode>,
 }
@@ -127,12 +127,14 @@ pub struct ListedNode {
     pub node_id: u64,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The node's address for clients, "host:port".
+    /// The node's client address, "host:port".
     #[prost(string, tag = "3")]
     pub client_address: ::prost::alloc::string::String,
+    /// False for a learner.
     #[prost(bool, tag = "4")]
     pub is_voter: bool,
 }
+/// A learner and its replication lag.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CatchingUp {
     #[prost(uint64, tag = "1")]
@@ -163,25 +165,25 @@ pub struct PingRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingResponse {
-    /// Whether the node is a member, and has answered at its address for other nodes.
+    /// Whether the node is a member, and has answered at its peer address.
     #[prost(bool, tag = "1")]
     pub answered: bool,
-    /// Why a new connection to the member has not carried a message of 64 KiB. Empty if it has.
+    /// Why a 64 KiB test message on a new connection to the member failed. Empty on success.
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
-    /// Whether this node refuses the member's answers, because the member runs on an old copy of its disk.
+    /// Whether this node refuses the member's responses, because the member runs on an old copy of its disk.
     #[prost(bool, tag = "3")]
     pub is_refused: bool,
     /// The members that do not answer the probes of the called member.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The longest of the called member's last writes to its log, in microseconds.
+    /// The latency of the called member's slowest recent log write, in microseconds.
     #[prost(uint64, tag = "5")]
     pub sync_us: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureRequest {
-    /// The setting to change, as the section \[cluster\] of the config names it. Empty to change nothing.
+    /// The key of the setting to change, as in the section \[cluster\] of the config. Empty to only read the settings.
     #[prost(string, tag = "1")]
     pub setting: ::prost::alloc::string::String,
     /// The new value, as in the config, for instance "2s".
@@ -199,11 +201,11 @@ pub struct ConfigureResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {
-    /// Answers from this node's own state, which can be out of date. That needs no quorum.
+    /// Reads this node's local state, which needs no quorum but can be stale.
     #[prost(bool, tag = "1")]
     pub local: bool,
 }
-/// The leases are not part of a backup: after it, they may end, and others may hold the resources.
+/// A cluster backup. Leases cannot be restored from it, because their resources may have changed hands since.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupResponse {
     #[prost(string, tag = "1")]
@@ -224,6 +226,7 @@ pub struct BackupResponse {
     #[prost(message, repeated, tag = "5")]
     pub longest: ::prost::alloc::vec::Vec<LongLease>,
 }
+/// One of the claims with the longest ttls.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LongLease {
     #[prost(string, tag = "1")]
@@ -257,6 +260,7 @@ pub mod admin_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Manages a cluster: its membership, settings, backups and leadership.
     #[derive(Debug, Clone)]
     pub struct AdminServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -384,8 +388,8 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Init"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
-        /// leader makes changes; the other nodes answer NO_LEADER with its address. An empty request reads the members.
+        /// Advances a membership change by one step. Send the same request until the response has `done` set. Only the leader makes
+        /// changes; the other nodes return NO_LEADER with its address. An empty request reads the members.
         pub async fn change_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMembersRequest>,
@@ -412,9 +416,10 @@ pub mod admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this node call other members at new addresses, at which they must prove who they are. Needs no leader, and
-        /// changes no voter. Send the same request to all these members, and repeat it until one answer says `done`.
-        /// Errors: CANNOT_JOIN if a member does not answer there, WAS_REMOVED.
+        /// Updates the peer addresses that this node uses. Each member must authenticate at its new address. Needs no leader, and
+        /// does not change the voters. Send the same request to all listed members, and retry until one response has `done` set.
+        ///
+        /// Errors: CANNOT_JOIN if a member does not respond at its new address, WAS_REMOVED.
         pub async fn readdress(
             &mut self,
             request: impl tonic::IntoRequest<super::ReaddressRequest>,
@@ -486,8 +491,8 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Configure"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns what a new cluster must know of this one, should all its disks be lost. `leasehold cluster backup` writes
-        /// it to a file.
+        /// Returns the state that is needed to restore the cluster if all its disks are lost. `leasehold cluster backup` writes it
+        /// to a file.
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
@@ -509,7 +514,7 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Backup"));
             self.inner.unary(req, path, codec).await
         }
-        /// Hands leadership to another member. Only the leader can do this; the other nodes answer NO_LEADER.
+        /// Hands leadership to another member. Only the leader can do this; the other nodes return NO_LEADER.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -536,7 +541,8 @@ pub mod admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Ends the lease of another client, which may still be at work: only stores that check tokens are protected from it.
+        /// Ends the lease of another client, which may still be working: only stores that check tokens are protected from it.
+        ///
         /// Errors: NOT_HOLDER, WRONG_RESOURCE.
         pub async fn force_release(
             &mut self,
@@ -593,8 +599,8 @@ pub mod admin_service_server {
             &self,
             request: tonic::Request<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
-        /// leader makes changes; the other nodes answer NO_LEADER with its address. An empty request reads the members.
+        /// Advances a membership change by one step. Send the same request until the response has `done` set. Only the leader makes
+        /// changes; the other nodes return NO_LEADER with its address. An empty request reads the members.
         async fn change_members(
             &self,
             request: tonic::Request<super::ChangeMembersRequest>,
@@ -602,9 +608,10 @@ pub mod admin_service_server {
             tonic::Response<super::ChangeMembersResponse>,
             tonic::Status,
         >;
-        /// Makes this node call other members at new addresses, at which they must prove who they are. Needs no leader, and
-        /// changes no voter. Send the same request to all these members, and repeat it until one answer says `done`.
-        /// Errors: CANNOT_JOIN if a member does not answer there, WAS_REMOVED.
+        /// Updates the peer addresses that this node uses. Each member must authenticate at its new address. Needs no leader, and
+        /// does not change the voters. Send the same request to all listed members, and retry until one response has `done` set.
+        ///
+        /// Errors: CANNOT_JOIN if a member does not respond at its new address, WAS_REMOVED.
         async fn readdress(
             &self,
             request: tonic::Request<super::ReaddressRequest>,
@@ -625,13 +632,13 @@ pub mod admin_service_server {
             tonic::Response<super::ConfigureResponse>,
             tonic::Status,
         >;
-        /// Returns what a new cluster must know of this one, should all its disks be lost. `leasehold cluster backup` writes
-        /// it to a file.
+        /// Returns the state that is needed to restore the cluster if all its disks are lost. `leasehold cluster backup` writes it
+        /// to a file.
         async fn backup(
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<super::BackupResponse>, tonic::Status>;
-        /// Hands leadership to another member. Only the leader can do this; the other nodes answer NO_LEADER.
+        /// Hands leadership to another member. Only the leader can do this; the other nodes return NO_LEADER.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
@@ -639,7 +646,8 @@ pub mod admin_service_server {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
-        /// Ends the lease of another client, which may still be at work: only stores that check tokens are protected from it.
+        /// Ends the lease of another client, which may still be working: only stores that check tokens are protected from it.
+        ///
         /// Errors: NOT_HOLDER, WRONG_RESOURCE.
         async fn force_release(
             &self,
@@ -649,6 +657,7 @@ pub mod admin_service_server {
             tonic::Status,
         >;
     }
+    /// Manages a cluster: its membership, settings, backups and leadership.
     #[derive(Debug)]
     pub struct AdminServiceServer<T> {
         inner: Arc<T>,
@@ -1172,7 +1181,7 @@ pub struct RecordBackupRequest {}
 pub struct RecordBackupResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiagnoseRequest {
-    /// Asks only for `clock_raw_ns` and `time_ms`, so that the answer comes quickly.
+    /// Asks only for `clock_raw_ns` and `time_ms`, so that the response comes quickly.
     #[prost(bool, tag = "1")]
     pub only_clocks: bool,
 }
@@ -1181,16 +1190,16 @@ pub struct DiagnoseResponse {
     /// CLOCK_MONOTONIC_RAW, in nanoseconds.
     #[prost(uint64, tag = "1")]
     pub clock_raw_ns: u64,
-    /// The time of day.
+    /// The server's wall-clock time.
     #[prost(uint64, tag = "2")]
     pub time_ms: u64,
     /// The time since the server was started.
     #[prost(uint64, tag = "3")]
     pub uptime_ms: u64,
-    /// The version of the program.
+    /// The server's version.
     #[prost(string, tag = "4")]
     pub version: ::prost::alloc::string::String,
-    /// The name that the client has proven, or "anonymous".
+    /// The client's authenticated name, or "anonymous".
     #[prost(string, tag = "5")]
     pub principal: ::prost::alloc::string::String,
     /// Only from a node: its status.
@@ -1199,13 +1208,13 @@ pub struct DiagnoseResponse {
     /// Why a node is not ready, or why a store cannot write. Empty if nothing is wrong.
     #[prost(string, tag = "7")]
     pub unready: ::prost::alloc::string::String,
-    /// The 99th percentile of the syncs of the last one or two minutes, in microseconds.
+    /// The p99 fsync latency over the last one to two minutes, in microseconds.
     #[prost(uint64, tag = "8")]
     pub sync_p99_us: u64,
-    /// The same for the lateness of a timer. It shows that the process was paused, or lacked processor time.
+    /// The p99 delay of a timer over the same period, in microseconds. A high value shows process pauses or CPU starvation.
     #[prost(uint64, tag = "9")]
     pub pause_p99_us: u64,
-    /// The free space for the data directory. Absent if the server has none.
+    /// The free space for the data directory. Absent if the server has no data directory.
     #[prost(uint64, optional, tag = "10")]
     pub disk_free_bytes: ::core::option::Option<u64>,
     /// The certificates in use.
@@ -1217,7 +1226,7 @@ pub struct DiagnoseResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// A hash of the access file. Empty if the server checks no rights.
+    /// A hash of the access file. Empty if the server checks no permissions.
     #[prost(string, tag = "13")]
     pub access_digest: ::prost::alloc::string::String,
     /// The ids of the keys that prove grants. A node signs with the first one.
@@ -1235,18 +1244,18 @@ pub struct DiagnoseResponse {
     /// Only from a node: `timing.election_max`, in microseconds.
     #[prost(uint64, tag = "18")]
     pub election_max_us: u64,
-    /// How much of its main limits the server uses.
+    /// The current usage of the server's main limits.
     #[prost(message, repeated, tag = "19")]
     pub limits: ::prost::alloc::vec::Vec<LimitUsage>,
     /// The limits that clients have reached within the last 15 minutes; at most 64.
     #[prost(message, repeated, tag = "20")]
     pub limit_refusals: ::prost::alloc::vec::Vec<LimitRefusal>,
-    /// The clients whose last connection had a certificate in the last fifth of its life; at most 64. `file` is the principal.
-    /// Empty unless the caller has the right `admin`, or `force` for all resources.
+    /// The clients whose last connection had a certificate in the last fifth of its validity period; at most 64. `file` is the
+    /// principal. Empty unless the caller has the `admin` permission, or `force` for all resources.
     #[prost(message, repeated, tag = "21")]
     pub client_certificates: ::prost::alloc::vec::Vec<Certificate>,
-    /// Only from a member: the keys that are written in its section \[cluster\]. Those that differ from the replicated settings
-    /// are in an order in which Configure accepts them.
+    /// Only from a member: the keys that are written in its section \[cluster\]. Keys that differ from the replicated settings are
+    /// in an order in which Configure accepts them.
     #[prost(message, repeated, tag = "22")]
     pub configured_settings: ::prost::alloc::vec::Vec<ConfiguredSetting>,
     /// When the server was started. It tells the processes behind one address apart, so `only_clocks` includes it.
@@ -1268,19 +1277,22 @@ pub struct ConfiguredSetting {
     #[prost(string, tag = "4")]
     pub refusal: ::prost::alloc::string::String,
 }
-/// A file with certificates. The dates are those of the first certificate of a chain to end, or of the last CA to end.
+/// A certificate file. The validity period is that of the first certificate in a chain to expire, or of the last CA to expire.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
+    /// The start of the validity period.
     #[prost(uint64, tag = "2")]
     pub begin_ms: u64,
+    /// The end of the validity period.
     #[prost(uint64, tag = "3")]
     pub end_ms: u64,
-    /// The host that the server announces, if the certificate does not name it. Otherwise empty.
+    /// The host that the server advertises, if the certificate does not name it. Otherwise empty.
     #[prost(string, tag = "4")]
     pub missing_name: ::prost::alloc::string::String,
 }
+/// The current usage of one limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitUsage {
     /// The name of the limit, as in errors and in the config.
@@ -1297,8 +1309,8 @@ pub struct LimitRefusal {
     /// The name of the limit, as in errors and in the config.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The principal, or else the address. Empty for other clients, unless the caller has the right `admin`, or `force` for all
-    /// resources.
+    /// The principal, or else the address. Empty for other clients, unless the caller has the `admin` permission, or `force` for
+    /// all resources.
     #[prost(string, tag = "2")]
     pub client: ::prost::alloc::string::String,
     /// The limit with its value, as in the last error.
@@ -1306,7 +1318,7 @@ pub struct LimitRefusal {
     pub limit: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub count: u64,
-    /// When the last one was refused.
+    /// When the last request was refused.
     #[prost(uint64, tag = "5")]
     pub time_ms: u64,
 }
@@ -1315,62 +1327,65 @@ pub struct HistoryRequest {
     /// Only resources whose names start with this prefix. At most 256 bytes; empty for all resources.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// Only the resource whose name is `prefix`, with its slots. That needs the right to inspect only this resource.
+    /// Only the resource whose name is `prefix`, with its slots. The `inspect` permission on this resource alone is then
+    /// sufficient.
     #[prost(bool, tag = "2")]
     pub exact: bool,
-    /// Leaves out what has ended before this time.
+    /// Omits records that ended before this time.
     #[prost(uint64, tag = "3")]
     pub from_ms: u64,
-    /// Leaves out what has begun after this time. 0: nothing.
+    /// Omits records that began after this time. 0 means no upper bound.
     #[prost(uint64, tag = "4")]
     pub to_ms: u64,
-    /// The most released leases in the answer, and the most other ended leases: up to 1,000. The newest ones are sent. With 0, a
-    /// node sends no claims at all.
+    /// The maximum number of released leases to return, and separately of expired or forced ones: up to 1,000. The newest are
+    /// returned. With 0, a node returns no claims.
     #[prost(uint32, tag = "5")]
     pub limit: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryResponse {
-    /// The time of day now.
+    /// The server's current wall-clock time.
     #[prost(uint64, tag = "1")]
     pub now_ms: u64,
-    /// The answer is complete from this time on, apart from `gaps`.
+    /// The response is complete from this time on, apart from `gaps`.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
     /// When the last log entry was applied.
     #[prost(uint64, tag = "3")]
     pub until_ms: u64,
+    /// The periods that this node did not observe.
     #[prost(message, repeated, tag = "4")]
     pub gaps: ::prost::alloc::vec::Vec<Gap>,
-    /// The times in which this node knew a leader, oldest first. The last one ends at `now_ms` if it still knows this leader.
+    /// The periods in which this node knew a leader, oldest first. The last one ends at `now_ms` if it still knows this leader.
     #[prost(message, repeated, tag = "5")]
     pub leaders: ::prost::alloc::vec::Vec<LeaderSpan>,
-    /// The ended leases, in the order of their grants. Then the living claims of `resources`, whatever the range of time: at most
-    /// 8 of each state for a resource, or 100 with `exact`.
+    /// The ended leases, in the order of their grants. Then the live claims of `resources`, regardless of the time range: at
+    /// most 8 of each state for a resource, or 100 with `exact`.
     #[prost(message, repeated, tag = "6")]
     pub claims: ::prost::alloc::vec::Vec<ClaimRecord>,
-    /// Whether `limit` has left out leases.
+    /// Whether `limit` has truncated the ended leases.
     #[prost(bool, tag = "7")]
     pub more_leases: bool,
-    /// The first 100 resources with living claims.
+    /// The first 100 resources with live claims.
     #[prost(message, repeated, tag = "8")]
     pub resources: ::prost::alloc::vec::Vec<ResourceSummary>,
+    /// Whether `resources` was truncated.
     #[prost(bool, tag = "9")]
     pub more_resources: bool,
     /// The forced releases that were sent to this node.
     #[prost(message, repeated, tag = "10")]
     pub forced_releases: ::prost::alloc::vec::Vec<ForcedRelease>,
-    /// Only from a store, oldest first. It keeps the last 1,000 since its start.
+    /// Only from a store: the stale tokens that it has refused, oldest first. It keeps the last 1,000 since its start.
     #[prost(message, repeated, tag = "11")]
     pub refusals: ::prost::alloc::vec::Vec<StaleRefusal>,
-    /// Whether a store has answered, and not a node.
+    /// Whether the server is a store rather than a node.
     #[prost(bool, tag = "12")]
     pub is_store: bool,
-    /// The times in which the disks and links of a majority were slow, oldest first.
+    /// The periods in which the disks and links of a majority were slow, oldest first.
     #[prost(message, repeated, tag = "13")]
     pub slow: ::prost::alloc::vec::Vec<SlowSpan>,
 }
-/// A time that a node has not seen itself.
+/// A period that a node did not observe.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gap {
@@ -1378,15 +1393,16 @@ pub struct Gap {
     pub from_ms: u64,
     #[prost(uint64, tag = "2")]
     pub to_ms: u64,
-    /// True: leases that ended in this time are unknown, because the node has taken a snapshot in place of the log. False: the
-    /// node was down or paused, so the times of these leases are estimates.
+    /// True: leases that ended in this period are unknown, because the node has caught up from a snapshot instead of the log.
+    /// False: the node was down or paused, so the times of these leases are estimates.
     #[prost(bool, tag = "3")]
     pub leases_missing: bool,
 }
+/// A period with one leader.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderSpan {
-    /// The name of the leader. Empty if a crash has made the node forget the leaders of this time.
+    /// The name of the leader. Empty if a crash has made the node forget the leaders of this period.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1396,17 +1412,18 @@ pub struct LeaderSpan {
     #[prost(uint64, tag = "4")]
     pub to_ms: u64,
 }
+/// A period in which commits were slow.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlowSpan {
     #[prost(uint64, tag = "1")]
     pub from_ms: u64,
     #[prost(uint64, tag = "2")]
     pub to_ms: u64,
-    /// A duration: the longest time for a sync and a round trip. At least 250, and at most 5,000.
+    /// A duration: the longest time for an fsync plus a round trip. At least 250, and at most 5,000.
     #[prost(uint64, tag = "3")]
     pub latency_ms: u64,
 }
-/// A living claim, or a lease that has ended.
+/// A live claim, or a lease that has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimRecord {
     #[prost(string, tag = "1")]
@@ -1418,6 +1435,7 @@ pub struct ClaimRecord {
     pub token: u64,
     #[prost(enumeration = "super::super::lease::v1::LeaseKind", tag = "4")]
     pub kind: i32,
+    /// The number of the slot, from 0. Only for slots.
     #[prost(uint32, optional, tag = "5")]
     pub slot: ::core::option::Option<u32>,
     /// For a slot: how many slots the resource has.
@@ -1431,7 +1449,7 @@ pub struct ClaimRecord {
     /// The last renewal. The same as `since_ms` if there was none.
     #[prost(uint64, tag = "9")]
     pub renewed_ms: u64,
-    /// When the lease has ended. For a living claim: when it ends, unless it is renewed.
+    /// When the lease has ended. For a live claim: when it ends, unless it is renewed.
     #[prost(uint64, tag = "10")]
     pub end_ms: u64,
     /// A duration: the time to live.
@@ -1440,13 +1458,14 @@ pub struct ClaimRecord {
     /// A duration: the lock-delay that began when the lease ended.
     #[prost(uint64, tag = "12")]
     pub lock_delay_ms: u64,
-    /// Only for a lease that is held.
+    /// The holder's note. Only for a held lease.
     #[prost(string, tag = "13")]
     pub note: ::prost::alloc::string::String,
-    /// A duration, for a lease that has ended: if a renewal in its last ttl was late, the time since the one before. Otherwise 0.
+    /// A duration, for an ended lease: the gap before a late renewal within the lease's last ttl. 0 if no renewal was late.
     #[prost(uint64, tag = "14")]
     pub late_renewal_ms: u64,
 }
+/// A resource with live claims.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceSummary {
@@ -1458,20 +1477,21 @@ pub struct ResourceSummary {
     /// The number of waiting claims.
     #[prost(uint64, tag = "3")]
     pub queue_length: u64,
-    /// Whether the caller has the right `force` for this resource.
+    /// Whether the caller has the `force` permission for this resource.
     #[prost(bool, tag = "4")]
     pub may_force: bool,
     /// The slots of each holder, if the resource has slots.
     #[prost(message, optional, tag = "5")]
     pub slot_map: ::core::option::Option<super::super::lease::v1::SlotMap>,
 }
+/// The record of a ForceRelease call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForcedRelease {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// The operator. Empty unless the caller has the right `force` for the resource.
+    /// The operator. Empty unless the caller has the `force` permission for the resource.
     #[prost(string, tag = "3")]
     pub principal: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -1489,10 +1509,10 @@ pub struct StaleRefusal {
     /// The token of the high-water mark, or the store's floor.
     #[prost(uint64, tag = "3")]
     pub mark: u64,
-    /// The client. Empty unless the caller has the right `force` for the resource.
+    /// The client. Empty unless the caller has the `force` permission for the resource.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
-    /// When the first one was refused.
+    /// When the first request was refused.
     #[prost(uint64, tag = "5")]
     pub time_ms: u64,
     #[prost(uint64, tag = "6")]
@@ -1501,6 +1521,7 @@ pub struct StaleRefusal {
     #[prost(bool, tag = "7")]
     pub is_write: bool,
 }
+/// The state of a claim, or how its lease ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ClaimState {
@@ -1558,7 +1579,8 @@ pub mod diagnostics_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    /// Reports a server's health and history. `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use
+    /// these calls.
     #[derive(Debug, Clone)]
     pub struct DiagnosticsServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1639,7 +1661,7 @@ pub mod diagnostics_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reports the clocks, the settings and the recent measurements of this server. Any right is enough.
+        /// Reports the clocks, the settings and the recent measurements of this server. Any permission is sufficient.
         pub async fn diagnose(
             &mut self,
             request: impl tonic::IntoRequest<super::DiagnoseRequest>,
@@ -1666,7 +1688,8 @@ pub mod diagnostics_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the right `inspect`.
+        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the `inspect`
+        /// permission.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -1739,7 +1762,7 @@ pub mod diagnostics_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with DiagnosticsServiceServer.
     #[async_trait]
     pub trait DiagnosticsService: std::marker::Send + std::marker::Sync + 'static {
-        /// Reports the clocks, the settings and the recent measurements of this server. Any right is enough.
+        /// Reports the clocks, the settings and the recent measurements of this server. Any permission is sufficient.
         async fn diagnose(
             &self,
             request: tonic::Request<super::DiagnoseRequest>,
@@ -1747,7 +1770,8 @@ pub mod diagnostics_service_server {
             tonic::Response<super::DiagnoseResponse>,
             tonic::Status,
         >;
-        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the right `inspect`.
+        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the `inspect`
+        /// permission.
         async fn history(
             &self,
             request: tonic::Request<super::HistoryRequest>,
@@ -1761,7 +1785,8 @@ pub mod diagnostics_service_server {
             tonic::Status,
         >;
     }
-    /// `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    /// Reports a server's health and history. `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use
+    /// these calls.
     #[derive(Debug)]
     pub struct DiagnosticsServiceServer<T> {
         inner: Arc<T>,

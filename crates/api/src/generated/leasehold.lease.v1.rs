@@ -9,7 +9,7 @@ pub struct StatusResponse {
     /// This node's id.
     #[prost(uint64, tag = "2")]
     pub node_id: u64,
-    /// The version of the program.
+    /// The node's version.
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
     /// The current role of this node.
@@ -48,7 +48,7 @@ pub struct StatusResponse {
     /// This node's name.
     #[prost(string, tag = "15")]
     pub name: ::prost::alloc::string::String,
-    /// A hash of the access file. Empty if this node checks no rights. All nodes and stores should have the same.
+    /// A hash of the access file. Empty if this node checks no permissions. All nodes and stores should have the same hash.
     #[prost(string, tag = "16")]
     pub access_digest: ::prost::alloc::string::String,
     /// Whether this node accepts connections without TLS from other machines.
@@ -57,7 +57,7 @@ pub struct StatusResponse {
     /// For how much longer the cluster refuses claims with GRACE_PERIOD, in ms of lease time, as far as this node knows.
     #[prost(uint64, tag = "19")]
     pub grace_period_ms: u64,
-    /// How long this node's last writes to its log took, with their syncs, in microseconds. 0 if it wrote nothing for 20 s.
+    /// How long this node's last writes to its log took, including fsync, in microseconds. 0 if it wrote nothing for 20 s.
     #[prost(uint64, tag = "20")]
     pub sync_us: u64,
     /// The round trip from this node to each other member, by node id, in microseconds. A member that does not answer this node's
@@ -71,16 +71,16 @@ pub struct Member {
     /// The member's node id.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// The member's address for clients, "host:port".
+    /// The member's client address, "host:port".
     #[prost(string, tag = "2")]
     pub client_address: ::prost::alloc::string::String,
-    /// The member's address for other nodes, "host:port".
+    /// The member's peer address, "host:port".
     #[prost(string, tag = "3")]
     pub peer_address: ::prost::alloc::string::String,
     /// The member's name.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
-    /// Whether the member votes. A new member votes only when it has the whole log.
+    /// Whether the member votes. A new member is a learner until it has caught up.
     #[prost(bool, tag = "5")]
     pub is_voter: bool,
 }
@@ -96,7 +96,7 @@ pub enum NodeRole {
     Follower = 2,
     /// The node stands for election, or it was the leader and has lost contact with the majority.
     Candidate = 3,
-    /// The node does not vote: it belongs to no cluster yet, or it is a new member without the whole log.
+    /// The node does not vote: it belongs to no cluster yet, or it is a new member that is still catching up.
     Learner = 4,
     /// The node is stopping.
     Stopping = 5,
@@ -225,8 +225,8 @@ pub mod cluster_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Answers from this node's memory, without asking other nodes. The answer may be out of date, so do not
-        /// base decisions on it.
+        /// Returns this node's local status, without contacting other nodes. The response may be stale, so do not base decisions on
+        /// it.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -264,8 +264,8 @@ pub mod cluster_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
     pub trait ClusterService: std::marker::Send + std::marker::Sync + 'static {
-        /// Answers from this node's memory, without asking other nodes. The answer may be out of date, so do not
-        /// base decisions on it.
+        /// Returns this node's local status, without contacting other nodes. The response may be stale, so do not base decisions on
+        /// it.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -449,19 +449,19 @@ pub struct Lease {
     /// The time to live in effect. It is the cluster's `ttl_min` if the requested one was shorter.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// How long the lease is valid, counted from just before the client sent the request that this message
-    /// answers. In answers to Get and List: the time that was left when the node read the lease.
+    /// How long the lease is valid, counted from just before the client sent the request that this message answers. In responses
+    /// to Get and List: the time that was left when the node read the lease.
     #[prost(message, optional, tag = "5")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
-    /// The claim's request id, 16 bytes. Only in answers to a client that presented it, because it is the key to the
-    /// claim: a client that knows it can renew and end the claim.
+    /// The claim's request id, 16 bytes. Only in responses to a client that presented it, because it is the key to the claim: a
+    /// client that knows it can renew and end the claim.
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
-    /// Proves to stores that this lease was granted: 20 bytes, or none if the cluster has no keys for it. Only in answers to a
-    /// client that presented the request id. A renewal can bring a new one.
+    /// Proves to stores that this lease was granted: 20 bytes, or none if the cluster has no keys for it. Only in responses to a
+    /// client that presented the request id. A renewal can return a new proof.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
-    /// Who else may hold the resource.
+    /// Whether the lease is exclusive, shared or a slot.
     #[prost(enumeration = "LeaseKind", tag = "8")]
     pub kind: i32,
     /// The number of the slot, from 0. Only for slots.
@@ -471,14 +471,14 @@ pub struct Lease {
     /// slot 3 of "jobs/pool". Empty if it is `resource`.
     #[prost(string, tag = "10")]
     pub fenced_as: ::prost::alloc::string::String,
-    /// The holder's text for other clients. Only in answers to Get and List.
+    /// The holder's text for other clients. Only in responses to Get and List.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
-    /// The name that the owner has proven, such as "cn:worker". Only in answers to Get and List, for a client with the right
-    /// `force` on the resource. Empty if the owner is anonymous.
+    /// The owner's authenticated name, such as "cn:worker". Only in responses to Get and List, for a client with the `force`
+    /// permission on the resource. Empty if the owner is anonymous.
     #[prost(string, tag = "13")]
     pub principal: ::prost::alloc::string::String,
 }
@@ -488,7 +488,7 @@ pub struct Waiting {
     /// The resource that the claim waits for.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// Place in the queue; 1 is next.
+    /// Position in the queue; 1 is next.
     #[prost(uint64, tag = "2")]
     pub place: u64,
     /// `holder` from the Acquire request.
@@ -504,7 +504,7 @@ pub struct Waiting {
     /// The claim's request id, as in Lease.
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
-    /// Who else may hold the resource.
+    /// Whether the claim is exclusive, shared or for a slot.
     #[prost(enumeration = "LeaseKind", tag = "7")]
     pub kind: i32,
     /// For a slot: how many slots the resource has.
@@ -513,7 +513,7 @@ pub struct Waiting {
     /// The owner, as in Lease.
     #[prost(string, tag = "9")]
     pub principal: ::prost::alloc::string::String,
-    /// Lease time since the claim joined the queue. Only in answers to Get and List.
+    /// Lease time since the claim joined the queue. Only in responses to Get and List.
     #[prost(message, optional, tag = "10")]
     pub waited_for: ::core::option::Option<::prost_types::Duration>,
 }
@@ -545,10 +545,10 @@ pub struct Failure {
     /// The stable reason, as listed at the top of this file.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// An explanation for people.
+    /// A human-readable message.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// Details for programs, as in ErrorInfo.metadata.
+    /// Machine-readable details, as in ErrorInfo.metadata.
     #[prost(map = "string, string", tag = "4")]
     pub metadata: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -565,8 +565,8 @@ pub struct AcquireRequest {
     /// it has at most 200 bytes.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The name of the client, for example "host/pid/name". Only people read it: it stands in listings and in
-    /// refusals. At most 256 bytes without control or invisible characters. May be empty.
+    /// The name of the client, for example "host/pid/name". It is informational, and appears in listings and in refusals. At most
+    /// 256 bytes without control or invisible characters. May be empty.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
     /// Exactly 16 random bytes, chosen once per claim and repeated with every retry. 16 zero bytes are refused, and so is a
@@ -577,19 +577,19 @@ pub struct AcquireRequest {
     /// (default 1 s), and refuses a ttl above `ttl_max` (default 24 h).
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Longest time in the queue, in lease time: up to 24 h. It counts from when the claim joined the queue,
-    /// and a retry does not restart it. Absent or 0: do not wait.
+    /// Maximum time in the queue, in lease time: up to 24 h. It counts from when the claim joined the queue, and a retry does not
+    /// restart it. Absent or 0: do not wait.
     #[prost(message, optional, tag = "5")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
-    /// Who may hold the resource at the same time.
+    /// Whether the claim is exclusive (the default), shared or for a slot.
     #[prost(enumeration = "LeaseKind", tag = "6")]
     pub kind: i32,
     /// For a slot: how many slots the resource has, 1 to 1,000,000. All clients should send the same number.
     #[prost(uint32, tag = "7")]
     pub slots: u32,
-    /// For data that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
-    /// The cluster refuses more than its setting `lock_delay_max` (default 1 h).
-    /// There is no lock-delay if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
+    /// For systems that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
+    /// The cluster refuses more than its setting `lock_delay_max` (default 1 h). There is no lock-delay if the holder releases the
+    /// lease and says that its work has stopped. Absent or 0: no lock-delay.
     #[prost(message, optional, tag = "8")]
     pub lock_delay: ::core::option::Option<::prost_types::Duration>,
     /// The holder's text for other clients, for example its address. At most 1,024 bytes of UTF-8 without control or invisible
@@ -615,7 +615,7 @@ pub struct AcquireResponse {
     #[prost(string, tag = "3")]
     pub cluster_id: ::prost::alloc::string::String,
 }
-/// Names 1 to 5,000 claims, in both lists together.
+/// Names 1 to 5,000 claims in total.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {
     /// Leases to renew, by token.
@@ -648,7 +648,7 @@ pub mod renew_result {
         /// The renewed claim.
         #[prost(message, tag = "1")]
         Claim(super::Claim),
-        /// The claim has ended (NOT_HOLDER or ENDED). If it was held, stop acting under it.
+        /// The claim was not renewed. After NOT_HOLDER or ENDED it has ended, so stop acting under it.
         #[prost(message, tag = "2")]
         Refused(super::Failure),
     }
@@ -661,7 +661,7 @@ pub struct ReleaseRequest {
     /// The token of the lease.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Whether the work under the lease has stopped for sure. Then there is no lock-delay.
+    /// Whether the work under the lease is known to have stopped. If true, the lock-delay is skipped.
     #[prost(bool, tag = "3")]
     pub work_stopped: bool,
 }
@@ -703,8 +703,8 @@ pub struct SetNoteRequest {
     /// The new note, as in AcquireRequest. Empty: none.
     #[prost(string, tag = "2")]
     pub note: ::prost::alloc::string::String,
-    /// The number of this note, from 1. The cluster ignores the request if the claim had this number or a larger one, so a
-    /// delayed request cannot bring an old note back. 0: always replace the note.
+    /// The sequence number of this note, from 1. The cluster ignores the request if the claim had this number or a larger one, so
+    /// a delayed request cannot bring an old note back. 0: always replace the note.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
 }
@@ -716,8 +716,8 @@ pub struct SetNoteResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
-    /// The name of the resource, or of one slot, such as "jobs/pool#3". The answer for a slot has only its lease or its
-    /// lock-delay, and no queue. The rights for a resource include its slots.
+    /// The name of the resource, or of one slot, such as "jobs/pool#3". The response for a slot has only its lease or its
+    /// lock-delay, and no queue. The permissions for a resource include its slots.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
 }
@@ -748,10 +748,10 @@ pub struct ResourceState {
     /// Number of leases.
     #[prost(uint64, tag = "5")]
     pub holders: u64,
-    /// The leases after the oldest one, at most 100. Only in answers to Get.
+    /// The leases after the oldest one, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "6")]
     pub other_leases: ::prost::alloc::vec::Vec<Lease>,
-    /// The first claims in the queue, at most 100. Only in answers to Get.
+    /// The first claims in the queue, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "7")]
     pub queue: ::prost::alloc::vec::Vec<Waiting>,
     /// Number of leases that have ended and whose lock-delay still closes the resource or a slot.
@@ -760,13 +760,13 @@ pub struct ResourceState {
     /// Lease time until the first of these lock-delays ends. Absent if there is none.
     #[prost(message, optional, tag = "9")]
     pub lock_delay_ends_in: ::core::option::Option<::prost_types::Duration>,
-    /// The lock-delays that end first, at most 100. Only in answers to Get.
+    /// The lock-delays that end first, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "10")]
     pub lock_delays: ::prost::alloc::vec::Vec<LeaseInLockDelay>,
     /// The owner of `lease`, or else of the lock-delay that ends first, as in Lease.
     #[prost(string, tag = "11")]
     pub principal: ::prost::alloc::string::String,
-    /// The slots of each holder, if the resource has slots. Only in answers to Get.
+    /// The slots of each holder, if the resource has slots. Only in responses to Get.
     #[prost(message, optional, tag = "12")]
     pub slot_map: ::core::option::Option<SlotMap>,
 }
@@ -777,11 +777,11 @@ pub struct SlotMap {
     /// The number of slots. If the leases disagree, the largest one.
     #[prost(uint32, tag = "1")]
     pub slots: u32,
-    /// In byte order of their names.
+    /// The holders, in byte order of their names.
     #[prost(message, repeated, tag = "2")]
     pub holders: ::prost::alloc::vec::Vec<SlotHolder>,
-    /// A slot below this number is in `holders`, or else it has no owner. It is less than `slots` only if the map is cut: the
-    /// maps of one answer cover at most 4,096 leases and lock-delays.
+    /// A slot below this number is in `holders`, or else it has no owner. It is less than `slots` only if the map is truncated:
+    /// the maps of one response cover at most 4,096 leases and lock-delays.
     #[prost(uint32, tag = "3")]
     pub complete_below: u32,
 }
@@ -802,10 +802,10 @@ pub struct LeaseInLockDelay {
     /// The token that the lease had. With it, ForceRelease can end the lock-delay.
     #[prost(uint64, tag = "1")]
     pub token: u64,
-    /// Its holder, whose work may go on.
+    /// The former holder, which may still be working.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// Its slot, if it had one.
+    /// The lease's slot, if it had one.
     #[prost(uint32, optional, tag = "3")]
     pub slot: ::core::option::Option<u32>,
     /// Lease time until the lock-delay ends.
@@ -821,15 +821,15 @@ pub struct ListRequest {
     /// Without `principal`, the name of a slot also finds that slot, as in Get.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// Most resources in one page: 1 to 1,000. 0 means 100.
+    /// Maximum number of resources in one page: 1 to 1,000. 0 means 100.
     #[prost(uint32, tag = "2")]
     pub page_size: u32,
     /// `next_page_token` of the previous page. Empty for the first page.
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
-    /// Lists the claims of this owner, such as "cn:worker" or "anonymous". That needs the right `force` for the prefix, too.
-    /// Each item of the answer is then one claim, in `lease`, `queue` or `lock_delays`, so a resource can appear many times.
-    /// A page can be empty although more pages follow.
+    /// Lists the claims of this owner, such as "cn:worker" or "anonymous". That needs the `force` permission for the prefix, too.
+    /// Each item of the response is then one claim, in `lease`, `queue` or `lock_delays`, so a resource can appear many times. A
+    /// page can be empty although more pages follow.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
 }
@@ -844,8 +844,8 @@ pub struct ListResponse {
     /// The revision at which this page was read.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The next token of the cluster at that revision. A lease with a smaller token was granted before, or has joined a group of
-    /// shared leases that was.
+    /// The next token of the cluster at that revision. A lease with a smaller token was granted before that revision, or has
+    /// joined an older group of shared leases.
     #[prost(uint64, tag = "4")]
     pub next_token: u64,
 }
@@ -855,12 +855,13 @@ pub struct WatchRequest {
     /// The name of a slot, such as "jobs/pool#3", also finds the events of that slot.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the
-    /// events, it refuses with REVISION_NOT_RETAINED (metadata: `oldest`, the smallest revision allowed). So it
-    /// does for a revision from before a restore. Then call List, and watch from the revision that it returns.
+    /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the events, it refuses
+    /// with REVISION_NOT_RETAINED (metadata: `oldest`, the smallest revision allowed). The same applies to a revision from before
+    /// a restore. Then call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
-    /// Watches only the resource or slot whose name is `prefix`. That needs the right to inspect only this resource.
+    /// Watches only the resource or slot whose name is `prefix`. The `inspect` permission on this resource alone is then
+    /// sufficient.
     #[prost(bool, tag = "3")]
     pub exact: bool,
 }
@@ -898,11 +899,11 @@ pub struct Event {
     /// The time to live in effect. Set only for GRANTED and QUEUED.
     #[prost(message, optional, tag = "7")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// The number of the claim: the first 8 bytes of the SHA-256 of its request id, big-endian. Clients recognise their own
+    /// The public id of the claim: the first 8 bytes of the SHA-256 of its request id, big-endian. Clients recognise their own
     /// claims by it.
     #[prost(fixed64, tag = "8")]
     pub claim: u64,
-    /// Who else may hold the resource.
+    /// Whether the claim is exclusive, shared or for a slot.
     #[prost(enumeration = "LeaseKind", tag = "9")]
     pub lease_kind: i32,
     /// The number of the slot, as in Lease. Absent if the claim has not been granted.
@@ -914,8 +915,8 @@ pub struct Event {
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
-    /// When it happened: the unix time in milliseconds, by the clock of the node. It is for people only, and an estimate if the
-    /// node was not running then. Only in a Watch.
+    /// When the event happened: the unix time in milliseconds, by the clock of the node. It is informational, and an estimate if
+    /// the node was not running then. Only in a Watch.
     #[prost(uint64, tag = "13")]
     pub time_ms: u64,
     /// For RELEASED: whether an operator has ended the lease with ForceRelease.
@@ -928,8 +929,7 @@ pub struct Event {
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionRequest {
-    /// The client's number for this attempt: 1 or more, and unique on this stream. The answer has the same
-    /// number.
+    /// The client's number for this attempt: 1 or more, and unique on this stream. The response has the same number.
     #[prost(uint64, tag = "1")]
     pub attempt: u64,
     #[prost(oneof = "session_request::Command", tags = "2, 3, 4, 5, 6")]
@@ -939,8 +939,8 @@ pub struct SessionRequest {
 pub mod session_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Command {
-        /// Like the unary call, but the node answers at once, even if the claim has to wait, and pushes the
-        /// grant later. The client must keep a waiting claim alive with Renew, by its request id.
+        /// Like the unary call, but the node answers immediately, even if the claim has to wait, and pushes the grant later. The
+        /// client must keep a waiting claim alive with Renew, by its request id.
         #[prost(message, tag = "2")]
         Acquire(::prost::alloc::boxed::Box<super::AcquireRequest>),
         /// Like the unary call.
@@ -970,27 +970,27 @@ pub struct SessionResponse {
 pub mod session_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// Answers `acquire`.
+        /// The response to `acquire`.
         #[prost(message, tag = "2")]
         Acquired(super::SessionAcquired),
-        /// Answers `renew`.
+        /// The response to `renew`.
         #[prost(message, tag = "3")]
         Renewed(super::RenewResponse),
-        /// Answers `release`.
+        /// The response to `release`.
         #[prost(message, tag = "4")]
         Released(super::ReleaseResponse),
-        /// Answers `cancel`.
+        /// The response to `cancel`.
         #[prost(message, tag = "5")]
         Cancelled(super::CancelResponse),
-        /// Answers any attempt that failed.
+        /// The response to any attempt that failed.
         #[prost(message, tag = "6")]
         Failed(::prost::alloc::boxed::Box<super::Failure>),
         /// Sent without a request: as the first message of every stream, and again when the leader or the members change.
         #[prost(message, tag = "7")]
         Welcome(::prost::alloc::boxed::Box<super::SessionWelcome>),
-        /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on
-        /// this stream is not pushed, because its answer reports it. If the stream has presented only the token, and the client
-        /// may not inspect the resource, then resource and holder are "(hidden)", and there is no note.
+        /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on this stream is not
+        /// pushed, because its response reports it. If the stream has presented only the token, and the client may not inspect the
+        /// resource, then resource and holder are "(hidden)", and there is no note.
         ///
         /// Events of different claims can be pushed in any order.
         ///
@@ -998,12 +998,12 @@ pub mod session_response {
         /// last `valid_for` of the waiting claim still holds. If little of it is left, renew the claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(::prost::alloc::boxed::Box<super::Event>),
-        /// Answers `set_note`.
+        /// The response to `set_note`.
         #[prost(message, tag = "9")]
         NoteSet(super::SetNoteResponse),
     }
 }
-/// The answer to an `acquire` on a Session stream.
+/// The response to an `acquire` on a Session stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionAcquired {
     /// The claim, which is held or waits.
@@ -1013,7 +1013,7 @@ pub struct SessionAcquired {
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
-/// Facts about the cluster and the node that serves a Session stream.
+/// Information about the cluster and the node that serves a Session stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionWelcome {
     /// The cluster's id.
@@ -1025,15 +1025,15 @@ pub struct SessionWelcome {
     /// The current leader, as far as this node knows. 0 if it knows none.
     #[prost(uint64, tag = "3")]
     pub leader_id: u64,
-    /// The leader's address for clients, "host:port". Empty if this node knows no leader.
+    /// The leader's client address, "host:port". Empty if this node knows no leader.
     #[prost(string, tag = "4")]
     pub leader_address: ::prost::alloc::string::String,
     /// How long the cluster remembers the request id of an ended claim. Retry an id for at most half of this
     /// time. Then cancel it and use a new one, because the cluster treats a forgotten id as a new claim.
     #[prost(message, optional, tag = "5")]
     pub request_memory: ::core::option::Option<::prost_types::Duration>,
-    /// The addresses of all members for clients. With them, a client finds the cluster even if every node that it was
-    /// configured with has been replaced.
+    /// The client addresses of all members. With them, a client finds the cluster even if every node that it was configured with
+    /// has been replaced.
     #[prost(string, repeated, tag = "6")]
     pub member_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1043,10 +1043,10 @@ pub struct SessionWelcome {
 pub enum LeaseKind {
     /// The same as EXCLUSIVE.
     Unspecified = 0,
-    /// Nobody else.
+    /// One holder at a time.
     Exclusive = 1,
-    /// Any number of other shared holders, but no exclusive one: readers beside one writer. All of them have the same token,
-    /// which is good for reads only.
+    /// Any number of other shared holders, but no exclusive one: the read side of a read-write lock. All shared holders have the
+    /// same token, which is valid for reads only.
     Shared = 2,
     /// A semaphore: a limited number of holders. Each holds a slot of its own, the lowest free number.
     Slot = 3,
@@ -1089,7 +1089,7 @@ pub enum EventKind {
     Released = 3,
     /// The claim was not renewed in time, or not granted within `wait`.
     Expired = 4,
-    /// The claim has another note.
+    /// The claim's note has changed.
     NoteSet = 5,
 }
 impl EventKind {
@@ -1131,7 +1131,7 @@ pub mod lease_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Grants and ends leases. Clients may call any node: it passes requests to the leader itself.
+    /// Grants and ends leases. Clients may call any node: followers forward requests to the leader.
     #[derive(Debug, Clone)]
     pub struct LeaseServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1218,12 +1218,12 @@ pub mod lease_service_client {
         /// Returns OK only with a lease. A waiting call needs no renewals, because the node keeps the claim alive
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
-        /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
-        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline. A waiting claim
-        /// expires about 2 s after its client has closed its call or Session, unless it was repeated or renewed elsewhere.
+        /// If the call breaks, the node stops renewing the claim. Then retry the same request, or send Cancel. A retried Acquire finds
+        /// the existing claim and does not extend its deadline. A waiting claim expires about 2 s after its client has closed its call
+        /// or Session, unless it was retried or renewed elsewhere.
         ///
-        /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
-        /// queue and fits beside the leases that are held.
+        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
+        /// compatible with the leases that are held.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
@@ -1251,10 +1251,11 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Acquire"));
             self.inner.unary(req, path, codec).await
         }
-        /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
-        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
-        /// nobody may renew a shared lease (SHARED_TOKEN). Every client may renew an anonymous lease by its token. Without the
-        /// right `inspect`, another client than the owner gets "(hidden)" as its resource and holder.
+        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result.
+        ///
+        /// Any client that knows a claim's request id may renew it. Renewal by token is limited to the principal that acquired the
+        /// lease (NOT_OWNER), and is not possible for a shared lease (SHARED_TOKEN). Any client may renew an anonymous lease by its
+        /// token. A client that is not the owner and lacks the `inspect` permission sees "(hidden)" as the resource and holder.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -1276,8 +1277,10 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Renew"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has
-        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
+        /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has already ended is not an
+        /// error.
+        ///
+        /// Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
         pub async fn release(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseRequest>,
@@ -1325,7 +1328,9 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Cancel"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the note of a claim. With access rules, only its owner may, and needs the right `hold` on the resource.
+        /// Replaces the note of a claim. With access rules, the caller must own the claim and have the `hold` permission on the
+        /// resource.
+        ///
         /// Errors: ENDED, TOO_MANY_NOTES.
         pub async fn set_note(
             &mut self,
@@ -1351,7 +1356,7 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "SetNote"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
+        /// Reads one resource with its holders and its queue, linearizably. A free resource is not an error: the response has no
         /// `lease`.
         pub async fn get(
             &mut self,
@@ -1397,8 +1402,9 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the events of claims, such as grants and releases. The first message has no events. Its
-        /// revision says where the watch starts. Without events, a message comes every 5 s by default.
+        /// Streams the events of claims, such as grants and releases. The first message has no events. Its revision says where the
+        /// watch starts. Without events, a progress message is sent every 5 s by default.
+        ///
         /// Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
         pub async fn watch(
             &mut self,
@@ -1424,15 +1430,15 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Carries all requests of one client on one stream. The client sends numbered attempts. The node sends
-        /// their answers, in any order, and pushes events of this client's claims.
+        /// Multiplexes all requests of one client on one stream. The client sends numbered attempts. The node sends their responses,
+        /// in any order, and pushes events of this client's claims.
         ///
-        /// If the node has no room for an attempt, it answers QUEUE_FULL and reads the stream more slowly for a
-        /// while. If the client leaves too many answers unread, the node ends the stream with OUTCOME_UNKNOWN.
-        /// Other calls on the same connection go on.
+        /// If the node has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while. If the client
+        /// leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the same connection are not
+        /// affected.
         ///
-        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need
-        /// it, and renew your claims on it at once. Pushed events are only hints: a node at its limits leaves them out.
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need it,
+        /// and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops them.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SessionRequest>,
@@ -1479,12 +1485,12 @@ pub mod lease_service_server {
         /// Returns OK only with a lease. A waiting call needs no renewals, because the node keeps the claim alive
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
-        /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
-        /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline. A waiting claim
-        /// expires about 2 s after its client has closed its call or Session, unless it was repeated or renewed elsewhere.
+        /// If the call breaks, the node stops renewing the claim. Then retry the same request, or send Cancel. A retried Acquire finds
+        /// the existing claim and does not extend its deadline. A waiting claim expires about 2 s after its client has closed its call
+        /// or Session, unless it was retried or renewed elsewhere.
         ///
-        /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
-        /// queue and fits beside the leases that are held.
+        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
+        /// compatible with the leases that are held.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
@@ -1492,16 +1498,19 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::AcquireRequest>,
         ) -> std::result::Result<tonic::Response<super::AcquireResponse>, tonic::Status>;
-        /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
-        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
-        /// nobody may renew a shared lease (SHARED_TOKEN). Every client may renew an anonymous lease by its token. Without the
-        /// right `inspect`, another client than the owner gets "(hidden)" as its resource and holder.
+        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result.
+        ///
+        /// Any client that knows a claim's request id may renew it. Renewal by token is limited to the principal that acquired the
+        /// lease (NOT_OWNER), and is not possible for a shared lease (SHARED_TOKEN). Any client may renew an anonymous lease by its
+        /// token. A client that is not the owner and lacks the `inspect` permission sees "(hidden)" as the resource and holder.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status>;
-        /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has
-        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
+        /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has already ended is not an
+        /// error.
+        ///
+        /// Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
         async fn release(
             &self,
             request: tonic::Request<super::ReleaseRequest>,
@@ -1512,13 +1521,15 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::CancelRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelResponse>, tonic::Status>;
-        /// Replaces the note of a claim. With access rules, only its owner may, and needs the right `hold` on the resource.
+        /// Replaces the note of a claim. With access rules, the caller must own the claim and have the `hold` permission on the
+        /// resource.
+        ///
         /// Errors: ENDED, TOO_MANY_NOTES.
         async fn set_note(
             &self,
             request: tonic::Request<super::SetNoteRequest>,
         ) -> std::result::Result<tonic::Response<super::SetNoteResponse>, tonic::Status>;
-        /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
+        /// Reads one resource with its holders and its queue, linearizably. A free resource is not an error: the response has no
         /// `lease`.
         async fn get(
             &self,
@@ -1536,8 +1547,9 @@ pub mod lease_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the events of claims, such as grants and releases. The first message has no events. Its
-        /// revision says where the watch starts. Without events, a message comes every 5 s by default.
+        /// Streams the events of claims, such as grants and releases. The first message has no events. Its revision says where the
+        /// watch starts. Without events, a progress message is sent every 5 s by default.
+        ///
         /// Errors: REVISION_NOT_RETAINED, REVISION_IN_FUTURE.
         async fn watch(
             &self,
@@ -1549,21 +1561,21 @@ pub mod lease_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Carries all requests of one client on one stream. The client sends numbered attempts. The node sends
-        /// their answers, in any order, and pushes events of this client's claims.
+        /// Multiplexes all requests of one client on one stream. The client sends numbered attempts. The node sends their responses,
+        /// in any order, and pushes events of this client's claims.
         ///
-        /// If the node has no room for an attempt, it answers QUEUE_FULL and reads the stream more slowly for a
-        /// while. If the client leaves too many answers unread, the node ends the stream with OUTCOME_UNKNOWN.
-        /// Other calls on the same connection go on.
+        /// If the node has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while. If the client
+        /// leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the same connection are not
+        /// affected.
         ///
-        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need
-        /// it, and renew your claims on it at once. Pushed events are only hints: a node at its limits leaves them out.
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need it,
+        /// and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops them.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
     }
-    /// Grants and ends leases. Clients may call any node: it passes requests to the leader itself.
+    /// Grants and ends leases. Clients may call any node: followers forward requests to the leader.
     #[derive(Debug)]
     pub struct LeaseServiceServer<T> {
         inner: Arc<T>,

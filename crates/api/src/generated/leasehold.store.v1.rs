@@ -27,7 +27,7 @@ pub mod mutation {
         /// Sets the value of the key.
         #[prost(message, tag = "1")]
         Put(super::Put),
-        /// Deletes the key. A missing key is no error.
+        /// Deletes the key. A missing key is not an error.
         #[prost(message, tag = "2")]
         Delete(super::Delete),
         /// Adds bytes to the end of the value. Creates the key if it is missing.
@@ -75,7 +75,7 @@ pub struct WriteRequest {
     /// never retry: then the store checks only that the token is not smaller than the mark's.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// At most 1,000 mutations with 3 MiB together. They are applied in order, all or none.
+    /// At most 1,000 mutations and 3 MiB in total. They are applied in order, all or none.
     #[prost(message, repeated, tag = "4")]
     pub mutations: ::prost::alloc::vec::Vec<Mutation>,
     /// The id of the cluster that issued the token, from AcquireResponse; at most 256 bytes. A store
@@ -104,14 +104,14 @@ pub struct WriteResponse {
 /// One write on a WriteStream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteStreamRequest {
-    /// The client's number for this attempt. The answer has the same number.
+    /// The client's number for this attempt. The response has the same number.
     #[prost(uint64, tag = "1")]
     pub attempt: u64,
     /// The write.
     #[prost(message, optional, tag = "2")]
     pub write: ::core::option::Option<WriteRequest>,
 }
-/// The answer to one write on a WriteStream.
+/// The response to one write on a WriteStream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteStreamResponse {
     /// The number of the attempt that this message answers.
@@ -141,10 +141,10 @@ pub struct Failure {
     /// The stable reason, as listed at the top of this file.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
-    /// An explanation for people.
+    /// A human-readable message.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// Details for programs, as in ErrorInfo.metadata.
+    /// Machine-readable details, as in ErrorInfo.metadata.
     #[prost(map = "string, string", tag = "4")]
     pub metadata: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -205,7 +205,7 @@ pub struct ListRequest {
     /// Returns only keys that start with this prefix. At most 1,024 bytes; empty for all keys.
     #[prost(string, tag = "2")]
     pub prefix: ::prost::alloc::string::String,
-    /// Most entries in one page: 1 to 1,000. 0 means 100. A page also ends when it has 3 MiB.
+    /// Maximum number of entries in one page: 1 to 1,000. 0 means 100. A page also ends at 3 MiB.
     #[prost(uint32, tag = "3")]
     pub page_size: u32,
     /// `next_page_token` of the previous page. Empty for the first page.
@@ -244,7 +244,7 @@ pub struct StatusRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
-    /// The version of the program.
+    /// The store's version.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     /// The lease cluster that the store belongs to. Empty if the store is unbound.
@@ -268,7 +268,7 @@ pub struct StatusResponse {
     /// Reads and writes refused as stale since the store was started.
     #[prost(uint64, tag = "8")]
     pub stale_refused: u64,
-    /// A hash of the access file. Empty if the store checks no rights. All nodes and stores should have the same.
+    /// A hash of the access file. Empty if the store checks no permissions. All nodes and stores should have the same hash.
     #[prost(string, tag = "9")]
     pub access_digest: ::prost::alloc::string::String,
     /// Whether the store accepts connections without TLS from other machines.
@@ -286,7 +286,7 @@ pub struct StatusResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneRequest {
-    /// The start of the names: at most 256 bytes, without "#". Empty for all resources.
+    /// The prefix of the resource names: at most 256 bytes, without "#". Empty for all resources.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// The smallest token that the store accepts for these names from now on. A smaller value does not lower an earlier floor.
@@ -317,7 +317,7 @@ pub struct ResetMarkRequest {
     /// The name of the resource.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The mark that is set back. The call is refused if the resource has another one.
+    /// The mark to reset. The call is refused if the resource's current mark differs.
     #[prost(message, optional, tag = "2")]
     pub from: ::core::option::Option<Mark>,
     /// The token of the operator's lease. It must have been granted after `from` and `mark_resets` were read.
@@ -332,24 +332,25 @@ pub struct ResetMarkRequest {
 pub struct ResetMarkResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
-/// A part of a backup. The marks are not in it, because those that were set after the backup are lost. A restore
-/// sets a floor instead.
+/// A part of a backup. It contains no high-water marks, because they would be stale by the time of a restore. A restore sets a
+/// floor instead.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupResponse {
     /// The next values, in byte order of resources and keys.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<BackupEntry>,
-    /// The state of the store at that moment. Only in the last part, which has no entries.
+    /// The state of the store at the time of the snapshot. Only in the last part, which has no entries.
     #[prost(message, optional, tag = "2")]
     pub end: ::core::option::Option<StatusResponse>,
 }
+/// A key and its value, with their resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupEntry {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub entry: ::core::option::Option<Entry>,
-    /// The client for which the resource counts towards `resources_max`.
+    /// The client whose share of `resources_max` this resource counts against.
     #[prost(fixed64, tag = "3")]
     pub creator: u64,
 }
@@ -464,7 +465,7 @@ pub mod store_service_client {
         /// Applies mutations atomically, unless the token is stale. A write without mutations only raises the
         /// mark.
         ///
-        /// A retry with the same token, sequence and mutations gets the first answer again and changes nothing. With other mutations
+        /// A retry with the same token, sequence and mutations gets the first response again and changes nothing. With other mutations
         /// or expected versions, the write is refused with SEQUENCE_REUSED.
         pub async fn write(
             &mut self,
@@ -487,21 +488,20 @@ pub mod store_service_client {
                 .insert(GrpcMethod::new("leasehold.store.v1.StoreService", "Write"));
             self.inner.unary(req, path, codec).await
         }
-        /// Like Write, for many writes on one stream. The store answers them in the order they were sent. It also applies those to the
+        /// Like Write, for many writes on one stream. The store answers them in the order they were sent. It also applies writes to the
         /// same resource in this order.
         ///
-        /// A refused write does not end the stream, and the store may accept the writes behind it. To repeat a
-        /// refused write, send it with the next sequence.
+        /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
+        /// next sequence.
         ///
-        /// After DATABASE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and repeat them there in
-        /// their order, with the same sequences.
+        /// After DATABASE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in order, with
+        /// the same sequences.
         ///
-        /// A full queue causes no QUEUE_FULL here, because the writes behind the refused one would make its
-        /// sequence stale. The store reads the stream more slowly instead. It also does so while answers are
-        /// unread, so read them while you send. The stream ends with SHUTTING_DOWN when the store stops.
-        /// Only if 128 MiB of writes wait, a write can fail with QUEUE_FULL. Then all later ones fail, as after DATABASE.
+        /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
+        /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
+        /// writes are queued. Then all later writes fail, as after DATABASE. The stream ends with SHUTTING_DOWN when the store stops.
         ///
-        /// A client without any right cannot open a stream, and its open streams end with NOT_ALLOWED.
+        /// A client without any permission cannot open a stream, and its open streams end with NOT_ALLOWED.
         pub async fn write_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -530,9 +530,9 @@ pub mod store_service_client {
                 );
             self.inner.streaming(req, path, codec).await
         }
-        /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read
-        /// as stale. Then no client with a smaller token can change the value before you write it back.
-        /// With PostgreSQL, a read without a token can return old or unconfirmed data around a failover.
+        /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read as stale. Then no
+        /// client with a smaller token can change the value before you write it back. With PostgreSQL, a read without a token can return
+        /// stale or unconfirmed data around a failover.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -618,7 +618,7 @@ pub mod store_service_server {
         /// Applies mutations atomically, unless the token is stale. A write without mutations only raises the
         /// mark.
         ///
-        /// A retry with the same token, sequence and mutations gets the first answer again and changes nothing. With other mutations
+        /// A retry with the same token, sequence and mutations gets the first response again and changes nothing. With other mutations
         /// or expected versions, the write is refused with SEQUENCE_REUSED.
         async fn write(
             &self,
@@ -630,21 +630,20 @@ pub mod store_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Like Write, for many writes on one stream. The store answers them in the order they were sent. It also applies those to the
+        /// Like Write, for many writes on one stream. The store answers them in the order they were sent. It also applies writes to the
         /// same resource in this order.
         ///
-        /// A refused write does not end the stream, and the store may accept the writes behind it. To repeat a
-        /// refused write, send it with the next sequence.
+        /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
+        /// next sequence.
         ///
-        /// After DATABASE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and repeat them there in
-        /// their order, with the same sequences.
+        /// After DATABASE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in order, with
+        /// the same sequences.
         ///
-        /// A full queue causes no QUEUE_FULL here, because the writes behind the refused one would make its
-        /// sequence stale. The store reads the stream more slowly instead. It also does so while answers are
-        /// unread, so read them while you send. The stream ends with SHUTTING_DOWN when the store stops.
-        /// Only if 128 MiB of writes wait, a write can fail with QUEUE_FULL. Then all later ones fail, as after DATABASE.
+        /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
+        /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
+        /// writes are queued. Then all later writes fail, as after DATABASE. The stream ends with SHUTTING_DOWN when the store stops.
         ///
-        /// A client without any right cannot open a stream, and its open streams end with NOT_ALLOWED.
+        /// A client without any permission cannot open a stream, and its open streams end with NOT_ALLOWED.
         async fn write_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::WriteStreamRequest>>,
@@ -652,9 +651,9 @@ pub mod store_service_server {
             tonic::Response<Self::WriteStreamStream>,
             tonic::Status,
         >;
-        /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read
-        /// as stale. Then no client with a smaller token can change the value before you write it back.
-        /// With PostgreSQL, a read without a token can return old or unconfirmed data around a failover.
+        /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read as stale. Then no
+        /// client with a smaller token can change the value before you write it back. With PostgreSQL, a read without a token can return
+        /// stale or unconfirmed data around a failover.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
@@ -1022,7 +1021,7 @@ pub mod store_admin_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Calls for operators. `leasehold data` uses them.
+    /// Backs up, binds, repairs and prunes a store. `leasehold data` uses these calls.
     #[derive(Debug, Clone)]
     pub struct StoreAdminServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1103,7 +1102,7 @@ pub mod store_admin_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Sends all values, as they are at one moment.
+        /// Streams a consistent snapshot of all values.
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
@@ -1130,8 +1129,8 @@ pub mod store_admin_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Binds the store to a lease cluster, because it is unbound or its own is lost for ever. From now on it accepts only the
-        /// id and the tokens of this cluster. Repeating the call changes nothing.
+        /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
+        /// the store accepts only this cluster's id and tokens. The call is idempotent.
         pub async fn adopt(
             &mut self,
             request: impl tonic::IntoRequest<super::AdoptRequest>,
@@ -1155,9 +1154,10 @@ pub mod store_admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Resets the high-water mark of a resource, because a client has presented a token that no lease had, and so locked out
-        /// every holder. The operator must hold the resource: its token becomes the mark, so that all older tokens stay refused. Errors:
-        /// MARK_CHANGED.
+        /// Resets the high-water mark of a resource after a forged or mistyped token has locked out every holder. The operator must hold
+        /// the resource: that lease's token becomes the mark, so that all older tokens stay refused.
+        ///
+        /// Errors: MARK_CHANGED.
         pub async fn reset_mark(
             &mut self,
             request: impl tonic::IntoRequest<super::ResetMarkRequest>,
@@ -1184,8 +1184,8 @@ pub mod store_admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to
-        /// 1,000 marks. Repeating a call does no harm.
+        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to 1,000
+        /// marks. The call is safe to retry.
         pub async fn prune(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneRequest>,
@@ -1231,20 +1231,21 @@ pub mod store_admin_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends all values, as they are at one moment.
+        /// Streams a consistent snapshot of all values.
         async fn backup(
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
-        /// Binds the store to a lease cluster, because it is unbound or its own is lost for ever. From now on it accepts only the
-        /// id and the tokens of this cluster. Repeating the call changes nothing.
+        /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
+        /// the store accepts only this cluster's id and tokens. The call is idempotent.
         async fn adopt(
             &self,
             request: tonic::Request<super::AdoptRequest>,
         ) -> std::result::Result<tonic::Response<super::AdoptResponse>, tonic::Status>;
-        /// Resets the high-water mark of a resource, because a client has presented a token that no lease had, and so locked out
-        /// every holder. The operator must hold the resource: its token becomes the mark, so that all older tokens stay refused. Errors:
-        /// MARK_CHANGED.
+        /// Resets the high-water mark of a resource after a forged or mistyped token has locked out every holder. The operator must hold
+        /// the resource: that lease's token becomes the mark, so that all older tokens stay refused.
+        ///
+        /// Errors: MARK_CHANGED.
         async fn reset_mark(
             &self,
             request: tonic::Request<super::ResetMarkRequest>,
@@ -1252,14 +1253,14 @@ pub mod store_admin_service_server {
             tonic::Response<super::ResetMarkResponse>,
             tonic::Status,
         >;
-        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to
-        /// 1,000 marks. Repeating a call does no harm.
+        /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to 1,000
+        /// marks. The call is safe to retry.
         async fn prune(
             &self,
             request: tonic::Request<super::PruneRequest>,
         ) -> std::result::Result<tonic::Response<super::PruneResponse>, tonic::Status>;
     }
-    /// Calls for operators. `leasehold data` uses them.
+    /// Backs up, binds, repairs and prunes a store. `leasehold data` uses these calls.
     #[derive(Debug)]
     pub struct StoreAdminServiceServer<T> {
         inner: Arc<T>,

@@ -24,12 +24,12 @@ pub struct Target {
     pub endpoints: Vec<String>,
     /// Address (`host:port`) of the store.
     pub store: Option<String>,
-    /// Makes the connections, with or without TLS.
+    /// Opens the connections, with or without TLS.
     pub connector: Arc<dyn Connector>,
 }
 
 impl Default for Target {
-    /// No server, without TLS.
+    /// A target with no addresses and a plaintext connector.
     fn default() -> Self {
         Self { endpoints: Vec::new(), store: None, connector: Arc::new(TcpConnector) }
     }

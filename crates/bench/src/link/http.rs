@@ -1,4 +1,4 @@
-//! JSON over HTTP/1.1. Each request that is under way has a connection of its own.
+//! JSON over HTTP/1.1. Each in-flight request has its own connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tonic::transport::Endpoint;
 
 use super::dial::Target;
 use super::wire::{BROKEN, HOLDER, NOT_ANSWERED};
-use crate::locks::{Failed, LockRequest, Renewed};
+use crate::locks::{LockRequest, OpError, RenewSummary};
 
 /// The connections to one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -28,13 +28,13 @@ pub(crate) struct Http {
     timeout: Duration,
 }
 
-/// The fields of all answers that the benchmark reads.
+/// The fields of all responses that the benchmark reads.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Answer {
+struct ResponseBody {
     reason: String,
-    results: Vec<Answer>,
-    claim: Option<Box<Answer>>,
+    results: Vec<ResponseBody>,
+    claim: Option<Box<ResponseBody>>,
     lease: Option<Lease>,
 }
 
@@ -50,7 +50,7 @@ impl Http {
         Self { idle: Arc::default(), target: Arc::new((target, node)), timeout }
     }
 
-    pub(super) async fn acquire(&self, ask: LockRequest) -> Result<u64, Failed> {
+    pub(super) async fn acquire(&self, ask: LockRequest) -> Result<u64, OpError> {
         let LockRequest { resource, request, ttl, wait } = ask;
         let body = format!(
             r#"{{"resource":{:?},"holder":"{HOLDER}","requestId":"{}","ttl":"{}","wait":"{}"}}"#,
@@ -63,31 +63,36 @@ impl Http {
         lease.and_then(|lease| lease.token.parse().ok()).ok_or(BROKEN)
     }
 
-    pub(super) async fn renew(&self, tokens: &[u64]) -> Result<Renewed, Failed> {
+    pub(super) async fn renew(&self, tokens: &[u64]) -> Result<RenewSummary, OpError> {
         let answer = self.call("Renew", Duration::ZERO, format!(r#"{{"tokens":{tokens:?}}}"#));
         let leases = answer.await?.results.into_iter().filter_map(|it| it.claim?.lease);
         let valid = leases.filter_map(|it| it.valid_for.strip_suffix('s')?.parse().ok());
         let valid: Vec<_> = valid.map(Duration::from_secs_f64).collect();
         let (ok, valid_for) = (valid.len() as u64, valid.into_iter().min().unwrap_or_default());
-        Ok(Renewed { ok, lost: tokens.len() as u64 - ok, valid_for })
+        Ok(RenewSummary { ok, lost: tokens.len() as u64 - ok, valid_for })
     }
 
-    pub(super) async fn release(&self, resource: &str, token: u64) -> Result<(), Failed> {
+    pub(super) async fn release(&self, resource: &str, token: u64) -> Result<(), OpError> {
         let body = format!(r#"{{"resource":{resource:?},"token":"{token}"}}"#);
         self.call("Release", Duration::ZERO, body).await.map(drop)
     }
 
-    async fn call(&self, method: &str, wait: Duration, body: String) -> Result<Answer, Failed> {
+    async fn call(
+        &self,
+        method: &str,
+        wait: Duration,
+        body: String,
+    ) -> Result<ResponseBody, OpError> {
         let answer = tokio::time::timeout(wait + self.timeout, self.post(method, body)).await;
         let (is_ok, answer) = answer.or(Err(NOT_ANSWERED))?.or(Err(BROKEN))?;
         if is_ok {
             return Ok(answer);
         }
-        Err(Problem::reasons().into_iter().find(|it| *it == answer.reason).map_or(BROKEN, Failed))
+        Err(Problem::reasons().into_iter().find(|it| *it == answer.reason).map_or(BROKEN, OpError))
     }
 
     /// Returns whether the status was a success, and the body.
-    async fn post(&self, method: &str, body: String) -> Result<(bool, Answer), StdError> {
+    async fn post(&self, method: &str, body: String) -> Result<(bool, ResponseBody), StdError> {
         let (target, node) = &*self.target;
         let idle = self.idle.lock().pop();
         let mut sender = match idle {

@@ -18,8 +18,8 @@ use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::lease::v1::{ReleaseRequest, RenewRequest};
 
-use crate::locks::{Failed, LockRequest, Locks, Renewed};
-use crate::settings::{Over, Settings};
+use crate::locks::{LockRequest, Locks, OpError, RenewSummary};
+use crate::settings::{Settings, Transport};
 use dial::{Target, dial_leader};
 use http::Http;
 use session::Session;
@@ -40,12 +40,12 @@ impl Link {
         let (stream, target) = (dial_leader(target).await?, target.clone());
         let Settings { over, ttl, timeout, .. } = *settings;
         Ok(match over {
-            // With `Library`, these links only prepare a workload.
-            Over::Session | Over::Library => {
+            // With `Library`, these connections are used only to set up the workload.
+            Transport::Session | Transport::Library => {
                 Self::Session(Session::new(stream, target, ttl, timeout))
             }
-            Over::Unary => Self::Unary(Unary::new(stream.channel, target, timeout)),
-            Over::Http => Self::Http(Http::new(target, stream.node, timeout)),
+            Transport::Unary => Self::Unary(Unary::new(stream.channel, target, timeout)),
+            Transport::Http => Self::Http(Http::new(target, stream.node, timeout)),
         })
     }
 }
@@ -53,7 +53,7 @@ impl Link {
 impl Locks for Link {
     type Held = u64;
 
-    async fn acquire(&self, ask: LockRequest) -> Result<u64, Failed> {
+    async fn acquire(&self, ask: LockRequest) -> Result<u64, OpError> {
         match self {
             Self::Session(session) => session.acquire(ask).await,
             Self::Unary(unary) => {
@@ -64,27 +64,30 @@ impl Locks for Link {
         }
     }
 
-    async fn renew(&self, tokens: &[u64]) -> Result<Renewed, Failed> {
+    async fn renew(&self, tokens: &[u64]) -> Result<RenewSummary, OpError> {
         let request = RenewRequest { tokens: tokens.to_vec(), request_ids: Vec::new() };
         match self {
-            Self::Session(session) => match session.ask(Command::Renew(request)).await? {
+            Self::Session(session) => match session.send_command(Command::Renew(request)).await? {
                 Message::Renewed(answer) => Ok(answer.into()),
                 _ => Err(BROKEN),
             },
-            Self::Unary(unary) => {
-                unary.call(Duration::ZERO, unary.client().renew(request)).await.map(Renewed::from)
-            }
+            Self::Unary(unary) => unary
+                .call(Duration::ZERO, unary.client().renew(request))
+                .await
+                .map(RenewSummary::from),
             Self::Http(http) => http.renew(tokens).await,
         }
     }
 
-    async fn release(&self, resource: &str, token: u64) -> Result<(), Failed> {
+    async fn release(&self, resource: &str, token: u64) -> Result<(), OpError> {
         let request = ReleaseRequest { resource: resource.to_owned(), token, work_stopped: false };
         match self {
-            Self::Session(session) => match session.ask(Command::Release(request)).await? {
-                Message::Released(_) => Ok(()),
-                _ => Err(BROKEN),
-            },
+            Self::Session(session) => {
+                match session.send_command(Command::Release(request)).await? {
+                    Message::Released(_) => Ok(()),
+                    _ => Err(BROKEN),
+                }
+            }
             Self::Unary(unary) => {
                 unary.call(Duration::ZERO, unary.client().release(request)).await.map(drop)
             }

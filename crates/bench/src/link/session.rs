@@ -19,7 +19,7 @@ use tonic::Streaming;
 
 use super::dial::{Stream, Target, dial_leader};
 use super::wire::{BROKEN, NOT_ANSWERED, renewed_lease};
-use crate::locks::{Failed, LockRequest};
+use crate::locks::{LockRequest, OpError};
 
 /// Pause between attempts to connect.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
@@ -41,14 +41,14 @@ struct Shared {
 struct State {
     /// `None` while the stream is being reopened.
     outgoing: Option<mpsc::Sender<SessionRequest>>,
-    answers: HashMap<u64, oneshot::Sender<Result<Message, Failed>>>,
+    answers: HashMap<u64, oneshot::Sender<Result<Message, OpError>>>,
     waiting: HashMap<Bytes, Waiting>,
 }
 
 /// A claim that may have to wait in the queue.
 #[derive(Debug)]
 struct Waiting {
-    granted: oneshot::Sender<Result<u64, Failed>>,
+    granted: oneshot::Sender<Result<u64, OpError>>,
     /// Whether the cluster has confirmed that the claim waits in the queue. Only confirmed claims
     /// are renewed.
     answered: bool,
@@ -63,16 +63,16 @@ impl Session {
         Self { shared, timeout }
     }
 
-    pub(super) async fn acquire(&self, ask: LockRequest) -> Result<u64, Failed> {
+    pub(super) async fn acquire(&self, ask: LockRequest) -> Result<u64, OpError> {
         let (request, wait) = (ask.request.clone(), ask.wait);
         let (granted, grant) = oneshot::channel();
         if !wait.is_zero() {
             // Register the claim before sending it, because the event with its grant may arrive
-            // right after the answer.
+            // right after the response.
             let waiting = Waiting { granted, answered: false };
             self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
-        let outcome = match self.ask(Command::Acquire(Box::new(ask.into_wire()))).await {
+        let outcome = match self.send_command(Command::Acquire(Box::new(ask.into_wire()))).await {
             Ok(Message::Acquired(answer)) => match answer.claim.and_then(|claim| claim.standing) {
                 Some(Standing::Lease(lease)) => Ok(lease.token),
                 Some(Standing::Waiting(_)) => {
@@ -93,7 +93,7 @@ impl Session {
         outcome
     }
 
-    pub(super) async fn ask(&self, command: Command) -> Result<Message, Failed> {
+    pub(super) async fn send_command(&self, command: Command) -> Result<Message, OpError> {
         let attempt = self.shared.next_attempt.fetch_add(1, Ordering::Relaxed);
         let (answered, answer) = oneshot::channel();
         let outgoing = {
@@ -102,8 +102,8 @@ impl Session {
             outgoing.inspect(|_| drop(state.answers.insert(attempt, answered)))
         };
         let Some(outgoing) = outgoing else {
-            // Pause, because a closed loop starts its next operation at once. Without the pause, it
-            // would count thousands of failures until the stream is open again.
+            // Pause, because a closed loop starts its next operation immediately. Without the
+            // pause, it would count thousands of failures until the stream is open again.
             tokio::time::sleep(REDIAL_PAUSE).await;
             return Err(BROKEN);
         };
@@ -123,14 +123,14 @@ impl Session {
 impl State {
     fn receive(&mut self, SessionResponse { attempt, message }: SessionResponse) {
         let Some(message) = message else { return };
-        // A send fails if the client does not wait any more.
+        // A send fails if the client is no longer waiting.
         match (self.answers.remove(&attempt), message) {
             (_, Message::Pushed(event)) => self.on_event(&event),
             (Some(client), Message::Failed(raw)) => {
-                let _ = client.send(Err(Failed(Failure::from(*raw).problem().reason())));
+                let _ = client.send(Err(OpError(Failure::from(*raw).problem().reason())));
             }
             (Some(client), message) => drop(client.send(Ok(message))),
-            // The answer to a renewal of waiting claims also shows grants whose event was lost.
+            // The response to a renewal of waiting claims also shows grants whose event was lost.
             (None, Message::Renewed(answer)) => {
                 for lease in answer.results.into_iter().filter_map(renewed_lease) {
                     self.end_wait(&lease.request_id, Ok(lease.token));
@@ -143,14 +143,14 @@ impl State {
     fn on_event(&mut self, event: &Event) {
         let outcome = match event.kind() {
             EventKind::Granted => Ok(event.token),
-            EventKind::Expired => Err(Failed("WAIT_OVER")),
-            EventKind::Released => Err(Failed("ENDED")),
+            EventKind::Expired => Err(OpError("WAIT_OVER")),
+            EventKind::Released => Err(OpError("ENDED")),
             EventKind::Queued | EventKind::NoteSet | EventKind::Unspecified => return,
         };
         self.end_wait(&event.request_id, outcome);
     }
 
-    fn end_wait(&mut self, request: &Bytes, outcome: Result<u64, Failed>) {
+    fn end_wait(&mut self, request: &Bytes, outcome: Result<u64, OpError>) {
         if let Some(waiting) = self.waiting.remove(request) {
             let _ = waiting.granted.send(outcome);
         }

@@ -12,7 +12,7 @@ use tonic::{Response, Status};
 
 use super::dial::{Target, dial_leader};
 use super::wire::NOT_ANSWERED;
-use crate::locks::Failed;
+use crate::locks::OpError;
 
 /// A connection for unary calls. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ impl Unary {
         &self,
         wait: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Failed> {
+    ) -> Result<T, OpError> {
         use Fault::{NoLeader, NodeRemoved, OutcomeUnknown, ShuttingDown};
 
         let failed = match tokio::time::timeout(wait + self.timeout, call).await {
@@ -50,8 +50,8 @@ impl Unary {
                     | ShuttingDown
                     | NodeRemoved { .. }
                     | OutcomeUnknown { .. }),
-                ) => Failed(fault.reason()),
-                problem => return Err(Failed(problem.reason())),
+                ) => OpError(fault.reason()),
+                problem => return Err(OpError(problem.reason())),
             },
             Err(_) => NOT_ANSWERED,
         };

@@ -1,4 +1,4 @@
-//! Converts requests to gRPC messages, and answers to outcomes.
+//! Converts requests to gRPC messages, and responses to outcomes.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use leasehold_api::pb::lease::v1::{AcquireRequest, Claim, Lease, RenewResponse, 
 use leasehold_api::{Problem, duration_from_std, std_from_duration};
 use tonic::Status;
 
-use crate::locks::{Failed, LockRequest, Renewed};
+use crate::locks::{LockRequest, OpError, RenewSummary};
 
 /// The holder name of all leases.
 pub(crate) const HOLDER: &str = "leasehold-bench";
 
-/// There was no answer within the time limit.
-pub(crate) const NOT_ANSWERED: Failed = Failed("NOT_ANSWERED");
-/// The stream broke before the answer, or there is no stream at the moment.
-pub(crate) const BROKEN: Failed = Failed("OUTCOME_UNKNOWN");
+/// There was no response within the time limit.
+pub(crate) const NOT_ANSWERED: OpError = OpError("NOT_ANSWERED");
+/// The stream broke before the response, or there is no stream at the moment.
+pub(crate) const BROKEN: OpError = OpError("OUTCOME_UNKNOWN");
 
-impl From<&Status> for Failed {
+impl From<&Status> for OpError {
     fn from(status: &Status) -> Self {
         Self(Problem::from(status).reason())
     }
@@ -38,7 +38,7 @@ impl LockRequest {
     }
 }
 
-impl From<RenewResponse> for Renewed {
+impl From<RenewResponse> for RenewSummary {
     fn from(answer: RenewResponse) -> Self {
         let (mut ok, all, mut valid_for) = (0, answer.results.len() as u64, Duration::MAX);
         for lease in answer.results.into_iter().filter_map(renewed_lease) {

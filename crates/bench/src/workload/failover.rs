@@ -15,105 +15,109 @@ use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, LeaseGuard, LeaseState};
 
 use crate::error::Error;
-use crate::figures::{Figures, OK, Row, UNFINISHED};
 use crate::link::dial::connect;
 use crate::link::wire::{BROKEN, NOT_ANSWERED};
-use crate::locks::Failed;
+use crate::locks::OpError;
+use crate::recorder::{OK, Recorder, Row, UNFINISHED};
 use crate::run::Run;
-use crate::settings::Over;
+use crate::settings::Transport;
 use crate::time::Clock;
 
 /// Pause between two calls.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long the first call may take. It grows by this much with each call that gets no answer in
-/// time.
+/// The timeout of the first call. It grows by this much after each call that times out.
 const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The run ends if there is no grant for this long after a kill.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster whose nodes may be killed.
-pub trait Victim {
+pub trait KillableCluster {
     /// Waits until there is a leader, and returns its name.
     fn leader(&mut self) -> LocalBoxFuture<'_, Result<String, String>>;
 
-    /// Kills a node with SIGKILL, and waits until it has ended.
+    /// Kills a node with SIGKILL, and waits until it has exited.
     fn kill<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>>;
 
     /// Restarts a killed node, and waits until it has caught up.
-    fn revive<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>>;
+    fn restart<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>>;
 }
 
-pub(super) async fn run(run: &Run, victim: Option<&mut dyn Victim>) -> Result<Vec<Row>, Error> {
-    let Some(victim) = victim else {
+pub(super) async fn run(
+    run: &Run,
+    cluster: Option<&mut dyn KillableCluster>,
+) -> Result<Vec<Row>, Error> {
+    let Some(cluster) = cluster else {
         let why = "failover kills nodes, so it needs its own cluster; omit the flag".to_owned();
         return Err(Error::Setting { flag: "--endpoints", why });
     };
-    let client = run.library()?;
-    let figures = Arc::default();
-    let _shown = run.show("", &figures);
+    let client = run.library_client()?;
+    let recorder = Arc::default();
+    let _shown = run.show("", &recorder);
     let mut held = Vec::new();
     for number in 0..run.resources() {
         let lease = client.acquire(&run.resource(number)).ttl(run.settings.ttl).await;
         held.push(lease.map_err(Error::unavailable)?);
     }
     for kill in 0..run.settings.kills {
-        let leader = victim.leader().await.map_err(Error::Unavailable)?;
+        let leader = cluster.leader().await.map_err(Error::Unavailable)?;
         let resource = format!("{}after-kill-{kill}", run.prefix);
         let killed = run.clock.now();
-        victim.kill(&leader).await.map_err(Error::Other)?;
+        cluster.kill(&leader).await.map_err(Error::Other)?;
         let granted = tokio::time::timeout(TIMEOUT, async {
             match run.settings.over {
-                Over::Session | Over::Library => {
-                    next_grant(run, &client, &resource, &figures).await
+                Transport::Session | Transport::Library => {
+                    acquire_with_library(run, &client, &resource, &recorder).await
                 }
-                Over::Unary | Over::Http => next_answer(run, &resource, &figures).await,
+                Transport::Unary | Transport::Http => {
+                    acquire_with_unary_calls(run, &resource, &recorder).await
+                }
             }
         });
         if granted.await.is_err() {
-            figures.count("grant", UNFINISHED, 1);
+            recorder.count("grant", UNFINISHED, 1);
             break;
         }
-        figures.record("grant", OK, killed, run.clock.now() - killed);
-        victim.revive(&leader).await.map_err(Error::Other)?;
+        recorder.record("grant", OK, killed, run.clock.now() - killed);
+        cluster.restart(&leader).await.map_err(Error::Other)?;
     }
-    count_lost(&held, &figures);
+    count_lost(&held, &recorder);
     for lease in held {
         // If the release fails, the lease expires.
         let _ = lease.release().await;
     }
-    Ok(figures.read())
+    Ok(recorder.read())
 }
 
-fn count_lost(held: &[LeaseGuard], figures: &Figures) {
+fn count_lost(held: &[LeaseGuard], recorder: &Recorder) {
     let lost = held.iter().filter(|lease| matches!(lease.state(), LeaseState::Lost { .. })).count();
-    figures.count("lease", OK, (held.len() - lost) as u64);
-    figures.count("lease", "lost", lost as u64);
+    recorder.count("lease", OK, (held.len() - lost) as u64);
+    recorder.count("lease", "lost", lost as u64);
 }
 
 /// Acquires a lease with the client library. The lease is released in the background when its guard
 /// is dropped.
-async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figures) {
+async fn acquire_with_library(run: &Run, client: &Client, resource: &str, recorder: &Recorder) {
     while let Err(error) = client.acquire(resource).ttl(run.settings.ttl).await {
-        figures.count("grant", error.reason(), 1);
+        recorder.count("grant", error.reason(), 1);
         tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// Acquires a lease with unary calls to one node after the other. Failed calls have their own row
 /// `call`, because they are part of the search for the new leader.
-async fn next_answer(run: &Run, resource: &str, figures: &Figures) {
+async fn acquire_with_unary_calls(run: &Run, resource: &str, recorder: &Recorder) {
     let ask = run.requests.next(resource, Duration::ZERO).into_wire();
     let mut timeout = CALL_TIMEOUT;
     for endpoint in run.target.endpoints.iter().cycle() {
         let call = async {
             let channel = connect(&run.target, endpoint).await.map_err(|_| BROKEN)?;
             let answer = LeaseServiceClient::new(channel).acquire(ask.clone()).await;
-            answer.map(drop).map_err(|status| Failed::from(&status))
+            answer.map(drop).map_err(|status| OpError::from(&status))
         };
         let answer = tokio::time::timeout(timeout, call).await;
         match answer.inspect_err(|_| timeout += CALL_TIMEOUT).unwrap_or(Err(NOT_ANSWERED)) {
             Ok(()) => return,
-            Err(failed) => figures.count("call", failed.0, 1),
+            Err(failed) => recorder.count("call", failed.0, 1),
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,13 +1,13 @@
 //! `handover` and `queue`: many clients queue for the same few resources.
 //!
-//! Each client waits in the queue, gets the lease, releases it at once, and joins the queue again.
-//! The row `wait` shows the time from a client's request to its grant. The row `handover` shows the
-//! time from when the holder sent its release until the next client knew of its grant. If a client
-//! joined the queue only after the release was sent, there was no handover, and only its `wait` is
-//! recorded.
+//! Each client waits in the queue, gets the lease, releases it immediately, and joins the queue
+//! again. The row `wait` shows the time from a client's request to its grant. The row `handover`
+//! shows the time from when the holder sent its release until the next client knew of its grant. If
+//! a client joined the queue only after the release was sent, there was no handover, and only its
+//! `wait` is recorded.
 //!
-//! `queue` asks whether a handover takes longer in a long queue. The warm-up must be long enough
-//! for all clients to join the queue. Then `wait` is about the length of the queue times the
+//! `queue` measures whether a handover takes longer in a long queue. The warm-up must be long
+//! enough for all clients to join the queue. Then `wait` is about the length of the queue times the
 //! duration of a handover.
 
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::figures::{OK, Row};
 use crate::locks::Locks;
+use crate::recorder::{OK, Row};
 use crate::run::Run;
 use crate::time::Clock;
 
@@ -32,19 +32,19 @@ pub(super) async fn run<L: Locks>(run: &Run, links: &[L]) -> Vec<Row> {
         async move {
             while let Some(due) = load.next(1).await {
                 let acquired = client.acquire(&resource, WAIT).await;
-                let granted = client.record(&load.figures, "wait", due, &acquired);
+                let granted = client.record(&load.recorder, "wait", due, &acquired);
                 let Ok(held) = acquired else { continue };
                 let previous: Option<Duration> = release.lock().take();
                 if let Some(released) = previous.filter(|released| *released > due) {
-                    load.figures.record("handover", OK, released, granted - released);
+                    load.recorder.record("handover", OK, released, granted - released);
                 }
                 let sent = client.clock.now();
                 *release.lock() = Some(sent);
                 let released = client.link.release(&resource, held).await;
-                client.record(&load.figures, "release", sent, &released);
+                client.record(&load.recorder, "release", sent, &released);
             }
         }
     });
     run.drive(&load, clients).await;
-    load.figures.read()
+    load.recorder.read()
 }

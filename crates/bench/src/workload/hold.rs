@@ -8,29 +8,29 @@
 
 use std::sync::Arc;
 
-use super::renew::{LOST, hold_shares, release_all};
+use super::renew::{LOST, acquire_all, release_all};
 use crate::error::Error;
-use crate::figures::{Figures, Row};
+use crate::recorder::{Recorder, Row};
 use crate::run::{Run, in_parallel};
 use crate::time::Clock;
 
 pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let taking = Arc::default();
     let shown = run.show(": acquiring the leases", &taking);
-    let holders = hold_shares(run, &run.links().await?, &taking).await?;
+    let holders = acquire_all(run, &run.links().await?, &taking).await?;
     drop(shown);
     let window = run.window();
     let (end, every, clients) = (window.end, run.settings.ttl / 3, holders.len() as u32);
-    let keeping = Arc::new(Figures::within(window));
+    let keeping = Arc::new(Recorder::within(window));
     let shown = run.show(": renewing the leases", &keeping);
     let renewing = holders.into_iter().zip(0..).map(|(holder, at)| {
-        let figures = Arc::clone(&keeping);
+        let recorder = Arc::clone(&keeping);
         async move {
             // Spread the renewals evenly, as if the clients had started at different times.
             let mut due = holder.client.clock.now() + every * at / clients;
             while due < end {
                 holder.client.clock.until(due).await;
-                holder.renew("renew", due, &figures).await;
+                holder.renew("renew", due, &recorder).await;
                 due += every;
             }
             holder.client.clock.until(end).await;
@@ -40,7 +40,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let holders = in_parallel(renewing).await;
     drop(shown);
     // Renew once more, to notice leases that were lost since their last renewal.
-    let (last, now) = (Figures::default(), run.clock.now());
+    let (last, now) = (Recorder::default(), run.clock.now());
     for holder in &holders {
         holder.renew("lease", now, &last).await;
     }

@@ -1,5 +1,5 @@
-//! `renew`: each client holds a share of the leases, and renews all of them in one message, again
-//! and again.
+//! `renew`: each client holds a share of the leases, and repeatedly renews all of them in one
+//! message.
 //!
 //! The row `renew` counts each *lease* once, with the latency of the message that renewed it. A
 //! lease whose renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and
@@ -13,9 +13,9 @@ use leasehold_api::RENEW_ITEMS_MAX;
 use tokio::sync::Barrier;
 
 use crate::error::Error;
-use crate::figures::{Figures, OK, Row};
 use crate::link::Link;
 use crate::locks::Locks;
+use crate::recorder::{OK, Recorder, Row};
 use crate::run::{Client, Run, in_parallel};
 use crate::time::Clock;
 
@@ -36,34 +36,40 @@ pub(super) async fn run<L: Locks>(run: &Run, links: &[L]) -> Result<Vec<Row>, Er
         let why = format!("renew allows only {RENEW_ITEMS_MAX} resources per client, not {most}");
         return Err(Error::Setting { flag: "--resources", why });
     }
-    let holders = hold_shares(run, links, &Arc::default()).await?;
+    let holders = acquire_all(run, links, &Arc::default()).await?;
     let copies = holders.clone();
     let load = run.load("renew", run.window());
     let clients = copies.into_iter().map(|holder| {
         let load = Arc::clone(&load);
         async move {
             while let Some(due) = load.next(holder.held.len() as u64).await {
-                holder.renew("renew", due, &load.figures).await;
+                holder.renew("renew", due, &load.recorder).await;
             }
         }
     });
     run.drive(&load, clients).await;
     release_all(holders).await;
-    Ok(load.figures.read())
+    Ok(load.recorder.read())
 }
 
 /// Lets every client acquire its share of the leases. Fails if a client gets none.
-pub(super) async fn hold_shares<L: Locks>(
+pub(super) async fn acquire_all<L: Locks>(
     run: &Run,
     links: &[L],
-    figures: &Arc<Figures>,
+    recorder: &Arc<Recorder>,
 ) -> Result<Vec<Holder<L>>, Error> {
     let clients = run.clients(links).enumerate();
     let barrier = Arc::new(Barrier::new(run.settings.clients));
     let holders = clients.map(|(at, client)| {
-        // The renewals are spread evenly, because a node refuses too many at once.
+        // The renewals are spread evenly, because a node refuses too many concurrent ones.
         let offset = run.settings.ttl / 3 * (at + 1) as u32 / run.settings.clients as u32;
-        hold(client, run.share(at), run.clock.now() + offset, figures.clone(), barrier.clone())
+        hold(
+            client,
+            run.resources_of_client(at),
+            run.clock.now() + offset,
+            recorder.clone(),
+            barrier.clone(),
+        )
     });
     let holders = in_parallel(holders).await;
     if holders.iter().any(|holder| holder.held.is_empty()) {
@@ -80,7 +86,7 @@ async fn hold<L: Locks>(
     client: Client<L>,
     share: Vec<String>,
     mut due: Duration,
-    figures: Arc<Figures>,
+    recorder: Arc<Recorder>,
     barrier: Arc<Barrier>,
 ) -> Holder<L> {
     let interval = client.requests.ttl / 3;
@@ -88,11 +94,11 @@ async fn hold<L: Locks>(
     for resource in share {
         let sent = holder.client.clock.now();
         if sent > due {
-            holder.renew("renew_before", sent, &figures).await;
+            holder.renew("renew_before", sent, &recorder).await;
             due = sent + interval;
         }
         let acquired = holder.client.acquire(&resource, Duration::ZERO).await;
-        holder.client.record(&figures, "acquire", sent, &acquired);
+        holder.client.record(&recorder, "acquire", sent, &acquired);
         if let Ok(held) = acquired {
             holder.resources.push(resource);
             holder.held.push(held);
@@ -105,7 +111,7 @@ async fn hold<L: Locks>(
             _ = &mut others => break,
             () = holder.client.clock.until(due) => {}
         }
-        holder.renew("renew_before", due, &figures).await;
+        holder.renew("renew_before", due, &recorder).await;
         due += interval;
     }
     holder
@@ -113,16 +119,18 @@ async fn hold<L: Locks>(
 
 impl<L: Locks> Holder<L> {
     /// Renews all leases in as few messages as possible. The latency counts from `due`.
-    pub(super) async fn renew(&self, measure: &'static str, due: Duration, figures: &Figures) {
+    pub(super) async fn renew(&self, measure: &'static str, due: Duration, recorder: &Recorder) {
         for some in self.held.chunks(RENEW_ITEMS_MAX) {
             let renewed = self.client.link.renew(some).await;
             let took = self.client.clock.now().saturating_sub(due);
             match renewed {
                 Ok(renewed) => {
-                    figures.record_many(measure, OK, due, took, renewed.ok);
-                    figures.record_many(measure, LOST, due, took, renewed.lost);
+                    recorder.record_many(measure, OK, due, took, renewed.ok);
+                    recorder.record_many(measure, LOST, due, took, renewed.lost);
                 }
-                Err(failed) => figures.record_many(measure, failed.0, due, took, some.len() as u64),
+                Err(failed) => {
+                    recorder.record_many(measure, failed.0, due, took, some.len() as u64)
+                }
             }
         }
     }

@@ -1,5 +1,5 @@
 //! `store`: each client sends fenced writes to resources that only it uses. Each write is durable
-//! before its answer.
+//! before its response.
 //!
 //! Over `library` and `session`, the client library pipelines the writes on WriteStreams. Over
 //! `unary`, each is a call, as from a program without the library. The tokens are real, because
@@ -17,14 +17,14 @@ use leasehold_client::internal::Channel;
 use leasehold_client::types::FencingToken;
 use leasehold_client::{Mutation, StoreClient, StoreConfig};
 
-use super::renew::{Holder, hold_shares, release_all};
+use super::renew::{Holder, acquire_all, release_all};
 use crate::error::Error;
-use crate::figures::{Row, outcome};
 use crate::link::dial::connect;
 use crate::link::wire::NOT_ANSWERED;
-use crate::locks::{Failed, Write, Writes};
+use crate::locks::{OpError, Write, Writes};
+use crate::recorder::{Row, outcome};
 use crate::run::Run;
-use crate::settings::Over;
+use crate::settings::Transport;
 use crate::time::Clock;
 
 const KEY: &str = "value";
@@ -41,13 +41,13 @@ pub(crate) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         let why = "the workload store needs a store; pass --store HOST:PORT".to_owned();
         return Err(Error::Setting { flag: "--store", why });
     };
-    let holders = hold_shares(run, &run.links().await?, &Arc::default()).await?;
+    let holders = acquire_all(run, &run.links().await?, &Arc::default()).await?;
     let shares: Vec<_> = holders.iter().map(Holder::leases).collect();
     release_all(holders).await;
     Ok(write_over(run, &links(run, address).await?, shares).await)
 }
 
-/// Lets client n write to the resources in `shares[n]`, each with its token.
+/// Makes client n write to the resources in `shares[n]`, each with its token.
 pub(crate) async fn write_over<W: Writes>(
     run: &Run,
     links: &[W],
@@ -64,26 +64,26 @@ pub(crate) async fn write_over<W: Writes>(
                 let write = Write { resource, token: *token, sequence, value: &value };
                 let written = link.write(write).await;
                 let took = clock.now().saturating_sub(due);
-                load.figures.record("write", outcome(&written), due, took);
+                load.recorder.record("write", outcome(&written), due, took);
             }
         }
     });
     run.drive(&load, clients).await;
-    load.figures.read()
+    load.recorder.read()
 }
 
 async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
     let unavailable = |why: String| Error::Unavailable(format!("{address}: {why}"));
     let mut links = Vec::new();
     for _ in 0..run.settings.connections.min(run.settings.clients) {
-        // Also for the library, so that a store that is down ends the run at once.
+        // Connect even when the library is used, to fail fast if the store is down.
         let channel = connect(&run.target, address).await.map_err(unavailable)?;
         links.push(match run.settings.over {
-            Over::Unary | Over::Http => {
+            Transport::Unary | Transport::Http => {
                 StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout)
             }
-            Over::Session | Over::Library => {
-                let store = StoreClient::with(StoreConfig {
+            Transport::Session | Transport::Library => {
+                let store = StoreClient::with_config(StoreConfig {
                     endpoints: vec![address.to_owned()],
                     cluster_id: String::new(),
                     request_timeout: run.settings.timeout,
@@ -98,14 +98,14 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
 }
 
 impl Writes for StoreLink {
-    async fn write(&self, write: Write<'_>) -> Result<(), Failed> {
+    async fn write(&self, write: Write<'_>) -> Result<(), OpError> {
         let Write { resource, token, sequence, value } = write;
         match self {
             Self::Library(store) => {
                 let token = FencingToken::new(token).expect("a lease has a token");
                 let put = vec![Mutation::put(KEY, value.clone())];
                 let written = store.write_with(resource, token, sequence, put).await;
-                written.map(drop).map_err(|error| Failed(error.reason()))
+                written.map(drop).map_err(|error| OpError(error.reason()))
             }
             Self::Unary(store, timeout) => {
                 let put = Operation::Put(Put { key: KEY.to_owned(), value: value.clone() });
@@ -114,7 +114,7 @@ impl Writes for StoreLink {
                 let write =
                     WriteRequest { resource, token, sequence, mutations, ..Default::default() };
                 let written = tokio::time::timeout(*timeout, store.write(write)).await;
-                written.or(Err(NOT_ANSWERED))?.map(drop).map_err(|status| Failed::from(&status))
+                written.or(Err(NOT_ANSWERED))?.map(drop).map_err(|status| OpError::from(&status))
             }
         }
     }

@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::error::Error;
-use crate::figures::{OK, Row, UNFINISHED};
 use crate::locks::Locks;
+use crate::recorder::{OK, Row, UNFINISHED};
 use crate::run::{OwnResource, Run};
 use crate::time::Clock;
 
@@ -35,7 +35,7 @@ struct Grants {
 
 pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let links = run.links().await?;
-    let libraries: Vec<_> = links.iter().map(|_| run.library()).collect::<Result<_, _>>()?;
+    let libraries: Vec<_> = links.iter().map(|_| run.library_client()).collect::<Result<_, _>>()?;
     let mut watches = Vec::new();
     for library in libraries.iter().cycle().take(run.settings.clients) {
         watches.push(library.watch(&run.prefix, None).await.map_err(Error::unavailable)?);
@@ -43,12 +43,12 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let window = run.window();
     let (load, grants) = (run.load("acquire", window.clone()), Arc::new(Grants::default()));
     let _watching = JoinSet::from_iter(watches.into_iter().map(|mut watch| {
-        let (clock, figures, grants) = (run.clock.clone(), load.figures.clone(), grants.clone());
+        let (clock, recorder, grants) = (run.clock.clone(), load.recorder.clone(), grants.clone());
         async move {
             while let Some(Ok(event)) = watch.next().await {
                 let WatchEventKind::Granted { .. } = event.kind else { continue };
                 let Some(sent) = grants.sent.lock().get(&event.claim).copied() else { continue };
-                figures.record("event", OK, sent, clock.now() - sent);
+                recorder.record("event", OK, sent, clock.now() - sent);
                 grants.reported.send_modify(|count| *count += 1);
             }
         }
@@ -64,16 +64,16 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
                     grants.sent.lock().insert(claim, sent);
                 }
                 let acquired = client.link.acquire(ask).await;
-                let answered = client.record(&load.figures, "acquire", due, &acquired);
+                let answered = client.record(&load.recorder, "acquire", due, &acquired);
                 let Ok(token) = acquired else {
-                    resource.leave_to_its_ghost();
+                    resource.abandon();
                     continue;
                 };
                 grants.granted.fetch_add(u64::from(window.contains(&sent)), Ordering::Relaxed);
                 let released = client.link.release(&resource.name, token).await;
-                client.record(&load.figures, "release", answered, &released);
+                client.record(&load.recorder, "release", answered, &released);
                 if released.is_err() {
-                    resource.leave_to_its_ghost();
+                    resource.abandon();
                 }
             }
         }
@@ -85,8 +85,8 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         _ = reported.wait_for(|count| *count >= expected) => {}
         () = run.clock.until(run.clock.now() + run.settings.timeout) => {
             let missing = expected.saturating_sub(*grants.reported.borrow());
-            load.figures.count("event", UNFINISHED, missing);
+            load.recorder.count("event", UNFINISHED, missing);
         }
     }
-    Ok(load.figures.read())
+    Ok(load.recorder.read())
 }

@@ -1,7 +1,7 @@
-//! Integration tests of this crate, in one program because each further program must be linked.
+//! Integration tests of this crate, in one binary to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
-mod figures;
 mod open_loop;
 mod other_systems;
+mod recorder;

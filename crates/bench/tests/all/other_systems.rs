@@ -4,30 +4,30 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_bench::locks::{Failed, LockRequest, Renewed};
-use leasehold_bench::{Error, Locks, Over, Report, Settings, Workload, run_over};
+use leasehold_bench::locks::{LockRequest, OpError, RenewSummary};
+use leasehold_bench::{Error, Locks, Report, Settings, Transport, Workload, run_over};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 /// A lock in memory, with a queue.
 #[derive(Clone, Default)]
-struct InMemory {
-    line: Arc<Mutex<Line>>,
+struct InMemoryLock {
+    line: Arc<Mutex<LockState>>,
     renewed: Arc<Notify>,
     /// Each acquire waits for a renewal.
     is_slow: bool,
 }
 
 #[derive(Default)]
-struct Line {
+struct LockState {
     held: bool,
     waiting: VecDeque<oneshot::Sender<()>>,
 }
 
-impl Locks for InMemory {
+impl Locks for InMemoryLock {
     type Held = ();
 
-    async fn acquire(&self, ask: LockRequest) -> Result<(), Failed> {
+    async fn acquire(&self, ask: LockRequest) -> Result<(), OpError> {
         tokio::task::yield_now().await;
         if self.is_slow {
             self.renewed.notified().await;
@@ -45,18 +45,18 @@ impl Locks for InMemory {
             line.waiting.push_back(free);
             grant
         };
-        grant.await.map_err(|_| Failed("GONE"))
+        grant.await.map_err(|_| OpError("GONE"))
     }
 
-    async fn renew(&self, held: &[()]) -> Result<Renewed, Failed> {
+    async fn renew(&self, held: &[()]) -> Result<RenewSummary, OpError> {
         tokio::task::yield_now().await;
         if !held.is_empty() {
             self.renewed.notify_one();
         }
-        Ok(Renewed { ok: held.len() as u64, lost: 0, valid_for: Duration::MAX })
+        Ok(RenewSummary { ok: held.len() as u64, lost: 0, valid_for: Duration::MAX })
     }
 
-    async fn release(&self, _resource: &str, (): ()) -> Result<(), Failed> {
+    async fn release(&self, _resource: &str, (): ()) -> Result<(), OpError> {
         tokio::task::yield_now().await;
         let mut line = self.line.lock();
         line.held = line.waiting.pop_front().is_some_and(|next| next.send(()).is_ok());
@@ -68,7 +68,7 @@ fn settings() -> Settings {
     Settings {
         clients: 4,
         connections: 1,
-        over: Over::Unary,
+        over: Transport::Unary,
         rate: None,
         duration: Duration::from_millis(20),
         warmup: Duration::ZERO,
@@ -84,7 +84,7 @@ fn settings() -> Settings {
 /// a whole run.
 async fn run(workload: Workload, measure: &str) -> Report {
     for _ in 0..100 {
-        let links = [InMemory::default()];
+        let links = [InMemoryLock::default()];
         let report = run_over(workload, "memory", &settings(), &links).await.expect("a report");
         if count(&report, measure, "ok") > 0 {
             return report;
@@ -107,8 +107,8 @@ async fn pairs_and_renewals_of_another_system_are_counted_under_its_name() {
 
 #[tokio::test]
 async fn a_client_renews_its_leases_while_a_slower_one_still_acquires() {
-    let quick = InMemory::default();
-    let links = [InMemory { is_slow: true, ..quick.clone() }, quick];
+    let quick = InMemoryLock::default();
+    let links = [InMemoryLock { is_slow: true, ..quick.clone() }, quick];
     let settings =
         Settings { clients: 2, resources: Some(2), ttl: Duration::from_secs(1), ..settings() };
     let run = run_over(Workload::Renew, "memory", &settings, &links);
@@ -117,15 +117,15 @@ async fn a_client_renews_its_leases_while_a_slower_one_still_acquires() {
 }
 
 #[tokio::test]
-async fn a_line_at_another_system_is_handed_over_one_by_one() {
+async fn the_handover_workload_runs_on_another_system() {
     let line = run(Workload::Handover, "handover").await;
     let (handed_over, waited) = (count(&line, "handover", "ok"), count(&line, "wait", "ok"));
     assert!(handed_over <= waited, "{line:?}");
 }
 
 #[tokio::test]
-async fn what_is_about_leasehold_alone_is_refused_elsewhere() {
-    let links = [InMemory::default()];
+async fn leasehold_only_workloads_are_refused_on_other_systems() {
+    let links = [InMemoryLock::default()];
     let refused = run_over(Workload::Failover, "memory", &settings(), &links).await;
     assert!(matches!(refused, Err(Error::Setting { .. })), "{refused:?}");
 }

@@ -1,4 +1,4 @@
-//! The file of `cluster backup`.
+//! The file format of `cluster backup`.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -6,18 +6,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::BackupResponse;
-use leasehold_server::backup_of_stopped;
+use leasehold_server::offline_backup;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Input, Kind};
+use super::{BackupKind, Input};
 use crate::exit::Failure;
-use crate::output::human;
+use crate::output::format_duration;
 
-/// The version of the file of a cluster.
+/// The version of the file format.
 const FORMAT: u64 = 1;
 
-/// What a new cluster must know of a lost one.
+/// The state that is needed to restore a lost cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterBackup {
     pub(crate) cluster_id: String,
@@ -38,8 +38,8 @@ pub(crate) struct LongLease {
 }
 
 impl From<BackupResponse> for ClusterBackup {
-    fn from(said: BackupResponse) -> Self {
-        let BackupResponse { cluster_id, next_token, settings, claims, longest } = said;
+    fn from(response: BackupResponse) -> Self {
+        let BackupResponse { cluster_id, next_token, settings, claims, longest } = response;
         let longest = longest.into_iter().map(|lease| LongLease {
             resource: lease.resource,
             holder: lease.holder,
@@ -51,7 +51,7 @@ impl From<BackupResponse> for ClusterBackup {
 }
 
 impl ClusterBackup {
-    pub(crate) const KIND: Kind = Kind {
+    pub(crate) const KIND: BackupKind = BackupKind {
         name: "cluster",
         is_binary: false,
         is_backup: |start| {
@@ -60,10 +60,9 @@ impl ClusterBackup {
         },
     };
 
-    /// The text of the file. The checksum is that of the compact JSON of `backup`, with its keys in
-    /// order.
+    /// Serializes the backup. The checksum covers the compact JSON of `backup`, with sorted keys.
     pub(crate) fn encode(&self) -> Result<String, Failure> {
-        let backup = serde_json::to_value(self).map_err(Failure::because)?;
+        let backup = serde_json::to_value(self).map_err(Failure::from_error)?;
         let checksum = checksum(&backup);
         let document = serde_json::json!({
             "leasehold_cluster_backup": FORMAT,
@@ -76,7 +75,7 @@ impl ClusterBackup {
     /// Reads the text of [`Self::encode`], or the data directory of a stopped node.
     pub(crate) fn read(path: &Path, timeout: Duration) -> Result<Self, Failure> {
         if path != Path::new("-") && path.is_dir() {
-            let read = backup_of_stopped(path).map_err(Failure::because)?;
+            let read = offline_backup(path).map_err(Failure::from_error)?;
             let nothing =
                 || Failure::usage(format!("{} belongs to no cluster yet", path.display()));
             return read.map(Self::from).ok_or_else(nothing);
@@ -88,10 +87,10 @@ impl ClusterBackup {
             .read_to_end(&mut text)
             .map_err(|error| bad(&error.to_string()))?;
         let document: Value = serde_json::from_slice(&text).map_err(|error| {
-            bad(&format!("this is no backup of a cluster, or damaged: {error}"))
+            bad(&format!("this is not a cluster backup, or it is damaged: {error}"))
         })?;
         let Some(format) = document.get("leasehold_cluster_backup").and_then(Value::as_u64) else {
-            return Err(bad("this is no file of `leasehold cluster backup`"));
+            return Err(bad("this file was not written by `leasehold cluster backup`"));
         };
         if format != FORMAT {
             return Err(bad(&format!(
@@ -110,7 +109,7 @@ impl ClusterBackup {
         Self::deserialize(backup).map_err(|error| bad(&error.to_string()))
     }
 
-    /// Describes the leases of the backup that can outlast this time. `None` if there is none.
+    /// Describes the leases in the backup that can outlast `time`. `None` if there are none.
     pub(crate) fn leases_longer_than(&self, time: Duration) -> Option<String> {
         let longer = self.longest.iter().filter(|lease| Duration::from_millis(lease.ttl_ms) > time);
         let longer = longer.map(LongLease::describe).collect::<Vec<_>>().join(", ");
@@ -137,7 +136,7 @@ impl ClusterBackup {
 impl LongLease {
     fn describe(&self) -> String {
         let Self { resource, holder, ttl_ms } = self;
-        format!("{resource} ({} for {holder})", human(Duration::from_millis(*ttl_ms)))
+        format!("{resource} ({} for {holder})", format_duration(Duration::from_millis(*ttl_ms)))
     }
 }
 
@@ -167,9 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_as_it_was_written_and_damage_is_named() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
-        let path = folder.path().join("backup");
+    fn a_backup_round_trips_and_corruption_is_reported() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().join("backup");
         let read = |path: &Path| ClusterBackup::read(path, Duration::from_secs(10));
         let text = example().encode().expect("it is JSON");
         fs::write(&path, &text).expect("there is room");
@@ -177,19 +176,19 @@ mod tests {
         for (from, to, why) in [
             ("2251799813685248", "2251799813685249", "is damaged"),
             ("cluster_backup\": 1", "cluster_backup\": 2", "use a newer version"),
-            ("leasehold_cluster_backup", "something", "no file of `leasehold cluster backup`"),
-            ("}", "", "no backup of a cluster, or damaged"),
+            ("leasehold_cluster_backup", "something", "not written by `leasehold cluster backup`"),
+            ("}", "", "not a cluster backup"),
         ] {
             fs::write(&path, text.replacen(from, to, 1)).expect("there is room");
             let refused = read(&path).expect_err(why);
             assert!(refused.message.contains(why), "{refused}");
         }
-        let refused = read(&folder.path().join("none")).expect_err("not there");
+        let refused = read(&directory.path().join("none")).expect_err("not there");
         assert!(refused.message.contains("No such file"), "{refused}");
     }
 
     #[test]
-    fn leases_that_outlast_the_closed_time_are_named() {
+    fn leases_that_outlast_the_grace_period_are_listed() {
         let longer = |seconds| example().leases_longer_than(Duration::from_secs(seconds));
         assert_eq!(longer(3_600), None);
         assert_eq!(longer(10).as_deref(), Some("slow (1h for ann)"));

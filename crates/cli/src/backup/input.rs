@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-use super::{PAUSE_TIMEOUTS, PIECE_BYTES};
+use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
 use crate::exit::Failure;
-use crate::output::human;
+use crate::output::format_duration;
 
-/// The bytes of a backup. A read fails if the input has stalled.
+/// A reader for a backup. A read fails if the input has stalled.
 pub(crate) struct Input {
     pieces: Receiver<io::Result<Vec<u8>>>,
     rest: VecDeque<u8>,
@@ -20,7 +20,7 @@ pub(crate) struct Input {
 }
 
 impl Input {
-    /// Waits for the first bytes.
+    /// Opens the input, and waits for its first bytes.
     pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Self, Failure> {
         // Opening /dev/stdin fails for a socket, and for the pipe of another user.
         let (name, file) = match path.to_str() {
@@ -33,11 +33,11 @@ impl Input {
         let unreadable = |error: io::Error| bad(&format!("cannot be read: {error}"));
         let mut file = file.map_err(unreadable)?;
         if file.is_terminal() {
-            return Err(bad("is a terminal; add `< FILE`, and give a container no terminal"));
+            return Err(bad("is a terminal; add `< FILE`, and run a container without -t"));
         }
         let (sender, pieces) = sync_channel(1);
         std::thread::Builder::new().spawn(move || {
-            let mut piece = vec![0; PIECE_BYTES];
+            let mut piece = vec![0; CHUNK_BYTES];
             while let read @ (Ok(1..) | Err(_)) = file.read(&mut piece)
                 && sender.send(read.map(|length| piece[..length].to_vec())).is_ok()
             {}
@@ -49,15 +49,15 @@ impl Input {
         Ok(input)
     }
 
-    /// The next bytes. They are empty at the end.
+    /// Returns the buffered bytes, reading more if needed. Empty at EOF.
     fn fill(&mut self) -> io::Result<&mut VecDeque<u8>> {
         if self.rest.is_empty() {
             match self.pieces.recv_timeout(self.pause_max) {
                 Ok(piece) => self.rest = piece?.into(),
                 Err(RecvTimeoutError::Disconnected) => {}
                 Err(RecvTimeoutError::Timeout) => {
-                    let pause = human(self.pause_max);
-                    let why = format!("no data came for {pause}; try again, or raise --timeout");
+                    let pause = format_duration(self.pause_max);
+                    let why = format!("no data came for {pause}; retry, or raise --timeout");
                     return Err(io::Error::other(why));
                 }
             }

@@ -1,6 +1,6 @@
-//! Where backups go and where they come from, and the file format for a cluster.
+//! Backup input and output, and the file format of a cluster backup.
 //!
-//! A thread does the reads or writes, because a pipe can block for ever. The runtime meanwhile
+//! A thread does the reads or writes, because a pipe can block forever. The runtime meanwhile
 //! serves the connection, the signals and the time limit.
 
 mod cluster;
@@ -9,10 +9,10 @@ mod target;
 
 pub(crate) use cluster::ClusterBackup;
 pub(crate) use input::Input;
-pub(crate) use target::{Kind, Output, TargetArgs};
+pub(crate) use target::{BackupKind, Output, TargetArgs};
 
-/// The most bytes in one read or write. Each of them counts as progress.
-const PIECE_BYTES: usize = 64 << 10;
+/// The maximum size of one read or write. Each completed one resets the stall timeout.
+const CHUNK_BYTES: usize = 64 << 10;
 /// A pipe may pause for this many times `--timeout`, because the program at its other end may ask
 /// for a password or retry an upload.
 const PAUSE_TIMEOUTS: u32 = 30;

@@ -1,15 +1,15 @@
-//! `leasehold access check`: says what a client may do.
+//! `leasehold access check`: evaluates the access rules for a client.
 
 use std::path::PathBuf;
 
-use leasehold_access::{Principal, Right, Rules, Scope};
+use leasehold_access::{Permission, Principal, Rules, Scope};
 use leasehold_types::{AccessRefusal, with_causes};
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, Show};
 
-/// Check the rules that say who may do what
+/// Check the access rules
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -25,10 +25,10 @@ enum AccessCommand {
     Check(CheckArgs),
 }
 
-/// Say whether a client has a right, and which rule decides
+/// Show whether a client has a permission, and which rule grants it
 ///
-/// Reads the access file and asks no server. Exits with 0 if the client has the right, and with 77
-/// if not.
+/// Reads the access file without contacting a server. Exits with 0 if the client has the
+/// permission, and with 77 if not.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -43,16 +43,16 @@ struct CheckArgs {
     /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME, or anonymous
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: String,
-    /// The right
-    #[arg(value_parser = right, value_name = "hold|inspect|read|write|force|admin")]
-    right: Right,
-    /// The resource; with "/" at the end, everything below it; nothing: everything
+    /// The permission to check
+    #[arg(value_parser = permission, value_name = "hold|inspect|read|write|force|admin")]
+    permission: Permission,
+    /// The resource, or a prefix that ends with "/" [default: all resources]
     #[arg(default_value = "", hide_default_value = true)]
     resource: String,
 }
 
-fn right(text: &str) -> Result<Right, String> {
-    let found = Right::ALL.into_iter().find(|right| right.as_str() == text);
+fn permission(text: &str) -> Result<Permission, String> {
+    let found = Permission::ALL.into_iter().find(|permission| permission.as_str() == text);
     found.ok_or_else(|| "use hold, inspect, read, write, force or admin".to_owned())
 }
 
@@ -69,22 +69,25 @@ impl Show for Decision {
 }
 
 pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
-    let AccessCommand::Check(CheckArgs { file, principal, right, resource }) = &args.command;
+    let AccessCommand::Check(CheckArgs { file, principal, permission, resource }) = &args.command;
     let at = |why: String| Failure::config(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| at(error.to_string()))?;
     let rules = Rules::read(&bytes).map_err(|error| at(with_causes(&error)))?;
     let principal = Principal::new(principal)?;
     let scope = match resource.is_empty() || resource.ends_with('/') {
-        // The right `admin` applies to the whole server, so the resource does not matter.
-        _ if *right == Right::Admin => Scope::Server,
+        // The `admin` permission applies to the whole server, so the resource does not matter.
+        _ if *permission == Permission::Admin => Scope::Server,
         true => Scope::Prefix(resource),
         false => Scope::Resource(resource),
     };
-    let Some(rule) = rules.deciding(&principal, *right, scope) else {
-        let (principal, right) = (principal.to_string(), right.to_string());
-        return Err(
-            AccessRefusal::NotAllowed { principal, right, resource: resource.clone() }.into()
-        );
+    let Some(rule) = rules.matching_rule(&principal, *permission, scope) else {
+        let (principal, permission) = (principal.to_string(), permission.to_string());
+        return Err(AccessRefusal::NotAllowed {
+            principal,
+            permission,
+            resource: resource.clone(),
+        }
+        .into());
     };
     output.show(&Decision { allowed: true, rule: rule.number }).map(|()| Exit::Done)
 }

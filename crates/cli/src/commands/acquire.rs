@@ -10,13 +10,13 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::claim::{ClaimArgs, ClaimResult, KindArgs, confirm};
+use super::claim::{ClaimArgs, ClaimResult, KindArgs, await_release};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER};
-use crate::output::{Format, Show, human, ms, say};
+use crate::output::{Format, Show, format_duration, ms, say};
 use crate::signals::{self, Signals};
 
-/// Take a lease and print its token
+/// Acquire a lease and print its token
 ///
 /// The lease is not renewed automatically: it ends after its ttl unless you run `renew`. To hold a
 /// lease for as long as a program runs, use `lock`.
@@ -24,9 +24,9 @@ use crate::signals::{self, Signals};
 /// All shared leases of a resource have the same token. So `renew` and `release` need the request
 /// id of a shared lease.
 ///
-/// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name for stores),
-/// request_id, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant, if the cluster makes
-/// proofs. Exits with 75 if another client still holds the resource after --wait.
+/// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name to send to
+/// stores), request_id, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant, if the
+/// cluster issues proofs. Exits with 75 if another client still holds the resource after --wait.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -64,11 +64,11 @@ impl Show for LeaseLine {
 }
 
 pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Failure> {
-    let mut signals = signals::ending()?;
+    let mut signals = signals::catch_termination()?;
     let client = common.client()?;
-    let lease = match args.claim.claim(&client, args.kind.terms(), &mut signals).await? {
+    let lease = match args.claim.claim(&client, args.kind.claim_options(), &mut signals).await? {
         ClaimResult::Held(lease) => lease,
-        ClaimResult::GivenUp(exit) => return Ok(exit),
+        ClaimResult::Interrupted(exit) => return Ok(exit),
     };
     let bound = match args.claim.wait.is_zero() {
         true => lease.bound(),
@@ -88,7 +88,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
     };
     if let Err(unwritable) = print(common, line.clone(), &mut signals).await {
         // Release the lease here, because its token was not printed and nobody else can release it.
-        return Err(match confirm(lease.release(), common.timeout).await {
+        return Err(match await_release(lease.release(), common.timeout).await {
             Ok(()) => unwritable,
             Err(why) => Failure {
                 message: format!("{unwritable}; the lease could not be released: {why}"),
@@ -111,8 +111,8 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
     Ok(Exit::Done)
 }
 
-/// A lease from the queue can have used up half of its ttl there, but the script counts on all of
-/// it. Returns until when the lease is valid.
+/// Renews a lease that used up part of its ttl (at most half) while queued, because the script
+/// expects the full ttl. Returns the lease's deadline.
 async fn renew_if_aged(client: &Client, lease: &LeaseGuard) -> Result<Moment, Error> {
     let now = MachineClock.read();
     if lease.bound().remaining(&now) >= lease.ttl() * 99 / 100 {
@@ -128,9 +128,11 @@ async fn print(common: &Common, line: LeaseLine, signals: &mut Signals) -> Resul
     std::thread::Builder::new().spawn(move || result.send(format.show(&line)))?;
     let why = tokio::select! {
         biased;
-        printed = printed => return printed.map_err(Failure::because)?,
+        printed = printed => return printed.map_err(Failure::from_error)?,
         signal = signals.next() => format!("{} came first", signals::name(signal)),
-        () = sleep(common.timeout) => format!("it was full for {}", human(common.timeout)),
+        () = sleep(common.timeout) => {
+            format!("it was full for {}", format_duration(common.timeout))
+        }
     };
     Err(Failure::new(OTHER, "OUTPUT", format!("stdout: the token was not printed, because {why}")))
 }

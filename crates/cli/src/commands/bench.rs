@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use leasehold_bench::report::CSV_HEADER;
-use leasehold_bench::{Error, Over, Report, Settings, Target, Victim, Workload, floor};
+use leasehold_bench::{
+    Error, KillableCluster, Report, Settings, Target, Transport, Workload, floor,
+};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::connect::connector;
-use crate::dev::cluster::{Cluster, poll, temporary_folder};
+use crate::dev::cluster::{Cluster, poll, temporary_directory};
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::{Format, print_line, say};
 use crate::{os, signals};
@@ -22,15 +24,15 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Measure the latency and throughput of a cluster and a store
 ///
 /// Without --endpoints, starts its own cluster of three nodes and a store on this machine, and
-/// deletes it afterwards. It syncs every write to disk, as in production. With --endpoints, sends
-/// the load to that cluster, uses new resources below bench/, and stops no node.
+/// deletes it afterwards. That cluster fsyncs every write, as in production. With --endpoints,
+/// sends the load to that cluster, uses new resources below bench/, and stops no node.
 ///
-/// Every operation is counted, and none is retried. Each outcome (ok, or the reason of the failure)
-/// has a row with its own percentiles.
+/// Every operation is counted, and none is retried. Each outcome (ok, or the reason for the
+/// failure) has a row with its own percentiles.
 ///
 /// With --floor, or with the workload floor, each latency is also shown as a multiple of the floor:
 /// the shortest time of one durable commit on this machine, which is one fdatasync and two round
-/// trips. A pair takes two commits.
+/// trips. An acquire-release pair takes two commits.
 ///
 /// Exits with 69 if the cluster does not answer, or if all operations of a workload fail.
 #[derive(Debug, clap::Args)]
@@ -52,16 +54,16 @@ pub(crate) struct BenchArgs {
     /// First measure the floor: the shortest time of a durable commit on the disk of --data-dir
     #[arg(long)]
     floor: bool,
-    /// How requests are sent; several ways run in turn
+    /// Transport for the requests; if several are given, each is measured in turn
     #[arg(long, value_delimiter = ',', default_value = "session", value_name = "WAY,...")]
-    over: Vec<Over>,
+    over: Vec<Transport>,
     #[command(flatten)]
     settings: Settings,
-    /// Threads that generate the load; few threads leave more processor cores to the cluster
+    /// Threads that generate the load; fewer threads leave more CPU cores to the cluster
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     pub(super) threads: u16,
-    /// Folder on the disk to use; a temporary folder is created in it [default: the system's folder
-    /// for temporary files]
+    /// Directory on the disk to measure; a temporary directory is created in it [default: the
+    /// system's temporary directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Also write all results to this file, as one JSON document
@@ -88,7 +90,7 @@ impl Document {
             Format::Text => print_line(&format!("{}\n", report.text()))?,
             Format::Csv => print_line(&report.csv())?,
             Format::Json => report.lines().try_for_each(|line| {
-                print_line(&serde_json::to_string(&line).map_err(Failure::because)?)
+                print_line(&serde_json::to_string(&line).map_err(Failure::from_error)?)
             })?,
         }
         self.runs.push(report);
@@ -103,7 +105,7 @@ pub(super) async fn run(common: &Common, args: &BenchArgs) -> Result<Exit, Failu
             .map_err(|why| Failure::usage(format!("--json {}: {why}", path.display())))
     };
     let file = args.json.as_deref().map(create).transpose()?;
-    let mut signals = signals::ending()?;
+    let mut signals = signals::catch_termination()?;
     let mut document =
         Document { version: env!("CARGO_PKG_VERSION"), floor_us: None, runs: Vec::new() };
     let outcome = tokio::select! {
@@ -153,14 +155,15 @@ async fn measure(
     if common.output == Format::Csv {
         print_line(CSV_HEADER)?;
     }
-    // Declare the folder before the cluster, so that it is deleted after the cluster has stopped.
-    let folder = match &args.data_dir {
-        None => temporary_folder()?,
+    // Declare the directory before the cluster, so that it is deleted after the cluster has
+    // stopped.
+    let directory = match &args.data_dir {
+        None => temporary_directory()?,
         Some(parent) => tempfile::TempDir::with_prefix_in("leasehold-bench-", parent)
             .map_err(|error| Failure::usage(format!("--data-dir {}: {error}", parent.display())))?,
     };
     if args.floor || args.workloads.contains(&Workload::Floor) {
-        let report = measure_floor(folder.path().to_owned(), args.settings.duration).await?;
+        let report = measure_floor(directory.path().to_owned(), args.settings.duration).await?;
         document.floor_us = report.floor_us();
         document.add(common.output, report)?;
     }
@@ -170,7 +173,7 @@ async fn measure(
     let (endpoints, store, mut own) = if common.endpoints.is_empty() {
         say("leasehold: starting three nodes and a store");
         let own =
-            Cluster::start(Some(folder.path()), None, false, None, &Default::default()).await?;
+            Cluster::start(Some(directory.path()), None, false, None, &Default::default()).await?;
         (own.endpoints(), Some(own.store_address().to_owned()), Some(own))
     } else {
         common.client()?.cluster_id().await?;
@@ -179,8 +182,8 @@ async fn measure(
     let target = Target { endpoints, store, connector: connector() };
     let run_all = async {
         for (workload, settings) in plan {
-            let victim = own.as_mut().map(|own| own as &mut dyn Victim);
-            let report = leasehold_bench::run(*workload, settings, &target, victim).await?;
+            let cluster = own.as_mut().map(|own| own as &mut dyn KillableCluster);
+            let report = leasehold_bench::run(*workload, settings, &target, cluster).await?;
             document.add(common.output, report)?;
         }
         Ok(())
@@ -192,16 +195,18 @@ async fn measure(
     outcome
 }
 
-async fn measure_floor(folder: PathBuf, duration: Duration) -> Result<Report, Failure> {
-    if os::is_in_memory(&folder) {
-        say("leasehold: the data folder is in memory, so syncs take no time; set --data-dir to a \
-             folder on a disk");
+async fn measure_floor(directory: PathBuf, duration: Duration) -> Result<Report, Failure> {
+    if os::is_in_memory(&directory) {
+        say(
+            "leasehold: the data directory is in memory, so fsyncs take no time; set --data-dir to \
+             a directory on a disk",
+        );
     }
-    let measured = tokio::task::spawn_blocking(move || floor::measure(&folder, duration)).await;
-    Ok(measured.map_err(Failure::because)??)
+    let measured = tokio::task::spawn_blocking(move || floor::measure(&directory, duration)).await;
+    Ok(measured.map_err(Failure::from_error)??)
 }
 
-impl Victim for Cluster {
+impl KillableCluster for Cluster {
     fn leader(&mut self) -> LocalBoxFuture<'_, Result<String, String>> {
         async {
             let leader = poll(TIMEOUT, async || Cluster::leader(self).await).await;
@@ -214,7 +219,7 @@ impl Victim for Cluster {
         async move { self.kill_node(node).await.map_err(|failure| failure.message) }.boxed_local()
     }
 
-    fn revive<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>> {
+    fn restart<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>> {
         async move {
             self.start_node(node).map_err(|failure| failure.message)?;
             let caught_up = poll(TIMEOUT, async || {

@@ -1,4 +1,4 @@
-//! `leasehold certs`: makes a private CA and certificates for TLS.
+//! `leasehold certs`: creates a private CA and certificates for TLS.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,15 @@ use crate::dev::certs;
 use crate::exit::{Exit, Failure};
 use crate::output::{print_line, say};
 
-/// Make a private CA and certificates for TLS
+/// Create a private CA and certificates for TLS
 ///
 /// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
-/// CA and a certificate for the members among each other (peer-ca, peer). Each has a NAME.pem and a
-/// NAME.key. They are valid for a year.
+/// CA and a certificate for peer connections (peer-ca, peer). Each has a NAME.pem and a NAME.key.
+/// They are valid for a year.
 ///
-/// It never replaces a file. Run it again with --client for more clients. To renew a certificate,
-/// delete its two files and run it again; for those of the servers, name all hosts.
+/// Existing files are never replaced. To add clients, run the command again with --client. To renew
+/// a certificate, delete its two files and run the command again. For a server or peer certificate,
+/// pass all hosts again.
 ///
 /// Keep ca.key and peer-ca.key away from the servers. If your organisation has a CA, use that.
 #[derive(Debug, clap::Args)]
@@ -25,27 +26,27 @@ Examples:
   leasehold certs ./certs --host node-1 --host node-2 --host 10.0.0.7
   leasehold certs ./certs --client billing --client reports")]
 pub(crate) struct CertsArgs {
-    /// The folder for the files
+    /// Output directory
     #[arg(value_name = "DIR")]
-    folder: PathBuf,
-    /// A name or IP address at which clients or members reach a server; localhost is always among
-    /// them
+    directory: PathBuf,
+    /// A name or IP address at which clients or members reach a server; localhost is always
+    /// included
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<String>,
-    /// The name of a client; the servers know it as "cn:NAME"
+    /// The name of a client; its principal is "cn:NAME"
     #[arg(long = "client", value_name = "NAME", default_value = "client")]
     clients: Vec<String>,
 }
 
-/// Names of the other files.
-const TAKEN: [&str; 4] = ["ca", "server", "peer-ca", "peer"];
+/// File names that no client certificate may use.
+const RESERVED_NAMES: [&str; 4] = ["ca", "server", "peer-ca", "peer"];
 
 pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     for client in &args.clients {
         Name::new("client", client)?;
-        if TAKEN.contains(&client.as_str()) {
+        if RESERVED_NAMES.contains(&client.as_str()) {
             return Err(Failure::usage(format!(
-                "--client {client}: this file belongs to the servers"
+                "--client {client}: this name is reserved for the servers"
             )));
         }
     }
@@ -55,7 +56,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     let mut clients = args.clients.clone();
     clients.sort();
     clients.dedup();
-    let written = certs::make(&args.folder, &args.hosts, &clients, certs::YEAR)?;
+    let written = certs::generate(&args.directory, &args.hosts, &clients, certs::YEAR)?;
     let names = written.iter().filter_map(|file| file.file_name()?.to_str());
     let names = names.collect::<Vec<_>>().join(", ");
     if names.is_empty() {
@@ -64,12 +65,12 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     } else {
         say(&format!("leasehold: wrote {names}"));
     }
-    let folder = args.folder.canonicalize()?;
-    let (folder, client) = (folder.display(), &args.clients[0]);
+    let directory = args.directory.canonicalize()?;
+    let (directory, client) = (directory.display(), &args.clients[0]);
     print_line(&format!(
-        "export LEASEHOLD_CA={folder}/ca.pem\n\
-         export LEASEHOLD_CERT={folder}/{client}.pem\n\
-         export LEASEHOLD_KEY={folder}/{client}.key"
+        "export LEASEHOLD_CA={directory}/ca.pem\n\
+         export LEASEHOLD_CERT={directory}/{client}.pem\n\
+         export LEASEHOLD_KEY={directory}/{client}.key"
     ))?;
     say("The sections [tls] and [peer_tls] of config/leasehold.toml say where the servers find \
          their files.");

@@ -10,17 +10,17 @@ use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
 
 use crate::common::duration;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, UNAVAILABLE};
-use crate::lock::environment::{EnclosingLease, enclosing};
-use crate::output::{human, say};
+use crate::lock::environment::{EnclosingLease, enclosing_leases};
+use crate::output::{format_duration, say};
 use crate::signals::Signals;
 
-/// Time to send the cancellation of a claim before this process ends. A claim that is not cancelled
-/// ends after its ttl, and may delay other clients until then.
+/// Time to send the cancellation of a claim before this process exits. A claim that is not
+/// cancelled ends after its ttl, and may delay other clients until then.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The longest wait that the cluster allows. A longer wait is split into several claims, and each
 /// of them starts at the end of the queue.
-const WAIT_AT_ONCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const SINGLE_WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long to wait before the terminal shows who holds the resource.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
@@ -42,19 +42,20 @@ pub(crate) struct ClaimArgs {
     /// Text that other clients can read, such as an address: one line of at most 1,024 bytes
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
-    /// Keep the resource closed for this long after a lease whose work may go on; for data that
-    /// cannot check tokens; at most the cluster's lock_delay_max
+    /// Grant the resource to nobody for this long after the lease ends, unless its work is known to
+    /// have stopped. Protects systems that cannot check tokens. At most the cluster's
+    /// lock_delay_max
     #[arg(long, default_value = "0s", value_name = "DURATION")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
     lock_delay: Duration,
 }
 
-/// The reason of the failure if a claim would wait for a `lock` around this process.
+/// The error reason for a claim that would wait for an enclosing `lock`.
 pub(super) const NESTED: &str = "NESTED";
 
-/// The terms of a claim that only some commands let the user choose.
+/// The claim options that only some subcommands expose.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ClaimTerms {
+pub(super) struct ClaimOptions {
     pub(super) kind: LeaseKind,
     pub(super) hold_at_least: Duration,
 }
@@ -62,23 +63,23 @@ pub(super) struct ClaimTerms {
 /// The kind of a lease.
 #[derive(Debug, clap::Args)]
 pub(crate) struct KindArgs {
-    /// Take a lease for reading: any number of clients can hold one, but never beside an exclusive
-    /// lease
+    /// Acquire a shared (read) lease: any number of clients can hold one, unless an exclusive lease
+    /// is held
     #[arg(long, conflicts_with = "slots")]
     shared: bool,
-    /// Take one of N slots: at most N clients hold the resource, and each has its own number from 0
+    /// Acquire one of N semaphore slots, numbered from 0: at most N clients hold the resource
     #[arg(long, value_name = "N", value_parser = slots, allow_negative_numbers = true)]
     slots: Option<SlotCount>,
 }
 
 impl KindArgs {
-    pub(super) fn terms(&self) -> ClaimTerms {
+    pub(super) fn claim_options(&self) -> ClaimOptions {
         let kind = match self.slots {
             Some(of) => LeaseKind::Slot { of },
             None if self.shared => LeaseKind::Shared,
             None => LeaseKind::Exclusive,
         };
-        ClaimTerms { kind, ..ClaimTerms::default() }
+        ClaimOptions { kind, ..ClaimOptions::default() }
     }
 }
 
@@ -90,9 +91,9 @@ fn slots(text: &str) -> Result<SlotCount, &'static str> {
 #[derive(Debug)]
 pub(super) enum ClaimResult {
     Held(LeaseGuard),
-    /// A signal arrived before the grant. The claim was cancelled, and the process ends with this
-    /// exit status.
-    GivenUp(Exit),
+    /// A signal arrived before the grant. The claim was cancelled, and the process exits with this
+    /// status.
+    Interrupted(Exit),
 }
 
 impl ClaimArgs {
@@ -100,12 +101,12 @@ impl ClaimArgs {
     pub(super) async fn claim(
         &self,
         client: &Client,
-        terms: ClaimTerms,
+        terms: ClaimOptions,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
-        let enclosing = enclosing(&self.name);
+        let enclosing = enclosing_leases(&self.name);
         if !enclosing.is_empty() {
-            // A second reader or a second slot may need no wait.
+            // A second shared lease or a second slot may be granted without waiting.
             match self.claim_within(Duration::ZERO, client, terms, signals).await {
                 Err(Failure { code: NOT_ACQUIRED, .. }) => {}
                 Err(Failure { code: UNAVAILABLE, .. }) if !self.wait.is_zero() => {}
@@ -116,8 +117,7 @@ impl ClaimArgs {
         self.claim_within(self.wait, client, terms, signals).await
     }
 
-    /// Fails if a claim that has to wait would wait for a `lock` around this process. Warns if it
-    /// might.
+    /// Fails if waiting would deadlock with an enclosing `lock`. Warns if it might.
     async fn refuse_deadlock(
         &self,
         mut enclosing: Vec<EnclosingLease>,
@@ -125,15 +125,15 @@ impl ClaimArgs {
         kind: LeaseKind,
     ) -> Result<(), Failure> {
         let (name, ids) = (&self.name, Vec::from_iter(enclosing.iter().map(|it| it.request)));
-        // A renewal shows which leases are still held, and needs no right. Without an answer, the
-        // claim waits and reports the outage itself.
+        // A renewal shows which leases are still held, and needs no permission. Without a response,
+        // the claim waits and reports the outage itself.
         if let Ok(renewed) = client.renew(&[], &ids).await {
             let mut renewed = renewed.iter();
             enclosing.retain(|_| renewed.next().is_some_and(Result::is_ok));
             let room = if let LeaseKind::Slot { of } = kind { of.get() as usize } else { 1 };
             if enclosing.iter().filter(|it| it.outlasts_us).count() >= room {
                 let message = format!(
-                    "{name} is held by a `leasehold lock` around this command, and leases are not \
+                    "{name} is held by an enclosing `leasehold lock`, and leases are not \
                      reentrant; use that lease (LEASEHOLD_TOKEN), or another resource"
                 );
                 return Err(Failure::new(NOT_ACQUIRED, NESTED, message));
@@ -141,7 +141,7 @@ impl ClaimArgs {
         }
         if !enclosing.is_empty() && !self.wait.is_zero() {
             say(&format!(
-                "leasehold: waiting for {name}, although a `leasehold lock` around this command \
+                "leasehold: waiting for {name}, although an enclosing `leasehold lock` \
                  holds it; if that one waits for this command, neither may ever end"
             ));
         }
@@ -152,14 +152,14 @@ impl ClaimArgs {
         &self,
         mut left: Duration,
         client: &Client,
-        ClaimTerms { kind, hold_at_least }: ClaimTerms,
+        ClaimOptions { kind, hold_at_least }: ClaimOptions,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
         let mut notice = pin!(self.show_holder(client));
         let mut has_notified = false;
         loop {
-            let wait = left.min(WAIT_AT_ONCE_MAX);
-            // No notice, because `lock` has a schedule of its own.
+            let wait = left.min(SINGLE_WAIT_MAX);
+            // Disable the client library's notice, because `lock` schedules its own signals.
             let asked = client.acquire(&self.name).wait(wait).notice(Duration::ZERO);
             let asked = asked.note(&self.note).lock_delay(self.lock_delay);
             let asked = asked.hold_at_least(hold_at_least);
@@ -193,7 +193,7 @@ impl ClaimArgs {
                 Ok(Err(Error::Fault(fault @ Fault::OtherCluster { .. }))) => {
                     return Err(fault.into());
                 }
-                // This part of the wait has ended during an outage or a grace period.
+                // This claim's wait timed out during an outage or a grace period.
                 Ok(Err(Error::Fault(_) | Error::Refused(Refusal::GracePeriod { .. })))
                     if left > wait =>
                 {
@@ -220,7 +220,7 @@ impl ClaimArgs {
                 Err(signal) => {
                     drop(asked);
                     tokio::time::sleep(CANCEL_TIMEOUT).await;
-                    return Ok(ClaimResult::GivenUp(Exit::signalled(signal.as_raw())));
+                    return Ok(ClaimResult::Interrupted(Exit::signalled(signal.as_raw())));
                 }
             }
         }
@@ -229,15 +229,17 @@ impl ClaimArgs {
     /// If stderr is a terminal, prints after a second who holds the resource.
     async fn show_holder(&self, client: &Client) {
         tokio::time::sleep(NOTICE_AFTER).await;
-        // If there is no answer, the module `unanswered` reports the reason.
+        // If there is no response, the module `outage` reports the reason.
         if io::stderr().is_terminal()
             && let Ok(status) = client.get(&self.name).await
         {
-            let held_for = human(status.held_for.unwrap_or_default());
+            let held_for = format_duration(status.held_for.unwrap_or_default());
             let why = match (status.lease, status.lock_delay_ends_in) {
                 _ if status.holders > 1 => format!("{} clients hold it", status.holders),
                 (Some(lease), _) => format!("{} has held it for {held_for}", lease.holder),
-                (None, Some(left)) => format!("its lock-delay lasts another {}", human(left)),
+                (None, Some(left)) => {
+                    format!("its lock-delay lasts another {}", format_duration(left))
+                }
                 (None, None) => return,
             };
             let (name, others) = (&self.name, status.queue_length.saturating_sub(1));
@@ -256,11 +258,11 @@ fn wait(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Waits at most `timeout` for the answer to a release.
+/// Waits at most `timeout` for the response to a release.
 ///
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
-pub(super) async fn confirm(
+pub(super) async fn await_release(
     release: impl Future<Output = Result<(), Error>>,
     timeout: Duration,
 ) -> Result<(), String> {

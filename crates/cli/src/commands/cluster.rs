@@ -16,20 +16,20 @@ use tokio::time::timeout;
 use crate::backup::{ClusterBackup, Output, TargetArgs};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, human, say};
+use crate::output::{Show, format_duration, say};
 
-/// `init` says after this time that it waits for a store.
+/// After this delay, `init` reports that it is waiting for a store.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
 /// A node on an empty data directory belongs to no cluster. It waits until it is initialised or
-/// added. Each command can be interrupted and run again: it completes what is left, or says that
-/// nothing is left. It exits with 0 only when the change is committed. After exit code 69 the
-/// outcome is unknown: keep all disks, and run it again.
+/// added. Each command can be interrupted and run again: it completes the remaining steps, if any.
+/// A command exits with 0 only when the change is committed. After exit code 69 the outcome is
+/// unknown: keep all disks, and retry.
 ///
-/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings,
-/// `backup` what is in the file.
+/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings, and
+/// `backup` a summary of the file.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -48,28 +48,28 @@ Examples:
 --grace-period 2m")]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
-    verb: Verb,
+    verb: ClusterCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
-    /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty
-    /// data directories
+enum ClusterCommand {
+    /// Initialise a cluster. Run this once, naming all nodes, which must be running with empty data
+    /// directories
     ///
     /// Also binds the empty stores in --store to the new cluster, and waits up to --timeout for
-    /// them. A repeated command binds them only if the cluster has issued no token and had no grace
-    /// period. If a store has seen a token, an earlier cluster has granted leases. A new cluster
-    /// then needs --grace-period.
+    /// them. A rerun binds them only if the cluster has issued no token and had no grace period. If
+    /// a store has seen a token, an earlier cluster has granted leases. A new cluster then needs
+    /// --grace-period.
     Init {
         #[command(flatten)]
-        nodes: FirstNodes,
+        nodes: InitialNodes,
         #[command(flatten)]
-        after: AfterArgs,
+        after: RecoveryArgs,
     },
-    /// Save what a new cluster must know of this one, should all its disks be lost
+    /// Save the state that is needed to restore the cluster if all its disks are lost
     ///
-    /// The file has the settings, the next token, and the longest leases. Its size does not depend
-    /// on the number of leases.
+    /// The file contains the settings, the next token, and the longest leases. Its size does not
+    /// depend on the number of leases.
     #[command(after_long_help = "\
 Examples:
   leasehold cluster backup cluster.backup
@@ -78,8 +78,8 @@ Examples:
     Backup {
         #[command(flatten)]
         target: TargetArgs,
-        /// Ask the most advanced member in --endpoints for its own state. That needs no quorum, but
-        /// the newest leases and settings can be missing
+        /// Back up the local state of the most up-to-date member in --endpoints. This needs no
+        /// quorum, but the newest leases and settings can be missing
         #[arg(long)]
         local: bool,
     },
@@ -94,20 +94,22 @@ Examples:
   leasehold cluster restore cluster.backup a:7100 b:7100 c:7100 --grace-period 2m
   leasehold cluster restore - a:7100 b:7100 c:7100 --grace-period 2m < cluster.backup")]
     Restore {
-        /// A file of `cluster backup`, "-" for stdin, or the data directory of a stopped node
+        /// A file written by `cluster backup`, "-" for stdin, or the data directory of a stopped
+        /// node
         backup: PathBuf,
         #[command(flatten)]
-        nodes: FirstNodes,
+        nodes: InitialNodes,
         #[command(flatten)]
-        after: AfterArgs,
-        /// Allow a --grace-period that is shorter than leases in the backup, because their holders
-        /// have surely stopped
+        after: RecoveryArgs,
+        /// Allow a --grace-period that is shorter than leases in the backup. Use this only if their
+        /// holders have stopped
         #[arg(long)]
         holders_stopped: bool,
     },
-    /// Add nodes to the cluster in --endpoints. They vote when they have the whole log
+    /// Add nodes to the cluster in --endpoints. They join as learners, and become voters once they
+    /// have caught up
     Add {
-        /// The nodes' addresses for clients
+        /// Client addresses of the new nodes
         #[arg(required = true, value_name = "HOST:PORT")]
         #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
@@ -121,35 +123,34 @@ Examples:
     Replace {
         /// The member's name or address, as `leasehold status` shows them, or its id
         member: String,
-        /// The new node's address for clients; without it, the empty node in --endpoints that has
-        /// the member's name, or else the address of the old member
+        /// Client address of the new node [default: the empty node in --endpoints that has the
+        /// member's name, or else the old member's address]
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         node: Option<String>,
     },
-    /// Repair a cluster whose nodes have returned with their disks on new addresses. All leases are
-    /// kept
+    /// Repair a cluster whose nodes have kept their disks but changed their addresses. All leases
+    /// are kept
     ///
-    /// Tells the members where the others listen now, and changes nothing else. A majority must be
-    /// among the nodes. A node that is silent for --timeout is left out. Exits with 0 when the
-    /// cluster commits again, and has the addresses in its log.
+    /// Gives each member the new addresses of its peers, and changes nothing else. The given nodes
+    /// must include a majority. A node that does not respond within --timeout is skipped. Exits
+    /// with 0 once the cluster has committed the new addresses.
     #[command(after_long_help = "\
 Examples:
   leasehold cluster readdress 10.1.0.1:7100 10.1.0.2:7100 10.1.0.3:7100")]
     Readdress {
-        /// The present addresses for clients of all nodes that run, also of those that have not
-        /// moved
+        /// Current client addresses of all running nodes, including those that have not moved
         #[arg(required = true, value_name = "HOST:PORT")]
         #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Make another member the leader
     TransferLeader {
-        /// The member's name, address or id; without it, the one with the longest log
+        /// The member's name, address or id [default: the member with the longest log]
         member: Option<String>,
     },
     /// Change a setting of the cluster, or show all settings
     Set {
-        /// The setting, as the section [cluster] of the config names it
+        /// The setting's key, as in the [cluster] section of the config
         #[arg(value_name = "KEY", requires = "value")]
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
@@ -161,13 +162,12 @@ Examples:
 
 /// The members of a new cluster.
 #[derive(Debug, clap::Args)]
-struct FirstNodes {
-    /// The addresses for clients of all nodes of the new cluster
+struct InitialNodes {
+    /// Client addresses of all nodes of the new cluster
     #[arg(required = true, value_name = "HOST:PORT")]
     #[arg(value_delimiter = ',', value_parser = address)]
     nodes: Vec<String>,
-    /// Confirm that the cluster has only one node. Never use this on a node that belongs with
-    /// others
+    /// Confirm that the cluster has only one node. Never use this on a node of a larger cluster
     #[arg(long)]
     single: bool,
 }
@@ -177,15 +177,15 @@ fn address(text: &str) -> Result<String, BadField> {
     Address::new("address", bare.trim()).map(|address| address.to_string())
 }
 
-/// What a new cluster must respect of an earlier one.
+/// Options that make it safe for a new cluster to succeed an earlier one.
 #[derive(Debug, clap::Args)]
-struct AfterArgs {
+struct RecoveryArgs {
     /// Grant nothing for this long, because clients may still hold leases of an earlier cluster:
     /// their longest ttl plus lock-delay
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace_period: Option<Duration>,
-    /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is
-    /// larger than all earlier ones
+    /// Issue only tokens above this one. By default, the first token is derived from the wall
+    /// clock, so it exceeds all earlier tokens
     #[arg(long, value_name = "TOKEN", default_value_t = 0, hide_default_value = true)]
     above: u64,
 }
@@ -228,15 +228,16 @@ impl Show for Settings {
 pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Failure> {
     let output = common.output;
     let show_members = |members: ClusterMembers, done: &str| {
-        say_unless(members.changed, done);
+        report_if_unchanged(members.changed, done);
         output.show(&members)
     };
     match &args.verb {
-        Verb::Init { nodes, after } => {
+        ClusterCommand::Init { nodes, after } => {
             let (above, grace_period) = (after.above, after.grace_period.unwrap_or_default());
             let mut options = InitOptions { above, grace_period, ..InitOptions::default() };
             let stores =
-                try_join_all(common.store.iter().map(|it| NewStore::ask(common, it))).await?;
+                try_join_all(common.store.iter().map(|it| NewStore::fetch_status(common, it)))
+                    .await?;
             if after.grace_period.is_none() {
                 options.earlier_leases = stores.iter().find_map(NewStore::earlier_leases);
             }
@@ -246,47 +247,47 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let bound = stores.iter().map(|it| it.bind(common, &nodes.nodes, &members));
             join_all(bound).await.into_iter().collect::<Result<(), _>>()?;
         }
-        Verb::Backup { target, local } => return back_up(common, target, *local).await,
-        Verb::Restore { backup, nodes, after, holders_stopped } => {
+        ClusterCommand::Backup { target, local } => return back_up(common, target, *local).await,
+        ClusterCommand::Restore { backup, nodes, after, holders_stopped } => {
             let backup = ClusterBackup::read(backup, common.timeout)?;
-            let options = restored(&backup, after, *holders_stopped)?;
+            let options = restore_options(&backup, after, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
             say(&format!(
                 "leasehold: the cluster grants nothing in its first {}; if a store belonged to the \
                  lost cluster, run `leasehold data adopt {}`",
-                human(options.grace_period),
+                format_duration(options.grace_period),
                 members.cluster_id
             ));
         }
-        Verb::Readdress { nodes } => {
+        ClusterCommand::Readdress { nodes } => {
             let members = common.admin().readdress(nodes).await?;
             show_members(members, "the cluster has these addresses already")?;
         }
-        Verb::TransferLeader { member } => {
+        ClusterCommand::TransferLeader { member } => {
             let transfer = common.cluster_admin()?.transfer_leader(member.as_deref()).await?;
-            say_unless(transfer.changed, &format!("{} leads already", transfer.leader));
+            report_if_unchanged(transfer.changed, &format!("{} leads already", transfer.leader));
             output.show(&transfer)?;
         }
-        Verb::Set { key, value } => {
+        ClusterCommand::Set { key, value } => {
             let admin = common.cluster_admin()?;
             let mut settings = admin.settings().await?;
             if let (Some(key), Some(value)) = (key, value) {
                 let after = admin.set(key, value).await?;
-                say_unless(after != settings, &format!("{key} is {value} already"));
+                report_if_unchanged(after != settings, &format!("{key} is {value} already"));
                 settings = after;
             }
             output.show(&Settings(settings))?;
         }
-        Verb::Add { nodes } => {
+        ClusterCommand::Add { nodes } => {
             let members = common.cluster_admin()?.add_members(nodes).await?;
             show_members(members, &format!("the cluster has {} already", nodes.join(", ")))?;
         }
-        Verb::Remove { member } => {
+        ClusterCommand::Remove { member } => {
             let members = common.cluster_admin()?.remove_member(member).await?;
             show_members(members, &format!("{member} was removed already"))?;
         }
-        Verb::Replace { member, node } => {
+        ClusterCommand::Replace { member, node } => {
             let members = common.cluster_admin()?.replace_member(member, node.as_deref()).await?;
             show_members(members, &format!("{member} was replaced already"))?;
         }
@@ -301,13 +302,13 @@ async fn back_up(common: &Common, target: &TargetArgs, local: bool) -> Result<Ex
         let backup = ClusterBackup::from(answer?);
         output.write(backup.encode()?.into()).await.map(|()| backup)
     };
-    // A local backup can be out of date, so it must not silence the alert.
+    // A local backup can be out of date, so it must not silence the overdue-backup alert.
     let record = async { if local { Ok(()) } else { admin.record_backup(None).await } };
     target.save(common, &ClusterBackup::KIND, write, record).await
 }
 
 /// Prints `done` if the command has changed nothing.
-fn say_unless(changed: bool, done: &str) {
+fn report_if_unchanged(changed: bool, done: &str) {
     if !changed {
         say(&format!("leasehold: {done}, so nothing was changed"));
     }
@@ -322,7 +323,7 @@ struct NewStore<'a> {
 
 impl<'a> NewStore<'a> {
     /// Waits up to `--timeout`, because a store often starts together with the nodes.
-    async fn ask(common: &Common, address: &'a str) -> Result<Self, Failure> {
+    async fn fetch_status(common: &Common, address: &'a str) -> Result<Self, Failure> {
         let client =
             Common { store: vec![address.to_owned()], ..common.clone() }.store_client("")?;
         let mut asked = std::pin::pin!(client.status());
@@ -336,7 +337,8 @@ impl<'a> NewStore<'a> {
         Ok(Self { address, client: client.clone(), status: status.map_err(Error::from) })
     }
 
-    /// A sentence that says so if the store has seen a token.
+    /// Returns a message if the store has seen a token, which shows that an earlier cluster
+    /// existed.
     fn earlier_leases(&self) -> Option<String> {
         let status = self.status.as_ref().ok()?;
         let (address, token) = (self.address, status.last_known_token());
@@ -344,7 +346,8 @@ impl<'a> NewStore<'a> {
             .then(|| format!("the store {address} has seen the token {token}"))
     }
 
-    /// Succeeds also if the store must stay as it is, because compose and Helm repeat the command.
+    /// Binds the store if that is safe. Skipping it is not an error, because Compose and Helm rerun
+    /// `init`.
     async fn bind(
         &self,
         common: &Common,
@@ -381,19 +384,19 @@ impl<'a> NewStore<'a> {
     }
 }
 
-/// Initialises a cluster, unless the command looks like a slip that would split one.
+/// Initialises a cluster, unless the command looks like a mistake that would cause split brain.
 async fn init(
     common: &Common,
-    FirstNodes { nodes, single }: &FirstNodes,
+    InitialNodes { nodes, single }: &InitialNodes,
     options: &InitOptions,
 ) -> Result<ClusterMembers, Failure> {
     match (nodes.as_slice(), single) {
         ([node], false) => {
             return Err(Failure::usage(format!(
-                "{node} alone would be a cluster of its own, which grants leases beside the other \
-                 nodes. Name all nodes in one command. If a cluster exists, use `leasehold cluster \
-                 replace` for a member that lost its disk, or `leasehold cluster add` for a new \
-                 one. Only if there are no other nodes, pass --single"
+                "{node} alone would be a cluster of its own, which grants leases independently of \
+                 the other nodes. Name all nodes in one command. If a cluster exists, use \
+                 `leasehold cluster replace` for a member that lost its disk, or `leasehold \
+                 cluster add` for a new one. Only if there are no other nodes, pass --single"
             )));
         }
         ([_, _, ..], true) => {
@@ -411,19 +414,22 @@ async fn init(
             members.text()
         )));
     }
-    say_unless(members.changed, &format!("cluster {} is initialised already", members.cluster_id));
+    report_if_unchanged(
+        members.changed,
+        &format!("cluster {} is initialised already", members.cluster_id),
+    );
     Ok(members)
 }
 
-/// With what a cluster begins that takes the place of a lost one.
-fn restored(
+/// The options for a cluster that is restored from `backup`.
+fn restore_options(
     backup: &ClusterBackup,
-    after: &AfterArgs,
+    after: &RecoveryArgs,
     holders_stopped: bool,
 ) -> Result<InitOptions, Failure> {
     let Some(grace_period) = after.grace_period else {
         return Err(Failure::usage(format!(
-            "--grace-period is missing: name the time after which surely no client holds a lease \
+            "--grace-period is missing: pass the time after which no client can still hold a lease \
              of the lost cluster. Leases granted after the backup are not in it; {}",
             backup.describe_ttls()
         )));
@@ -432,8 +438,8 @@ fn restored(
         return Err(Failure::usage(format!(
             "--grace-period {} is too short, because these leases may still be held then: \
              {longer}. Use --grace-period {}, or stop their holders and add --holders-stopped",
-            human(grace_period),
-            human(backup.longest_ttl())
+            format_duration(grace_period),
+            format_duration(backup.longest_ttl())
         )));
     }
     let above = after.above.max(backup.next_token.saturating_sub(1));

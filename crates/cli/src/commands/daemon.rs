@@ -1,5 +1,5 @@
 //! The code that `server` and `store` share: it reads the config, starts the runtime, and shuts
-//! down at a signal or at the end of the parent process.
+//! down on a signal or when the parent process exits.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -21,13 +21,13 @@ use crate::signals;
 
 /// How long blocking tasks may still run after the daemon has ended.
 const LEFTOVERS_MAX: Duration = Duration::from_secs(1);
-/// How long a shutdown may take beyond its wait for open calls.
+/// How long a shutdown may take in addition to draining in-flight calls.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigArgs {
-    /// The config file. Variables can set each of its keys, and take precedence:
-    /// LEASEHOLD__DATA_DIR is `data_dir`, and LEASEHOLD__TLS__CA is `ca` in the section `tls`
+    /// The config file. Environment variables override its keys: LEASEHOLD__DATA_DIR is `data_dir`,
+    /// and LEASEHOLD__TLS__CA is `ca` in the section `tls`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -50,14 +50,13 @@ pub(crate) struct DaemonArgs {
     /// the wrong key if not
     #[arg(long)]
     pub(crate) check: bool,
-    /// Stop at the end of standard input, which is a pipe from the parent and ends when the parent
-    /// dies
+    /// Stop at EOF on stdin, which is a pipe that closes when the parent process dies
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
 }
 
 impl DaemonArgs {
-    /// Reads the config. With `--check`, prints it and returns `None`. Otherwise starts the log,
+    /// Reads the config. With `--check`, prints it and returns `None`. Otherwise sets up logging,
     /// and raises the limit of open files to the maximum that the system allows.
     pub(crate) fn prepare<C>(
         &self,
@@ -66,7 +65,7 @@ impl DaemonArgs {
         to_toml: fn(&C) -> String,
         log: fn(&C) -> &LogConfig,
     ) -> Result<Option<C>, Failure> {
-        signals::block_hooks()?;
+        signals::block_reload_signals()?;
         let config = self.config.load(load)?;
         if self.check {
             print_line(to_toml(&config).trim_end())?;
@@ -80,8 +79,8 @@ impl DaemonArgs {
     }
 }
 
-/// Refuses the options of clients that look like the protection of a daemon. Their variables are
-/// allowed, because a container has them for its health check.
+/// Rejects client flags such as `--ca`, which a user could mistake for securing the daemon. The
+/// matching environment variables are allowed, because a container sets them for its health check.
 pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure> {
     for (id, option) in [
         ("ca", "--ca"),
@@ -101,12 +100,12 @@ pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure>
 }
 
 /// Runs `serve` on `threads` threads, and passes it a future that completes when the daemon must
-/// shut down: at one of the signals [`signals::stopping`], or with `with_stdin` at the end of
-/// standard input. A second signal ends the process at once. `drain` is how long `serve` waits for
-/// open calls then.
+/// shut down: at one of the signals [`signals::catch_shutdown`], or with `with_stdin` at EOF on
+/// stdin. A second signal ends the process immediately. `drain` is how long `serve` waits for
+/// in-flight calls.
 ///
 /// `serve` first polls this future when its data is open and its ports listen. So the future also
-/// reports the start.
+/// notifies systemd of readiness.
 pub(crate) fn run<S, F>(
     threads: usize,
     drain: Duration,
@@ -122,11 +121,11 @@ where
     }
     let runtime = runtime(threads)?;
     let ended = runtime.block_on(async {
-        let mut stop = signals::stopping()?;
+        let mut stop = signals::catch_shutdown()?;
         let (request_shutdown, shutdown_requested) = oneshot::channel();
-        let parent_gone = OptionFuture::from(with_stdin.then(follow_stdin));
+        let parent_gone = OptionFuture::from(with_stdin.then(watch_stdin_eof));
         let shutdown = async {
-            report_start();
+            notify_systemd_ready();
             shutdown_requested.map(drop).await;
         };
         let mut serving = std::pin::pin!(serve(shutdown.boxed()));
@@ -166,7 +165,7 @@ fn exit_after(limit: Duration) {
 
 /// Sends the readiness notification of systemd. `systemctl start` waits for it, and so fails if the
 /// daemon does not start.
-fn report_start() {
+fn notify_systemd_ready() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path));
     if let Err(error) = sent {
@@ -174,10 +173,10 @@ fn report_start() {
     }
 }
 
-/// Completes at the end of standard input. Reads on its own thread, because a blocking read cannot
-/// be cancelled. On Linux, the kernel also kills this process when the parent dies, even if this
-/// process is suspended.
-fn follow_stdin() -> oneshot::Receiver<io::Result<u64>> {
+/// Completes at EOF on stdin. Reads on its own thread, because a blocking read cannot be cancelled.
+/// On Linux, the kernel also kills this process when the parent dies, even if this process is
+/// suspended.
+fn watch_stdin_eof() -> oneshot::Receiver<io::Result<u64>> {
     if let Err(error) = die_with_parent() {
         tracing::warn!(%error, "cannot request SIGKILL for the death of the parent process");
     }

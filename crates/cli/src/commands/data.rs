@@ -13,7 +13,7 @@ use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;
 
 use super::daemon::ConfigArgs;
-use crate::backup::{Input, Kind, Output, TargetArgs};
+use crate::backup::{BackupKind, Input, Output, TargetArgs};
 use crate::common::Common;
 use crate::connect;
 use crate::exit::{Exit, Failure, OTHER};
@@ -52,18 +52,18 @@ pub(crate) struct DataArgs {
     )]
     proof: String,
     #[command(subcommand)]
-    verb: DataVerb,
+    verb: DataCommand,
 }
 
 impl DataArgs {
     /// A restore calls only the cluster, because its store does not run yet.
     pub(crate) fn is_restore(&self) -> bool {
-        matches!(self.verb, DataVerb::Restore { .. })
+        matches!(self.verb, DataCommand::Restore { .. })
     }
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum DataVerb {
+enum DataCommand {
     /// Set a value. Text: no output. JSON: resource, token, sequence, revision (the key's new
     /// version)
     Put(ValueArgs),
@@ -72,43 +72,44 @@ enum DataVerb {
     Get(GetArgs),
     /// Print the keys of a resource, one per line. JSON, for each key: key, value, version, token
     List(ListArgs),
-    /// Remove a key; succeeds also if the key does not exist
+    /// Remove a key; succeeds even if the key does not exist
     Delete(DeleteArgs),
-    /// Add to the end of a value
+    /// Append to a value
     Append(ValueArgs),
     /// Write nothing, but make the store refuse smaller tokens from now on
     Fence(FenceArgs),
-    /// Save all values of the store, while it runs
+    /// Back up all values of a running store
     ///
-    /// The transfer may take any time. It fails if the store sends nothing for --timeout. Text:
-    /// what is in the backup. JSON: keys, highest_token, cluster_id
+    /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout.
+    /// Text: a summary of the backup. JSON: keys, highest_token, cluster_id
     #[command(after_long_help = "\
 Examples:
   leasehold data backup store.backup
   leasehold data backup /var/backups/leasehold --keep 30
   leasehold data backup - | gzip > store.backup.gz")]
     Backup(TargetArgs),
-    /// Make a new store from a backup. Run this where the store will run, before it is started
+    /// Create a new store from a backup. Run this where the store will run, before it is started
     ///
-    /// The config is that of the new store, and its data directory must have no bound store. Writes
-    /// after the backup are lost. So the new store refuses all tokens that were issued before now,
-    /// also those of present holders. Stop the old store first, because it could accept newer
+    /// Pass the new store's config. Its data directory must not contain a bound store. Writes after
+    /// the backup are lost. So the new store refuses all tokens that were issued before now,
+    /// including those of current holders. Stop the old store first, because it could accept newer
     /// tokens. JSON: keys
     #[command(after_long_help = "\
 Examples:
   leasehold data restore store.backup --config /etc/leasehold/store.toml
   gunzip < store.backup.gz | leasehold data restore - --config /etc/leasehold/store.toml")]
     Restore {
-        /// A file of `data backup`, or "-" for stdin, which may pause for 30 times --timeout
+        /// A file written by `data backup`, or "-" for stdin. The restore fails if stdin stalls for
+        /// 30 times --timeout
         file: PathBuf,
         #[command(flatten)]
         config: ConfigArgs,
-        /// The smallest token that the store accepts. With it, the store belongs to --cluster-id or
-        /// the cluster of the backup [default: the next token of the cluster in --endpoints]
+        /// The smallest token that the store accepts. If given, the store is bound to --cluster-id
+        /// or the cluster of the backup [default: the next token of the cluster in --endpoints]
         #[arg(long, value_name = "TOKEN")]
         floor: Option<u64>,
     },
-    /// Bind the store to the cluster in --endpoints, because it is new or its own cluster is lost
+    /// Bind a new store, or one whose cluster is lost, to the cluster in --endpoints
     ///
     /// If a store has lost its data, mount its volume or restore a backup instead. An empty store
     /// refuses all tokens that were issued before now: holders must acquire again, and groups of
@@ -118,34 +119,36 @@ Examples:
         /// The id of the cluster, as `status`, `cluster init` and `cluster restore` print it
         cluster: String,
     },
-    /// Delete the high-water marks of finished resources, so that the store can run for years
+    /// Delete the high-water marks of finished resources, so that the store does not grow without
+    /// limit
     ///
-    /// The token of the oldest live lease under the prefix becomes its floor. The store refuses
-    /// smaller tokens there, and deletes the marks below the floor of resources without data. No
-    /// holder is disturbed. The command can be interrupted and run again. JSON: prefix, floor,
-    /// deleted, kept, oldest_lease (resource, holder)
+    /// The token of the oldest live lease under the prefix becomes the prefix's floor. The store
+    /// refuses smaller tokens there, and deletes each mark below the floor whose resource has no
+    /// data. Current holders are not affected. The command can be interrupted and run again. JSON:
+    /// prefix, floor, deleted, kept, oldest_lease (resource, holder)
     #[command(after_long_help = "\
 Examples:
   leasehold data prune orders/")]
     Prune {
-        /// The start of the resources' names, without #; "" for all resources
+        /// Prefix of the resource names, without #; "" for all resources
         prefix: String,
     },
-    /// Let holders write again after somebody has presented a token that no lease had
+    /// Reset a high-water mark that a forged or mistyped token has raised
     ///
     /// Such a token makes the store refuse all real ones. This command acquires the resource, and
-    /// makes the store go on from this token. All older tokens stay refused. Waits for a present
-    /// holder for at most --timeout. JSON: resource, token
+    /// resets the mark to the new lease's token. All older tokens stay refused. Waits for a current
+    /// holder for up to --timeout. JSON: resource, token
     ResetMark {
         /// The resource, or a slot such as jobs/pool#3. For a slot, first stop all clients of its
         /// resource
         resource: String,
     },
-    /// Put the fence into a PostgreSQL database, to protect data that is already there
+    /// Install the fencing functions in a PostgreSQL database, to protect its existing data
     ///
-    /// Needs `psql`. Changes only the schema "leasehold", and can run again. Refuses a schema with
+    /// Needs `psql`. Changes only the schema "leasehold", and is idempotent. Refuses a schema with
     /// objects of another role. Afterwards, an application begins its transactions with: select
-    /// leasehold.fence(RESOURCE, TOKEN). Without URL, prints the SQL file, which says more.
+    /// leasehold.fence(RESOURCE, TOKEN). Without URL, prints the SQL file, whose comments have the
+    /// details.
     InstallSql {
         /// The database, such as postgresql://admin@db.corp/orders
         url: Option<String>,
@@ -158,7 +161,8 @@ struct WriteArgs {
     /// slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
-    /// Number of this write under its token, so that a retry is not applied twice; 0: no number
+    /// Sequence number of this write under its token, so that a retry is not applied twice; 0 for
+    /// none
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     sequence: u64,
 }
@@ -228,14 +232,14 @@ struct ListArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Wrote<'a> {
+struct WriteOutput<'a> {
     resource: &'a str,
     token: u64,
     sequence: u64,
     revision: u64,
 }
 
-impl Show for Wrote<'_> {
+impl Show for WriteOutput<'_> {
     fn text(&self) -> String {
         String::new()
     }
@@ -250,14 +254,14 @@ enum Value {
 }
 
 #[derive(Debug, Serialize)]
-struct Stored {
+struct EntryOutput {
     key: String,
     value: Value,
     version: u64,
     token: u64,
 }
 
-impl From<Entry> for Stored {
+impl From<Entry> for EntryOutput {
     fn from(Entry { key, value, version, token, .. }: Entry) -> Self {
         let value = match String::from_utf8(value.to_vec()) {
             Ok(text) => Value::Text(text),
@@ -267,7 +271,7 @@ impl From<Entry> for Stored {
     }
 }
 
-impl Show for Stored {
+impl Show for EntryOutput {
     fn text(&self) -> String {
         self.key.clone()
     }
@@ -280,35 +284,35 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
     };
     let store = Store { common, proof };
     match &args.verb {
-        DataVerb::Put(put) => {
-            let mutation = Mutation::put(&put.key, value(&put.value)?);
+        DataCommand::Put(put) => {
+            let mutation = Mutation::put(&put.key, read_value(&put.value)?);
             store.write(&put.resource, &put.write, Some((mutation, put.if_version))).await
         }
-        DataVerb::Append(append) => {
-            let mutation = Mutation::append(&append.key, value(&append.value)?);
+        DataCommand::Append(append) => {
+            let mutation = Mutation::append(&append.key, read_value(&append.value)?);
             store.write(&append.resource, &append.write, Some((mutation, append.if_version))).await
         }
-        DataVerb::Delete(delete) => {
+        DataCommand::Delete(delete) => {
             let mutation = Mutation::delete(&delete.key);
             store.write(&delete.resource, &delete.write, Some((mutation, delete.if_version))).await
         }
-        DataVerb::Fence(fence) => store.write(&fence.resource, &fence.write, None).await,
-        DataVerb::Get(get) => store.get(get).await,
-        DataVerb::List(list) => store.list(list).await,
-        DataVerb::Backup(target) => back_up(common, target).await,
-        DataVerb::Restore { file, config, floor } => {
+        DataCommand::Fence(fence) => store.write(&fence.resource, &fence.write, None).await,
+        DataCommand::Get(get) => store.get(get).await,
+        DataCommand::List(list) => store.list(list).await,
+        DataCommand::Backup(target) => back_up(common, target).await,
+        DataCommand::Restore { file, config, floor } => {
             let keys = restore(common, config, file, *floor).await?;
-            common.output.show(&Restored { keys })?;
+            common.output.show(&RestoreSummary { keys })?;
             Ok(Exit::Done)
         }
-        DataVerb::ResetMark { resource } => {
+        DataCommand::ResetMark { resource } => {
             let reset =
                 common.cluster_admin()?.reset_mark(&common.store_client("")?, resource).await?;
             common.output.show(&reset).map(|()| Exit::Done)
         }
-        DataVerb::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
-        DataVerb::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
-        DataVerb::Adopt { cluster } => {
+        DataCommand::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
+        DataCommand::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
+        DataCommand::Adopt { cluster } => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
             let adoption = admin.adopt(&store, cluster).await?;
             common.output.show(&adoption)?;
@@ -324,7 +328,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             );
             Ok(Exit::Done)
         }
-        DataVerb::Prune { prefix } => {
+        DataCommand::Prune { prefix } => {
             let pruned = common.cluster_admin()?.prune(&common.store_client("")?, prefix).await?;
             common.output.show(&pruned).map(|()| Exit::Done)
         }
@@ -332,25 +336,26 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
 }
 
 async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit, Failure> {
-    let kind = Kind { name: "store", is_binary: true, is_backup: |it| it.starts_with(BACKUP_HEAD) };
+    let kind =
+        BackupKind { name: "store", is_binary: true, is_backup: |it| it.starts_with(BACKUP_HEAD) };
     let (admin, store) = (common.admin(), common.store_client("")?);
     let write = async |output: &mut Output| {
         admin.check_cluster_of(&store).await?;
         let address = address_of_store(&store).await?;
-        // From here on the transfer has its own time limit, and a long one needs no explanation.
+        // From here on, suppress outage hints: the transfer has its own timeout, and may be long.
         common.is_under_way.store(true, Ordering::Relaxed);
-        // The head goes with the first part, so that a refused backup prints nothing.
+        // The file header is written with the first part, so that a refused backup prints nothing.
         let mut head = BACKUP_HEAD;
         let end = admin.back_up_store(address.as_str(), async |part| {
             output.write([std::mem::take(&mut head), &encode_backup_part(part)].concat()).await
         });
         let StoreStatus { keys, highest_token, cluster_id, .. } = end.await?;
-        Ok(Saved { keys, highest_token, cluster_id })
+        Ok(BackupSummary { keys, highest_token, cluster_id })
     };
     target.save(common, &kind, write, admin.record_backup(Some(&store))).await
 }
 
-/// Makes a store from a backup, while no store runs in its data directory. Returns the number of
+/// Creates a store from a backup, while no store runs in its data directory. Returns the number of
 /// keys. Without a floor, asks the lease cluster for its next token.
 async fn restore(
     common: &Common,
@@ -362,7 +367,7 @@ async fn restore(
     let mut input = Input::open(file, common.timeout)?;
     let (floor, cluster_id) = match floor {
         Some(floor) => {
-            (floor, ClusterId::if_told(&common.cluster_id)?.or(config.cluster_id.clone()))
+            (floor, ClusterId::parse_optional(&common.cluster_id)?.or(config.cluster_id.clone()))
         }
         None => {
             let cluster = common.cluster_admin()?.backup().await?;
@@ -370,10 +375,10 @@ async fn restore(
         }
     };
     leasehold_store::restore(&config, &mut input, connect::token(floor)?, cluster_id.as_ref())
-        .map_err(Failure::because)
+        .map_err(Failure::from_error)
 }
 
-/// The fence for PostgreSQL.
+/// The SQL script that installs the fencing functions in PostgreSQL.
 const SQL: &[u8] = include_bytes!("../../../fence/postgresql.sql");
 
 /// The exit status of psql if it has no connection.
@@ -382,10 +387,10 @@ const PSQL_NOT_CONNECTED: i32 = 2;
 fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
     let mut psql = Command::new("psql")
         .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", "--dbname", url])
-        // In whole seconds. A `connect_timeout` in the URL comes first.
+        // In whole seconds. A `connect_timeout` in the URL takes precedence.
         .env("PGCONNECT_TIMEOUT", common.timeout.as_secs().max(1).to_string())
         .stdin(Stdio::piped())
-        // Translated messages have other quotation marks.
+        // Force English messages, because translations use different quotation marks.
         .env("LC_ALL", "C")
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -396,21 +401,21 @@ fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
                  data install-sql` in another way"
             ))
         })?;
-    // If psql cannot read all of it, it says why, and its status counts.
+    // Ignore a write error, because psql reports the cause and its exit status decides.
     let _ = psql.stdin.take().expect("it is a pipe").write_all(SQL);
-    let ended = psql.wait_with_output().map_err(Failure::because)?;
-    let mut said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    // If psql cannot connect, it quotes parts of the URL. After a typing error, each of them can be
-    // a part of the password.
+    let ended = psql.wait_with_output().map_err(Failure::from_error)?;
+    let mut stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+    // If psql cannot connect, it quotes parts of the URL. If the URL is malformed, those parts may
+    // contain the password.
     let has_password = url.contains("password")
         || url.rsplit_once('@').is_some_and(|(user, _)| user.replace("://", "").contains(':'));
     if has_password && ended.status.code() == Some(PSQL_NOT_CONNECTED) {
-        let parts = said.split('"').enumerate();
+        let parts = stderr.split('"').enumerate();
         let parts =
             parts.map(|(at, part)| if at % 2 == 1 || url.contains(part) { "..." } else { part });
-        said = parts.collect::<Vec<_>>().join("\"");
+        stderr = parts.collect::<Vec<_>>().join("\"");
     }
-    said.lines().for_each(say);
+    stderr.lines().for_each(say);
     match ended.status.success() {
         true => Ok(()),
         false => Err(Failure::other("psql has failed, and nothing was changed")),
@@ -418,24 +423,24 @@ fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
 }
 
 #[derive(Debug, Serialize)]
-struct Saved {
+struct BackupSummary {
     keys: u64,
     highest_token: u64,
     cluster_id: String,
 }
 
-impl Show for Saved {
+impl Show for BackupSummary {
     fn text(&self) -> String {
         format!("{} keys, highest token {}", self.keys, self.highest_token)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Restored {
+struct RestoreSummary {
     keys: u64,
 }
 
-impl Show for Restored {
+impl Show for RestoreSummary {
     fn text(&self) -> String {
         format!("{} keys; the store can be started now", self.keys)
     }
@@ -443,7 +448,7 @@ impl Show for Restored {
 
 impl Show for Adoption {
     fn text(&self) -> String {
-        format!("the store follows cluster {}, from token {} on", self.cluster_id, self.floor)
+        format!("the store is bound to cluster {}, from token {} on", self.cluster_id, self.floor)
     }
 }
 
@@ -497,7 +502,7 @@ impl Store<'_> {
         let WriteResult { mark, revision, .. } = client
             .write_with(resource, token, write.sequence, mutations.into_iter().collect())
             .await?;
-        let wrote = Wrote { resource, token: mark.token, sequence: mark.sequence, revision };
+        let wrote = WriteOutput { resource, token: mark.token, sequence: mark.sequence, revision };
         self.common.output.show(&wrote).map(|()| Exit::Done)
     }
 
@@ -516,7 +521,7 @@ impl Store<'_> {
         };
         match self.common.output {
             Format::Text | Format::Csv => print_bytes(&entry.value)?,
-            Format::Json => Format::Json.show(&Stored::from(entry))?,
+            Format::Json => Format::Json.show(&EntryOutput::from(entry))?,
         }
         Ok(Exit::Done)
     }
@@ -525,7 +530,7 @@ impl Store<'_> {
         let token = args.token.map(|token| token_for_read(&args.resource, token)).transpose()?;
         let client = self.client()?;
         for entry in client.list(&args.resource, &args.prefix, token).await? {
-            self.common.output.show(&Stored::from(entry))?;
+            self.common.output.show(&EntryOutput::from(entry))?;
         }
         Ok(Exit::Done)
     }
@@ -545,7 +550,7 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
             )))
         }
         (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),
-        (_, Some(lease)) if lease.resource == resource => Err(only_one_slot(&lease)),
+        (_, Some(lease)) if lease.resource == resource => Err(slot_token_error(&lease)),
         (Some(value), _) => connect::token(value),
         (None, _) => Err(Failure::usage(
             "no token given: pass --token with the token that `leasehold acquire` printed",
@@ -553,24 +558,24 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
     }
 }
 
-/// A read with a token raises the mark. Under the name of the whole resource, one slot would shut
-/// out the older ones.
+/// Checks the token of a read, which also raises the high-water mark. A slot's token is rejected
+/// for the whole resource, because it would fence out the holders of older slots.
 fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
     match OuterLease::from_environment().filter(|lease| lease.token == given) {
         Some(lease) if lease.resource == resource && lease.fenced_as != resource => {
-            Err(only_one_slot(&lease))
+            Err(slot_token_error(&lease))
         }
         _ => connect::token(given),
     }
 }
 
-fn only_one_slot(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
+fn slot_token_error(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
     Failure::usage(format!(
         "the lease is for one slot of {resource}; use the name {fenced_as} (LEASEHOLD_FENCED_AS)"
     ))
 }
 
-fn value(argument: &str) -> Result<Vec<u8>, Failure> {
+fn read_value(argument: &str) -> Result<Vec<u8>, Failure> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
     }

@@ -1,7 +1,7 @@
 //! `leasehold demo`: shows with real processes what fencing tokens are for.
 
 use crate::common::Common;
-use crate::dev::demo::story;
+use crate::dev::demo::scenario;
 use crate::exit::{Exit, Failure, OTHER};
 
 /// Show what a late write does to a plain file, and to the fenced store
@@ -18,13 +18,13 @@ Examples:
   NO_COLOR=1 leasehold demo
   leasehold --output json demo")]
 pub(crate) struct DemoArgs {
-    /// Show the story on a page, too: begin when a browser opens it, and serve it until Ctrl-C
+    /// Also show the demo in the web UI: start when a browser opens it, and serve it until Ctrl-C
     #[arg(long)]
     ui: bool,
 }
 
 pub(crate) async fn run(common: &Common, args: &DemoArgs) -> Result<Exit, Failure> {
-    let played = story::play(common.output, args.ui).await;
+    let played = scenario::play(common.output, args.ui).await;
     // Every failure means that a step was not observed, so the exit code is always 1.
     played.map(|()| Exit::Done).map_err(|failure| Failure { code: OTHER, ..failure })
 }

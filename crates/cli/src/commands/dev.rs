@@ -15,7 +15,7 @@ use crate::dev::child::pid_of;
 use crate::dev::cluster::Cluster;
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, say};
-use crate::process::{cannot_run, shell_status};
+use crate::process::{report_spawn_error, shell_status};
 use crate::signals::{self, Signals};
 
 const HINTS: &str = "
@@ -33,12 +33,12 @@ Ctrl-C stops the cluster.";
 ///
 /// Starts lease nodes and a store on free ports of 127.0.0.1. With CMD, runs CMD with
 /// LEASEHOLD_ENDPOINTS and LEASEHOLD_STORE set, then stops the cluster and exits with CMD's status.
-/// Without CMD, prints commands to try and runs until Ctrl-C. LEASEHOLD_UI is the address of a page
-/// that shows the cluster, as that of `leasehold ui` does.
+/// Without CMD, prints commands to try and runs until Ctrl-C. LEASEHOLD_UI is the URL of the
+/// cluster's web UI.
 ///
 /// Tokens have 16 digits, as in production. A new cluster begins above the tokens of earlier runs.
 ///
-/// LEASEHOLD_DATA_DIR names the folder with configs, logs and data. The file "pids" in it has a
+/// LEASEHOLD_DATA_DIR names the directory with configs, logs and data. The file "pids" in it has a
 /// line "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that
 /// dies, but does not restart it.
 #[derive(Debug, clap::Args)]
@@ -54,14 +54,14 @@ pub(crate) struct DevArgs {
     /// Number of lease nodes [default: 3, or as many as the cluster in --data-dir has]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Folder for configs, logs and data, kept for the next run [default: a temporary folder]
+    /// Directory for configs, logs and data, kept for the next run [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Encrypt all connections, with certificates made for this cluster
+    /// Encrypt all connections, with certificates generated for this cluster
     #[arg(long)]
     tls: bool,
-    /// Address that the node names to its clients, for tests that put a proxy before it; needs
-    /// --nodes 1
+    /// Address that the node advertises to clients, for tests that put a proxy in front of it;
+    /// needs --nodes 1
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| Address::new("address", text))]
     advertise: Option<Address>,
     /// Command to run, with its arguments
@@ -112,8 +112,11 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
         return Err(Failure::usage("--advertise is the address of one node; add --nodes 1"));
     }
     // Without a command, `dev` is a daemon. With one, the command decides what a signal means.
-    let mut signals =
-        if args.command.is_empty() { signals::stopping() } else { signals::ending() }?;
+    let mut signals = if args.command.is_empty() {
+        signals::catch_shutdown()
+    } else {
+        signals::catch_termination()
+    }?;
     let init = InitOptions::default();
     let start = Cluster::start(
         args.data_dir.as_deref(),
@@ -128,8 +131,8 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     };
     let Tls { ca, cert, key, .. } = cluster.tls.clone();
     let (endpoints, store) = (cluster.endpoints().join(","), cluster.store_address().to_owned());
-    let page = cluster.page().await?;
-    let (ui, data_dir) = (page.url.clone(), cluster.folder.clone());
+    let web_ui = cluster.web_ui().await?;
+    let (ui, data_dir) = (web_ui.url.clone(), cluster.directory.clone());
     let addresses = Addresses { endpoints, store, ui, data_dir, ca, cert, key };
     let work = async {
         if let Some((program, arguments)) = args.command.split_first() {
@@ -145,7 +148,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     let outcome = loop {
         tokio::select! {
             outcome = &mut work => break outcome,
-            (name, pid, status) = cluster.next_death() => {
+            (name, pid, status) = cluster.next_exit() => {
                 say(&format!("leasehold: {name} (pid {pid}) has ended: {status}"));
             }
         }
@@ -170,7 +173,7 @@ async fn run_command(
     }
     let mut child = match command.args(arguments).spawn() {
         Ok(child) => child,
-        Err(error) => return Ok(cannot_run(program, &error)),
+        Err(error) => return Ok(report_spawn_error(program, &error)),
     };
     loop {
         let signal = tokio::select! {

@@ -1,4 +1,4 @@
-//! `leasehold doctor`: the long view of the health of a cluster and its stores.
+//! `leasehold doctor`: a detailed health report for a cluster and its stores.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use leasehold_admin::{Finding, Health, ServerHealth};
 use super::status::conclude;
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, aligned, say};
+use crate::output::{Format, align_columns, say};
 
 /// The time over which the rates of the clocks are compared.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// Runs the same checks as `status`, and has the same exit codes: 0 for healthy, 1 for degraded, 69
 /// for down. Unless the cluster is down, it takes ten seconds, to compare the rates of the clocks
-/// more precisely. Changes nothing, and needs any one right.
+/// more precisely. Changes nothing, and any permission is sufficient.
 ///
 /// Text: the measurements, then each finding with its remedy. JSON: one object with verdict, and
 /// the lists servers and findings.
@@ -45,7 +45,7 @@ fn row(server: &ServerHealth) -> String {
             .map(|it| format!("{:+} ± {:.0} ppm", it.value as i64, it.uncertainty)),
         server.disk_free_bytes.map(|bytes| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30))),
         server.certificate_left_ms.map(|ms| match ms / 60_000 {
-            _ if ms < 0 => "ended".to_owned(),
+            _ if ms < 0 => "expired".to_owned(),
             minutes @ ..180 => format!("{minutes} min"),
             minutes @ ..4_320 => format!("{} h", minutes / 60),
             minutes => format!("{} days", minutes / 1_440),
@@ -55,7 +55,7 @@ fn row(server: &ServerHealth) -> String {
 }
 
 fn text(Health { verdict, servers, findings, .. }: &Health) -> String {
-    let table = aligned([HEADER.to_owned()].into_iter().chain(servers.iter().map(row)));
+    let table = align_columns([HEADER.to_owned()].into_iter().chain(servers.iter().map(row)));
     let findings = findings.iter().map(|Finding { severity, reason, problem, remedy, .. }| {
         format!("{severity:?} ({reason}): {problem}\n  remedy: {remedy}")
     });

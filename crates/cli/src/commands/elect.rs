@@ -4,32 +4,32 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::claim::{ClaimResult, ClaimTerms};
+use super::claim::{ClaimOptions, ClaimResult};
 use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, FULL, Failure};
 use crate::lock::supervisor::Outcome;
-use crate::output::{human, say};
+use crate::output::{format_duration, say};
 
 /// The backoff before a new campaign starts at the minimum, and doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// A host that has led for this long begins with the shortest backoff again.
+/// The backoff is reset after a host has been the leader for this long.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// Take part in an election, and run a program while this host leads
 ///
-/// Candidates lead in the order in which they came. `leasehold observe` shows the leader with its
+/// Candidates become leader in order of arrival. `leasehold observe` shows the leader with its
 /// --note.
 ///
 /// CMD runs as under `lock`. When CMD ends, the next candidate leads, and `elect` exits with CMD's
 /// status. If the lease is lost, `elect` stops CMD and exits with 76.
 ///
-/// With --again, `elect` campaigns anew after a loss, and runs CMD again when it leads. Before
-/// that it waits for 1s, and twice as long after each loss within a minute, up to 30s. --wait
-/// limits only the first campaign. `elect` still exits when CMD ends by itself, and after INT, QUIT
-/// or TERM to `elect`. While it does not lead, it ignores USR1 and USR2. It also ignores HUP,
-/// unless it runs in the foreground of a terminal.
+/// With --again, `elect` campaigns again after losing the lease, and runs CMD again when it leads.
+/// It first backs off for 1s, doubling after each loss within a minute, up to 30s. --wait limits
+/// only the first campaign. `elect` still exits when CMD ends by itself, and after INT, QUIT or
+/// TERM to `elect`. While it does not lead, it ignores USR1 and USR2. It also ignores HUP, unless
+/// it runs in the foreground of a terminal.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
 Examples:
@@ -44,14 +44,16 @@ pub(crate) struct ElectArgs {
 }
 
 pub(crate) async fn run(common: &Common, args: &ElectArgs) -> Result<Exit, Failure> {
-    // All campaigns use one client, because it refuses another cluster at the same address.
+    // Reuse one client for all campaigns, because it pins the cluster id and so detects a replaced
+    // cluster.
     let (client, mut signals) = args.job.prepare(common)?;
     if args.again {
-        signals.outlast_hooks();
+        signals.ignore_reload_signals();
     }
     let (mut job, mut backoff) = (args.job.clone(), BACKOFF_MIN);
     loop {
-        let failure = match job.claim(common, &client, ClaimTerms::default(), &mut signals).await {
+        let failure = match job.claim(common, &client, ClaimOptions::default(), &mut signals).await
+        {
             Ok(ClaimResult::Held(lease)) => {
                 job.claim.wait = Duration::MAX;
                 let elected = Instant::now();
@@ -65,14 +67,14 @@ pub(crate) async fn run(common: &Common, args: &ElectArgs) -> Result<Exit, Failu
                     result => return result,
                 }
             }
-            Ok(ClaimResult::GivenUp(exit)) => return Ok(exit),
+            Ok(ClaimResult::Interrupted(exit)) => return Ok(exit),
             Err(failure @ Failure { code: FULL, .. }) => failure,
             Err(failure) => return Err(failure),
         };
         if !args.again || signals.was_stopped() {
             return Err(failure);
         }
-        say(&format!("leasehold: {failure}; campaigning again in {}", human(backoff)));
+        say(&format!("leasehold: {failure}; campaigning again in {}", format_duration(backoff)));
         if let Ok(signal) = timeout(backoff, signals.next_stop()).await {
             return Ok(Exit::signalled(signal.as_raw()));
         }

@@ -9,14 +9,14 @@ use crate::output::Show;
 
 /// End the lease of another client
 ///
-/// The client may still be at work until it learns of the end. Stores that check tokens refuse its
-/// late writes. All other systems are not protected, so stop the client first if you can.
+/// The client may keep working until it learns that its lease has ended. Stores that check tokens
+/// refuse its late writes. Other systems are not protected, so stop the client first if you can.
 ///
 /// The lock-delay of the lease applies, unless you pass --work-stopped. The token of a shared lease
 /// ends all shared leases of the resource.
 ///
-/// Needs the right "force". The reason stands in the log of the lease node.
-/// Exits with 76 if the lease has ended before.
+/// Needs the `force` permission. The reason is written to the log of the lease node. Exits with 76
+/// if the lease has already ended.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -31,19 +31,19 @@ pub(crate) struct ForceReleaseArgs {
     /// Why the lease is ended
     #[arg(long, value_name = "TEXT")]
     reason: String,
-    /// Say that the work has stopped for sure: there is no lock-delay, and one that has begun ends
+    /// Confirm that the holder's work has stopped: skips the lock-delay, or ends one that has begun
     #[arg(long)]
     work_stopped: bool,
 }
 
 #[derive(Debug, Serialize)]
-struct Released<'a> {
+struct ForceReleaseOutput<'a> {
     resource: &'a str,
     token: u64,
     revision: u64,
 }
 
-impl Show for Released<'_> {
+impl Show for ForceReleaseOutput<'_> {
     fn text(&self) -> String {
         "released".to_owned()
     }
@@ -62,6 +62,7 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
         },
         _ => error.into(),
     })?;
-    let released = Released { resource: &args.name, token: token.get(), revision: revision.0 };
+    let released =
+        ForceReleaseOutput { resource: &args.name, token: token.get(), revision: revision.0 };
     common.output.show(&released).map(|()| Exit::Done)
 }

@@ -11,15 +11,15 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, Show, human, ms, say};
+use crate::output::{Format, Show, format_duration, ms, say};
 
 /// Show who holds a resource, and who waits for it
 ///
 /// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource,
 /// token, holder, time left, queue length, kind and note, separated by tabs; "-" stands for none.
-/// An exclusive lease without a note has only the first five. With the right `force`, an eighth
-/// column has the owner's principal, unless the owner is anonymous. A terminal gets a table with a
-/// header instead.
+/// An exclusive lease without a note has only the first five. With the `force` permission, an
+/// eighth column has the owner's principal, unless the owner is anonymous. A terminal gets a table
+/// with a header instead.
 ///
 /// A holder of several slots, such as a worker with its shards, gets one line with their number.
 /// Another line names the slots without an owner. NAME#3 shows slot 3 alone.
@@ -27,8 +27,8 @@ use crate::output::{Format, Show, human, ms, say};
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
 /// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
 /// note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims each.
-/// Those in the queue also have waited_for_ms. slot_map has slots, holders (the slots of each),
-/// unowned, and complete_below, because it ends after 4,096 leases.
+/// Claims in the queue also have waited_for_ms. slot_map has slots, holders (the slots of each),
+/// unowned, and complete_below (the map is truncated after 4,096 leases).
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -44,14 +44,14 @@ pub(super) const HEADER: &str = "RESOURCE\tTOKEN\tHOLDER\tENDS IN\tWAITING\tKIND
 
 /// The kind and the note of a claim, as `get`, `list` and `watch` print them.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct TermColumns {
+pub(super) struct KindAndNote {
     kind: Option<&'static str>,
     slot: Option<u32>,
     slots: Option<u32>,
     note: Option<String>,
 }
 
-impl TermColumns {
+impl KindAndNote {
     pub(super) fn new(kind: LeaseKind, slot: Option<u32>, note: &Note) -> Self {
         let slots = match kind {
             LeaseKind::Slot { of } => Some(of.get()),
@@ -93,27 +93,27 @@ struct ClaimColumns {
     #[serde(skip_serializing_if = "Option::is_none")]
     waited_for_ms: Option<u64>,
     #[serde(flatten)]
-    terms: TermColumns,
+    terms: KindAndNote,
 }
 
-fn if_shown(principal: &PrincipalName) -> Option<String> {
+fn visible_principal(principal: &PrincipalName) -> Option<String> {
     Some(principal.to_string()).filter(|name| !name.is_empty())
 }
 
 impl ClaimColumns {
-    fn of_lock_delay(lease: &LeaseInLockDelay) -> Self {
+    fn from_lock_delay(lease: &LeaseInLockDelay) -> Self {
         Self {
             token: Some(lease.token.get()),
             holder: Some(lease.holder.to_string()),
-            principal: if_shown(&lease.principal),
+            principal: visible_principal(&lease.principal),
             ttl_ms: None,
             ends_in_ms: Some(lease.ends_in_ms),
             waited_for_ms: None,
-            terms: TermColumns { slot: lease.slot, ..TermColumns::default() },
+            terms: KindAndNote { slot: lease.slot, ..KindAndNote::default() },
         }
     }
 
-    fn of_waiting(waiting: &WaitingStatus) -> Self {
+    fn from_waiting(waiting: &WaitingStatus) -> Self {
         let waited_for_ms = Some(ms(waiting.waited_for));
         Self { waited_for_ms, ..Self::new(&waiting.claim, &Note::default(), &waiting.principal) }
     }
@@ -126,11 +126,11 @@ impl ClaimColumns {
         Self {
             token,
             holder: Some(claim.holder.to_string()),
-            principal: if_shown(principal),
+            principal: visible_principal(principal),
             ttl_ms: Some(claim.ttl.as_ms()),
             ends_in_ms: token.map(|_| claim.valid_for_ms),
             waited_for_ms: None,
-            terms: TermColumns::new(claim.kind, claim.slot, note),
+            terms: KindAndNote::new(claim.kind, claim.slot, note),
         }
     }
 }
@@ -156,7 +156,10 @@ impl From<&ResourceStatus> for Resource {
         Self {
             resource: status.resource.to_string(),
             held: lease.is_some(),
-            lease: ClaimColumns { principal: if_shown(principal), ..lease.unwrap_or_default() },
+            lease: ClaimColumns {
+                principal: visible_principal(principal),
+                ..lease.unwrap_or_default()
+            },
             held_for_ms: status.held_for.map(ms),
             queue_length: status.queue_length,
             holders: status.holders,
@@ -173,7 +176,7 @@ impl Resource {
             self.resource.clone(),
             claim.token.map_or_else(none, |token| token.to_string()),
             claim.holder.clone().unwrap_or_else(none),
-            claim.ends_in_ms.map_or_else(none, |ms| human(Duration::from_millis(ms))),
+            claim.ends_in_ms.map_or_else(none, |ms| format_duration(Duration::from_millis(ms))),
             self.queue_length.to_string(),
         ]
         .join("\t")
@@ -220,8 +223,9 @@ pub(super) struct OwnedClaim(Resource);
 
 impl From<&ResourceStatus> for OwnedClaim {
     fn from(status: &ResourceStatus) -> Self {
-        let waiting = status.queue.first().map(ClaimColumns::of_waiting);
-        let other = waiting.or_else(|| status.lock_delays.first().map(ClaimColumns::of_lock_delay));
+        let waiting = status.queue.first().map(ClaimColumns::from_waiting);
+        let other =
+            waiting.or_else(|| status.lock_delays.first().map(ClaimColumns::from_lock_delay));
         let resource = Resource::from(status);
         Self(Resource { lease: other.unwrap_or(resource.lease), ..resource })
     }
@@ -240,7 +244,7 @@ impl Show for OwnedClaim {
 
 /// A resource with its other leases and its queue, as `get` prints it.
 #[derive(Debug, Serialize)]
-struct Details {
+struct ResourceDetails {
     #[serde(flatten)]
     resource: Resource,
     other_leases: Vec<ClaimColumns>,
@@ -264,12 +268,12 @@ impl From<&SlotMap> for SlotColumns {
     }
 }
 
-impl Details {
+impl ResourceDetails {
     /// One line for each holder, and one for the slots without an owner.
     fn slot_lines(&self, map: &SlotColumns) -> Vec<String> {
         let Self { resource, other_leases, .. } = self;
         let summary = |holder: Option<&String>, slots: &[u32], note| {
-            let terms = TermColumns { note, ..Default::default() };
+            let terms = KindAndNote { note, ..Default::default() };
             let claim = ClaimColumns { holder: holder.cloned(), terms, ..Default::default() };
             resource.line(&claim, &format!("{} of {} slots", slots.len(), map.slots))
         };
@@ -277,7 +281,7 @@ impl Details {
         for (holder, slots) in &map.holders {
             let leases = [&resource.lease].into_iter().chain(other_leases);
             let leases = Vec::from_iter(leases.filter(|it| it.holder.as_ref() == Some(holder)));
-            // A summary alone would hide a client that has copied the name of another.
+            // A summary alone would hide a client that uses another client's holder name.
             let is_mixed = leases.windows(2).any(|pair| pair[0].principal != pair[1].principal);
             let shown = if is_mixed || slots.len() == 1 { &leases[..] } else { &[] };
             lines.extend(shown.iter().map(|lease| resource.lease_line(lease)));
@@ -286,15 +290,15 @@ impl Details {
         // Lock-delays have lines of their own.
         let is_closed = |slot: &u32| self.lock_delays.iter().any(|it| it.terms.slot == Some(*slot));
         if !map.unowned.iter().all(is_closed) {
-            let note = format!("no owner: {}", ranges(&map.unowned));
+            let note = format!("no owner: {}", format_ranges(&map.unowned));
             lines.push(summary(None, &map.unowned, Some(note)));
         }
         lines
     }
 }
 
-/// Ascending numbers as `0-3, 7`.
-fn ranges(numbers: &[u32]) -> String {
+/// Formats ascending numbers as ranges, such as `0-3, 7`.
+fn format_ranges(numbers: &[u32]) -> String {
     let runs = numbers.chunk_by(|number, next| number + 1 == *next).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
         _ => run[0].to_string(),
@@ -302,7 +306,7 @@ fn ranges(numbers: &[u32]) -> String {
     Vec::from_iter(runs).join(", ")
 }
 
-impl Show for Details {
+impl Show for ResourceDetails {
     fn text(&self) -> String {
         let Self { resource, other_leases, lock_delays, queue, slot_map } = self;
         let first = (resource.held || lock_delays.is_empty()).then(|| resource.text());
@@ -320,14 +324,14 @@ impl Show for Details {
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = common.client()?.get(&args.name).await?;
     let ResourceStatus { other_leases, queue, holders, queue_length, in_lock_delay, .. } = &status;
-    let details = Details {
+    let details = ResourceDetails {
         resource: Resource::from(&status),
-        lock_delays: status.lock_delays.iter().map(ClaimColumns::of_lock_delay).collect(),
+        lock_delays: status.lock_delays.iter().map(ClaimColumns::from_lock_delay).collect(),
         other_leases: other_leases
             .iter()
             .map(|other| ClaimColumns::new(&other.lease, &other.note, &other.principal))
             .collect(),
-        queue: queue.iter().map(ClaimColumns::of_waiting).collect(),
+        queue: queue.iter().map(ClaimColumns::from_waiting).collect(),
         slot_map: status.slot_map.as_ref().map(SlotColumns::from),
     };
     common.output.show_table(HEADER, &[details])?;

@@ -5,20 +5,20 @@ use leasehold_admin::{Error, ServerKind};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 
-/// Check whether one server takes requests
+/// Check whether one server is ready to serve requests
 ///
-/// Asks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node
-/// takes requests if an entry that changes nothing can be committed through it. A slow server
-/// passes if it answers within --timeout. This is a check of readiness: a restart does not help a
-/// node that has lost its majority. Exits with 0 if the server takes requests, with 69 if not, and
-/// with 1 if it does not belong to --cluster-id.
+/// Checks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node is
+/// ready if a no-op entry can be committed through it. A slow server passes if it answers within
+/// --timeout. This is a readiness check, not a liveness check: a restart does not help a node that
+/// has lost its majority. Exits with 0 if the server is ready, with 69 if not, and with 1 if it
+/// does not belong to --cluster-id.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   leasehold health 127.0.0.1:7100
   leasehold health 127.0.0.1:7300 || systemctl status leasehold-store")]
 pub(crate) struct HealthArgs {
-    /// The server's address for clients
+    /// The server's client address
     #[arg(value_name = "HOST:PORT")]
     address: String,
 }

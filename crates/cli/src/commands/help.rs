@@ -1,4 +1,4 @@
-//! The first screen of the help, which groups the commands by their user.
+//! The first screen of the help, which groups the commands by audience.
 
 use std::fmt::Write as _;
 
@@ -13,8 +13,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("For administrators", &["server", "store", "cluster", "certs", "access", "completions"]),
 ];
 
-/// Replaces the one list of subcommands, which is all that clap offers, by a list for each group.
-/// The subcommands of the result are hidden, so it is not for man pages or completions.
+/// Replaces clap's flat list of subcommands with one list per group. The subcommands of the result
+/// are hidden, so it is not for man pages or completions.
 pub(super) fn with_groups(root: Command) -> Command {
     let root = root.mut_subcommands(|command| command.hide(true));
     let style = root.get_styles().get_header();

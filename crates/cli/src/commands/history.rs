@@ -1,4 +1,4 @@
-//! `leasehold history`: tells who held a resource, and why each lease ended.
+//! `leasehold history`: shows who held a resource, and why each lease ended.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,16 +9,17 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, aligned, human, ms};
+use crate::output::{Show, align_columns, format_duration, ms};
 
 const DAY_MS: u64 = 86_400_000;
 
 /// Show who held a resource, and why each lease ended
 ///
 /// Shows the last leases, each with its holder, its grant, its last renewal and its end. Also shows
-/// the times without a leader, and the late writes that the store in --store has refused. Needs the
-/// right `inspect` and one node that answers, but no leader. The last lines say how far back the
-/// history reaches. All times are in UTC. A time with ~ is an estimate, which can be too late.
+/// the periods without a leader, and the late writes that the store in --store has refused. Needs
+/// the `inspect` permission and one node that answers, but no leader. The last lines say how far
+/// back the history reaches. All times are in UTC. A time with ~ is an estimate, which may be later
+/// than the real time.
 ///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
 /// Exits with 1 if the history cannot say who held the resource at the time in --at.
@@ -38,20 +39,20 @@ pub(crate) struct HistoryArgs {
     /// Show all resources whose names start with NAME; "" for all
     #[arg(long)]
     prefix: bool,
-    /// Show who held it in this minute or second, and the leases before: [DATE] HH:MM[:SS][+HH:MM],
-    /// in UTC unless it has an offset, or a duration such as "10m ago"
+    /// Show who held the resource in this minute or second, and the leases before: [DATE]
+    /// HH:MM[:SS][+HH:MM], in UTC unless it has an offset, or a duration such as "10m ago"
     #[arg(long, value_name = "TIME")]
-    #[arg(value_parser = |text: &str| moment(text, MachineClock.time_of_day_ms()))]
+    #[arg(value_parser = |text: &str| parse_interval(text, MachineClock.wall_clock_ms()))]
     at: Option<(u64, u64)>,
-    /// The most released leases, and the most expired or forced ones
+    /// Show at most N released leases, and at most N expired or force-released ones
     #[arg(long, default_value_t = 20, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     limit: u32,
 }
 
 /// The first and the last millisecond of the minute or the second that `text` names. A time without
-/// a date is the last such time.
-fn moment(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
+/// a date means its most recent occurrence.
+fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
     let parse = || {
         if let Ok(age) = humantime::parse_duration(text.trim_end_matches("ago")) {
             return now_ms.checked_sub(ms(age)).map(|first| (first, first + 999));
@@ -90,25 +91,25 @@ fn moment(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
 struct Report {
     #[serde(flatten)]
     history: History,
-    /// With --at: its first and its last millisecond.
+    /// The first and the last millisecond of the `--at` interval.
     at_ms: Option<(u64, u64)>,
     #[serde(skip)]
     is_prefix: bool,
 }
 
 impl Report {
-    /// Names a resource, if the report is about several.
-    fn on(&self, resource: &str) -> String {
+    /// A suffix that names the resource, if the report covers several resources.
+    fn resource_suffix(&self, resource: &str) -> String {
         if self.is_prefix { format!(" on {resource}") } else { String::new() }
     }
 
-    /// The time of day, with the date unless it is today's.
+    /// Formats a time, with the date unless it is today.
     fn time(&self, time_ms: u64) -> String {
         let (time, now) = (utc(time_ms), utc(self.history.now_ms));
         time[if time[..10] == now[..10] { 11 } else { 0 }..19].to_owned()
     }
 
-    /// The leases that were held in the time of --at.
+    /// The leases that were held during the `--at` interval.
     fn holders_at(&self, (first, last): (u64, u64)) -> impl Iterator<Item = &ClaimRecord> {
         let leases =
             self.history.claims.iter().filter(|it| it.token != 0 && it.state != "lock_delay");
@@ -124,15 +125,15 @@ impl Report {
         is_whole && !gaps.any(|gap| gap.to_ms >= first)
     }
 
-    /// Whether the node was down at this time. It dates such events back from the next one that it
-    /// has seen, so they are too late by any time without a leader in between.
+    /// Whether the node was down at this time. The node backdates such events from the next one
+    /// that it saw, so a leaderless period in between makes them appear later.
     fn is_estimate(&self, time_ms: u64) -> bool {
         let mut downtimes = self.history.gaps.iter().filter(|gap| !gap.leases_missing);
         downtimes.any(|gap| (gap.from_ms..gap.to_ms).contains(&time_ms))
     }
 
-    /// The holders in the time of --at. `None` if the history cannot name them for sure.
-    fn answer(&self, at: (u64, u64)) -> Option<String> {
+    /// The holders during the `--at` interval. `None` if the history is inconclusive.
+    fn describe_holders(&self, at: (u64, u64)) -> Option<String> {
         let holders: Vec<_> = self.holders_at(at).collect();
         let is_moved =
             |it: &&ClaimRecord| self.is_estimate(it.since_ms) || self.is_estimate(it.end_ms);
@@ -141,21 +142,21 @@ impl Report {
         if holders.is_empty() || is_doubtful {
             return self.covers(at).then(|| "nobody".to_owned());
         }
-        let names = holders
-            .iter()
-            .map(|it| format!("{}{} (token {})", it.holder, self.on(&it.resource), it.token));
+        let names = holders.iter().map(|it| {
+            format!("{}{} (token {})", it.holder, self.resource_suffix(&it.resource), it.token)
+        });
         let is_cut = self.history.more_leases && self.history.since_ms >= at.0;
         let others = is_cut.then(|| "and others that --limit leaves out".to_owned());
         Some(names.chain(others).collect::<Vec<_>>().join(", "))
     }
 
     fn headline(&self, at: (u64, u64)) -> String {
-        let holders = self.answer(at).unwrap_or_else(|| "(unknown)".to_owned());
+        let holders = self.describe_holders(at).unwrap_or_else(|| "(unknown)".to_owned());
         let time = utc(at.0);
         format!("Held at {} UTC by {holders}.", &time[..if at.1 - at.0 < 1_000 { 19 } else { 16 }])
     }
 
-    /// The row of a claim, and the lines that stand under it.
+    /// The table row of a claim, and the remarks below it.
     fn row(&self, claim: &ClaimRecord) -> (String, Vec<String>) {
         let ClaimRecord { holder, token, state, since_ms, renewed_ms, end_ms, .. } = claim;
         let holder = match (claim.slot, claim.kind) {
@@ -173,7 +174,7 @@ impl Report {
             "held" => format!("{token}\t{holder}\t{since}\t{renewed}\t-\theld"),
             _ => format!("{token}\t{holder}\t{since}\t{renewed}\t{end}\t{state}"),
         };
-        let delay = human(Duration::from_millis(claim.lock_delay_ms));
+        let delay = format_duration(Duration::from_millis(claim.lock_delay_ms));
         let delay = (claim.lock_delay_ms > 0).then(|| format!("It had a lock-delay of {delay}."));
         let explanation = Some(claim.explanation.clone()).filter(|text| !text.is_empty());
         let row = if self.is_prefix { format!("{}\t{row}", claim.resource) } else { row };
@@ -193,7 +194,7 @@ impl Report {
             } else {
                 format!(" of {}", it.principal)
             };
-            let by = by + &self.on(&it.resource);
+            let by = by + &self.resource_suffix(&it.resource);
             let (time, token, mark) = (self.time(it.time_ms), it.token, it.mark);
             format!("At {time} the store refused {what}{by}: token {token} is older than {mark}.")
         })
@@ -206,7 +207,7 @@ impl Show for Report {
         let (rows, remarks): (Vec<_>, Vec<_>) = claims.iter().map(|it| self.row(it)).unzip();
         let first = if self.is_prefix { "RESOURCE\t" } else { "" };
         let header = format!("{first}TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE");
-        let table = aligned([header].into_iter().chain(rows));
+        let table = align_columns([header].into_iter().chain(rows));
         let (mut table, mut lines) = (table.lines().map(str::to_owned), Vec::new());
         lines.extend(self.at_ms.map(|at| self.headline(at) + "\n"));
         lines.extend(table.next().filter(|_| !claims.is_empty()));
@@ -247,9 +248,7 @@ impl Show for Report {
             ));
         }
         if !self.history.has_leader {
-            lines.push(
-                "No node knows a leader now, so the living claims may be out of date.".into(),
-            );
+            lines.push("No node knows a leader now, so the live claims may be out of date.".into());
         }
         for gap in gaps.iter().filter(|it| it.leases_missing || is_shown(it.from_ms, it.to_ms)) {
             let what = if gap.leases_missing {
@@ -264,7 +263,7 @@ impl Show for Report {
             ));
         }
         if self.history.more_resources {
-            lines.push("Only 100 resources show their living claims. Use a longer prefix.".into());
+            lines.push("Only 100 resources show their live claims. Use a longer prefix.".into());
         }
         let silent = self.history.silent_nodes.iter();
         lines.extend(silent.map(|name| format!("{name} has not answered, and may know more.")));
@@ -275,7 +274,7 @@ impl Show for Report {
             .map(|since| format!(", and refused writes since {}", self.time(since)));
         let more =
             if self.history.more_leases { " For older leases, use --at or --limit." } else { "" };
-        // Other leases of the same second can be left out.
+        // Round up, because the limit may have cut off other leases from the same second.
         let since = utc(self.history.since_ms + if self.history.more_leases { 1_000 } else { 0 });
         let refusals = refusals.unwrap_or_default();
         lines.push(format!("This shows all leases since {since} (from {source}){refusals}.{more}"));
@@ -299,13 +298,13 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
     history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
     let report = Report { history, at_ms: *at, is_prefix };
     common.output.show(&report)?;
-    let Some((first, _)) = at.filter(|at| report.answer(*at).is_none()) else {
+    let Some((first, _)) = at.filter(|at| report.describe_holders(*at).is_none()) else {
         return Ok(Exit::Done);
     };
     let (time, remedy) = (utc(first), "for a full archive, keep the output of `leasehold watch`");
     Err(Failure::other(match report.is_estimate(first) {
         true => format!(
-            "the times around {time} are estimates, which can be too late; without --at, you see \
+            "the times around {time} are estimates, which may be late; without --at, you see \
              the order of the holders; {remedy}"
         ),
         false => format!("the history may lack the lease that was held at {time}; {remedy}"),
@@ -317,9 +316,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_names_the_last_such_minute_or_second() {
+    fn a_time_parses_to_its_most_recent_occurrence() {
         let now_ms = 1_798_459_200_000; // 2026-12-28 12:00:00
-        let parsed = |text| moment(text, now_ms).map(|(first, last)| (utc(first), last - first));
+        let parsed =
+            |text| parse_interval(text, now_ms).map(|(first, last)| (utc(first), last - first));
         for (text, first, length) in [
             ("03:12", "2026-12-28 03:12:00 UTC", 59_999),
             ("3:12", "2026-12-28 03:12:00 UTC", 59_999),

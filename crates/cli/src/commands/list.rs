@@ -20,7 +20,7 @@ pub(crate) struct ListArgs {
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Print one line for each lease, waiting claim and lock-delay of this owner, such as cn:worker
-    /// or anonymous; needs the right `force`
+    /// or anonymous; needs the `force` permission
     #[arg(long, value_name = "NAME", value_parser = leasehold_access::Principal::new)]
     principal: Option<leasehold_access::Principal>,
 }

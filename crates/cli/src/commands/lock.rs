@@ -9,27 +9,27 @@ use leasehold_client::internal::{TTL_DEFAULT, discard};
 use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock};
 
-use super::claim::{ClaimArgs, ClaimResult, ClaimTerms, KindArgs, NESTED, confirm};
+use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED, await_release};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER, TIMED_OUT};
 use crate::lock::schedule::TTL_PER_KILL_AFTER;
 use crate::lock::supervisor::{Outcome, prepare, supervise};
 use crate::lock::watchdog::StopOptions;
-use crate::output::{human, say};
+use crate::output::{format_duration, say};
 use crate::signals::{self, Signals};
 
-/// How long to wait for the answer to a release after the lease is lost. This release is optional:
-/// it only frees the resource sooner for waiting clients.
+/// How long to wait for the response to a release after the lease is lost. This release is
+/// optional: it only frees the resource sooner for waiting clients.
 const LATE_RELEASE: Duration = Duration::from_millis(300);
 
-/// The time that a renewal needs during a change of leader, which takes a little over 2 s with the
+/// The time that a renewal needs during a leader change, which takes a little over 2 s with the
 /// default timing.
-const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
+const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 
 /// Run a program only while a lease is held
 ///
 /// `lock` owns CMD and all its descendants. When CMD ends, `lock` stops the processes that are
-/// left, releases the lease, and exits with CMD's status. Only a process in a session of its own
+/// left, releases the lease, and exits with CMD's status. Only a process in its own session
 /// (setsid) may outlive CMD, and only if CMD exits normally: with a status up to 128, and without a
 /// HUP, INT, QUIT or TERM to `lock`.
 ///
@@ -37,22 +37,22 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 /// groups of the session. For a program that stops its helpers itself, use --term-cmd-only. A
 /// systemd unit needs KillMode=mixed, or CMD gets TERM twice.
 ///
-/// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for
-/// stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
-/// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
+/// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name to send
+/// to stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
+/// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster issues proofs).
 ///
 /// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost,
 /// if the status is above 128 (a signal), or if `lock` had to stop CMD or its children.
 ///
-/// With --hold-at-least, `lock` exits when CMD does, but the resource stays closed until that long
-/// after the grant, and for the whole --lock-delay. So a short job runs on only one of the hosts
-/// that start it within this time. Only a CMD that exits by itself with 1 to 128, and leaves no
-/// process, frees the resource at once. An outage of the cluster lengthens this time, so the next
-/// run of a cron job can be skipped.
+/// With --hold-at-least, `lock` exits when CMD does, but nobody can acquire the resource until that
+/// long after the grant, and for the whole --lock-delay. So a short job runs on only one of the
+/// hosts that start it within this time. The resource is freed immediately only if CMD fails by
+/// itself (status 1 to 128) and leaves no process behind. An outage of the cluster extends the
+/// hold, so the next run of a cron job can be skipped.
 ///
-/// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL
-/// before the lease ends, so that none runs beside the next holder. If another process releases the
-/// lease, they get KILL at once. In both cases `lock` exits with 76.
+/// If renewals get no response for too long, all descendants are stopped with TERM and then KILL
+/// before the lease ends, so that none runs concurrently with the next holder. If another process
+/// releases the lease, they get KILL immediately. In both cases `lock` exits with 76.
 ///
 /// Without --kill-after, the time between TERM and KILL grows with the ttl: 5.5s by default, and
 /// at most 8s. It is 1s for the processes that CMD leaves. No KILL follows a TERM that `lock` only
@@ -62,14 +62,14 @@ const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 /// process ends. Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On
 /// macOS, `lock` sees and stops only CMD's process group.
 ///
-/// This works even if either `lock` or its watchdog process is killed or suspended. It does not
-/// work if both are killed or suspended, or if the whole machine is suspended. Then only a store
-/// that checks the token prevents late writes. A CMD that uses up its container's CPU quota can
-/// delay its own KILL, because the kernel throttles `lock` with it.
+/// CMD is stopped in time even if either `lock` or its watchdog process is killed or suspended. It
+/// is not stopped if both are killed or suspended, or if the whole machine is suspended. Then only
+/// a store that checks the token prevents late writes. A CMD that uses up its container's CPU quota
+/// can delay its own KILL, because the kernel throttles `lock` with it.
 ///
-/// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a change
-/// of leader may stop CMD, because there is too little time to renew at the new leader. `lock`
-/// warns about this when it starts.
+/// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a leader
+/// change may stop CMD, because there is too little time to renew at the new leader. `lock` warns
+/// about this when it starts.
 ///
 /// Ctrl-Z suspends `lock` together with CMD. Nothing renews the lease during this time, so CMD is
 /// killed before the lease ends, unless both are resumed in time.
@@ -83,19 +83,19 @@ Examples:
   leasehold lock jobs/nightly -- ./backup.sh
   leasehold lock jobs/nightly --ttl 30s --wait 10m -- ./backup.sh --full
   leasehold lock jobs/nightly -E 200 -- ./backup.sh || [ $? = 200 ]    # 200: another host runs it
-  leasehold lock jobs/hourly --hold-at-least 5m -- ./report.sh        # once, although it is short
+  leasehold lock jobs/hourly --hold-at-least 5m -- ./report.sh        # a short job runs only once
   leasehold lock jobs/nightly --max-run 2h --kill-after 10s -- ./backup.sh
   leasehold lock infra --ttl 60s --kill-after 20s --term-cmd-only -- tofu apply
   leasehold lock api/calls --slots 5 --wait 1m -- ./call.sh           # at most five at a time
-  leasehold lock data/index --shared --wait 1m -- ./search.sh         # beside other readers
+  leasehold lock data/index --shared --wait 1m -- ./search.sh         # alongside other readers
   leasehold lock deploy/web -- sh -c 'leasehold data put deploy/web version 42'")]
 pub(crate) struct LockArgs {
     #[command(flatten)]
     job: JobArgs,
     #[command(flatten)]
     kind: KindArgs,
-    /// Keep the resource closed until this long after the grant, unless CMD fails; at most the
-    /// cluster's lock_delay_max
+    /// Let nobody acquire the resource until this long after the grant, unless CMD fails; at most
+    /// the cluster's lock_delay_max
     #[arg(long, default_value = "0s", value_name = "DURATION", conflicts_with = "shared")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
     hold_at_least: Duration,
@@ -124,14 +124,14 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
              job again; leave out --wait, or use `leasehold once`",
         ));
     }
-    let terms = ClaimTerms { hold_at_least, ..kind.terms() };
+    let terms = ClaimOptions { hold_at_least, ..kind.claim_options() };
     let (client, mut signals) = job.prepare(common)?;
     let lease = match job.claim(common, &client, terms, &mut signals).await? {
         ClaimResult::Held(lease) => lease,
-        ClaimResult::GivenUp(exit) => return Ok(exit),
+        ClaimResult::Interrupted(exit) => return Ok(exit),
     };
     let outcome = job.supervise(&lease, &mut signals).await;
-    // Only a job that has failed by itself frees the resource, so that a later host can try again.
+    // Only a job that has failed by itself frees the resource, so that a later host can retry.
     let stays_closed = !hold_at_least.is_zero()
         && match outcome {
             Ok(Outcome::Ended {
@@ -139,7 +139,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
                 was_killed: false,
                 was_interrupted: false,
                 has_daemons: false,
-            }) => signals.has_late_ending().await,
+            }) => signals.receives_late_termination().await,
             Ok(_) => true,
             Err(_) => false,
         };
@@ -150,7 +150,7 @@ impl JobArgs {
     /// Checks the options, and prepares this process for the command. Call it once, before a claim.
     pub(super) fn prepare(&self, common: &Common) -> Result<(Client, Signals), Failure> {
         self.check_kill_after(self.claim.ttl.unwrap_or(TTL_DEFAULT))?;
-        let signals = signals::forwarded()?;
+        let signals = signals::catch_forwarded()?;
         prepare()?;
         Ok((common.client()?, signals))
     }
@@ -162,7 +162,7 @@ impl JobArgs {
             return Ok(());
         }
         let [kill_after, needed, allowed, ttl] =
-            [kill_after, needed, ttl / TTL_PER_KILL_AFTER, ttl].map(human);
+            [kill_after, needed, ttl / TTL_PER_KILL_AFTER, ttl].map(format_duration);
         Err(Failure::usage(format!(
             "--kill-after {kill_after} does not fit into a ttl of {ttl}, because the command must \
              be dead before the lease ends; use --ttl {} or more, or at most --kill-after {}",
@@ -175,7 +175,7 @@ impl JobArgs {
         &self,
         common: &Common,
         client: &Client,
-        terms: ClaimTerms,
+        terms: ClaimOptions,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
         let claimed = self.claim.claim(client, terms, signals).await;
@@ -187,16 +187,16 @@ impl JobArgs {
         let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
         // The cluster's `ttl_max` can be less than the default ttl.
         if let Err(failure) = self.check_kill_after(lease.ttl()) {
-            end(common, lease, true).await?;
+            release_lease(common, lease, true).await?;
             return Err(failure);
         }
-        let is_enough =
-            |ttl: &Duration| self.limits.timing(*ttl).time_to_renew() >= CHANGE_OF_LEADER;
+        let is_enough = |ttl: &Duration| self.limits.timing(*ttl).time_to_renew() >= FAILOVER_TIME;
         if is_first && !is_enough(&lease.ttl()) {
             let enough = (lease.ttl().as_secs()..).map(Duration::from_secs).find(is_enough);
-            let (ttl, enough) = (human(lease.ttl()), human(enough.unwrap_or_default()));
+            let (ttl, enough) =
+                (format_duration(lease.ttl()), format_duration(enough.unwrap_or_default()));
             say(&format!(
-                "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use \
+                "leasehold: with a ttl of {ttl}, a leader change may stop the command; use \
                  {enough} or more"
             ));
         }
@@ -225,7 +225,7 @@ pub(super) async fn conclude(
     let (has_work_stopped, result) = match outcome {
         Ok(Outcome::Ended { status, was_killed, .. }) => (!was_killed, Ok(Exit::Command(status))),
         Ok(Outcome::TimedOut { max_run }) => {
-            let (name, max_run) = (lease.resource(), human(max_run));
+            let (name, max_run) = (lease.resource(), format_duration(max_run));
             let message = format!(
                 "the command under {name} was stopped after {max_run}; if it needs longer, raise \
                  --max-run"
@@ -238,7 +238,7 @@ pub(super) async fn conclude(
             if !matches!(lease.state(), LeaseState::Held { .. }) {
                 drop(lease);
                 // An error is ignored, because the lease ends by itself.
-                let _ = confirm(client.flush(), LATE_RELEASE).await;
+                let _ = await_release(client.flush(), LATE_RELEASE).await;
                 return Err(Failure::lease_lost(message));
             }
             (false, Err(Failure::lease_lost(message)))
@@ -249,14 +249,18 @@ pub(super) async fn conclude(
         }
         Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
     };
-    let ended = end(common, lease, has_work_stopped && !stays_closed).await;
+    let ended = release_lease(common, lease, has_work_stopped && !stays_closed).await;
     result.and_then(|exit| ended.map(|()| exit))
 }
 
 /// Releases the lease. Fails only if another process has ended it, because the command may then
-/// have run beside the next holder. An expiry is harmless, because the watchdog stops the command
-/// first.
-async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) -> Result<(), Failure> {
+/// have run concurrently with the next holder. An expiry is harmless, because the watchdog stops
+/// the command first.
+async fn release_lease(
+    common: &Common,
+    lease: LeaseGuard,
+    skips_lock_delay: bool,
+) -> Result<(), Failure> {
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {
         let answer = if skips_lock_delay { discard(&lease).await } else { lease.end(false).await };
@@ -264,15 +268,15 @@ async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) -> Resu
             matches!(answer, Err(Error::Lost(_))) && !lease.bound().has_come(&MachineClock.read());
         answer
     };
-    if let Err(why) = confirm(release, common.timeout).await {
+    if let Err(why) = await_release(release, common.timeout).await {
         say(&format!(
             "leasehold: the lease on {name} could not be released, and will expire: {why}"
         ));
     }
     match was_ended {
         true => Err(Failure::lease_lost(format!(
-            "another process has ended the lease on {name}, so the command may have run beside the \
-             next holder; see `leasehold history {name}`"
+            "another process has ended the lease on {name}, so the command may have run \
+             concurrently with the next holder; see `leasehold history {name}`"
         ))),
         false => Ok(()),
     }

@@ -10,9 +10,9 @@ use crate::exit::{Exit, Failure};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManArgs {
-    /// The folder for the pages
+    /// Output directory
     #[arg(value_name = "DIR")]
-    folder: PathBuf,
+    directory: PathBuf,
     /// The date in the footer of each page
     #[arg(value_name = "YYYY-MM-DD")]
     date: String,
@@ -21,13 +21,13 @@ pub(crate) struct ManArgs {
 pub(crate) fn run(args: &ManArgs, command: Command) -> Result<Exit, Failure> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
-    let written = fs::create_dir_all(&args.folder).and_then(|()| write_pages(args, &command));
-    written.map(|()| Exit::Done).map_err(Failure::at(&args.folder))
+    let written = fs::create_dir_all(&args.directory).and_then(|()| write_pages(args, &command));
+    written.map(|()| Exit::Done).map_err(Failure::at(&args.directory))
 }
 
 fn write_pages(args: &ManArgs, command: &Command) -> io::Result<()> {
     let source = concat!("Leasehold ", env!("CARGO_PKG_VERSION"));
-    Man::new(command.clone()).date(&args.date).source(source).generate_to(&args.folder)?;
+    Man::new(command.clone()).date(&args.date).source(source).generate_to(&args.directory)?;
     let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set());
     shown.try_for_each(|subcommand| write_pages(args, subcommand))
 }

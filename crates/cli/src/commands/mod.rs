@@ -24,6 +24,8 @@ mod lock;
 mod man;
 mod observe;
 mod once;
+#[cfg(test)]
+mod reference;
 mod release;
 mod renew;
 mod server;
@@ -43,9 +45,9 @@ use crate::connect::use_tls;
 use crate::dev::demo::actor;
 use crate::exit::{self, Exit, Failure};
 use crate::lock::{gate, watchdog};
+use crate::outage::{diagnose_cluster, diagnose_store};
 use crate::output::Format;
 use crate::process::{runtime, start_log};
-use crate::unanswered::{of_cluster, of_store};
 
 /// Leases with fencing tokens, and a store that refuses writes with stale tokens.
 #[derive(Debug, Parser)]
@@ -104,7 +106,7 @@ impl Cli {
     /// Parses the arguments of this process. Prints the help or an error and exits if they ask for
     /// help or are wrong.
     pub(crate) fn from_arguments() -> Self {
-        // The groups are built only for the help, so that they delay no other start.
+        // The groups are built only for the help, so that they do not slow down other commands.
         Self::try_parse().unwrap_or_else(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 help::with_groups(Self::command()).try_get_matches().err().unwrap_or(error).exit()
@@ -126,7 +128,8 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
     if common.output == Format::Csv && !matches!(command, Command::Bench(_)) {
         return Err(Failure::usage("only bench can print csv: use --output text or json"));
     }
-    // Daemons have their files in their configs. The others start a cluster of their own.
+    // Daemons take their TLS files from the config. The other commands here use no external
+    // cluster.
     let needs_no_files = match command {
         Command::Server(_) | Command::Store(_) | Command::Dev(_) | Command::Demo(_) => true,
         Command::Actor(_) | Command::Certs(_) | Command::Access(_) => true,
@@ -144,25 +147,33 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
     let log = common.log.as_deref();
     // Boxed, so that the runtime's code is compiled once and not for each command.
     let work = match command {
-        Command::Acquire(args) => of_cluster(common, acquire::run(common, args)).boxed_local(),
-        Command::Renew(args) => of_cluster(common, renew::run(common, args)).boxed_local(),
-        Command::Release(args) => of_cluster(common, release::run(common, args)).boxed_local(),
-        Command::SetNote(args) => of_cluster(common, set_note::run(common, args)).boxed_local(),
+        Command::Acquire(args) => {
+            diagnose_cluster(common, acquire::run(common, args)).boxed_local()
+        }
+        Command::Renew(args) => diagnose_cluster(common, renew::run(common, args)).boxed_local(),
+        Command::Release(args) => {
+            diagnose_cluster(common, release::run(common, args)).boxed_local()
+        }
+        Command::SetNote(args) => {
+            diagnose_cluster(common, set_note::run(common, args)).boxed_local()
+        }
         Command::ForceRelease(args) => {
-            of_cluster(common, force_release::run(common, args)).boxed_local()
+            diagnose_cluster(common, force_release::run(common, args)).boxed_local()
         }
-        Command::Get(args) => of_cluster(common, get::run(common, args)).boxed_local(),
-        Command::List(args) => of_cluster(common, list::run(common, args)).boxed_local(),
-        Command::Watch(args) => of_cluster(common, watch::run(common, args)).boxed_local(),
-        Command::Lock(args) => of_cluster(common, lock::run(common, args)).boxed_local(),
-        Command::Once(args) => of_cluster(common, once::run(common, args)).boxed_local(),
-        Command::Elect(args) => of_cluster(common, elect::run(common, args)).boxed_local(),
-        Command::Observe(args) => of_cluster(common, observe::run(common, args)).boxed_local(),
-        Command::Bench(args) => of_cluster(common, bench::run(common, args)).boxed_local(),
+        Command::Get(args) => diagnose_cluster(common, get::run(common, args)).boxed_local(),
+        Command::List(args) => diagnose_cluster(common, list::run(common, args)).boxed_local(),
+        Command::Watch(args) => diagnose_cluster(common, watch::run(common, args)).boxed_local(),
+        Command::Lock(args) => diagnose_cluster(common, lock::run(common, args)).boxed_local(),
+        Command::Once(args) => diagnose_cluster(common, once::run(common, args)).boxed_local(),
+        Command::Elect(args) => diagnose_cluster(common, elect::run(common, args)).boxed_local(),
+        Command::Observe(args) => {
+            diagnose_cluster(common, observe::run(common, args)).boxed_local()
+        }
+        Command::Bench(args) => diagnose_cluster(common, bench::run(common, args)).boxed_local(),
         Command::Data(args) if args.is_restore() => {
-            of_cluster(common, data::run(common, args)).boxed_local()
+            diagnose_cluster(common, data::run(common, args)).boxed_local()
         }
-        Command::Data(args) => of_store(common, data::run(common, args)).boxed_local(),
+        Command::Data(args) => diagnose_store(common, data::run(common, args)).boxed_local(),
         Command::Status(args) => status::run(common, args).boxed_local(),
         Command::History(args) => history::run(common, args).boxed_local(),
         Command::Doctor(args) => doctor::run(common, args).boxed_local(),
@@ -172,7 +183,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Dev(args) => dev::run(common, args).boxed_local(),
         Command::Demo(args) => demo::run(common, args).boxed_local(),
         Command::Actor(args) => actor::run(common, args).boxed_local(),
-        // These commands start their own log and runtime, or need none.
+        // These commands set up their own logging and runtime, or need none.
         Command::Server(args) => return server::run(args, log),
         Command::Store(args) => return store::run(args, log),
         Command::Certs(args) => return certs::run(args),
@@ -192,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_contradicts_itself_nowhere() {
+    fn the_clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
@@ -203,20 +214,12 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_out_of_its_bounds_is_refused_by_its_own_name() {
+    fn an_out_of_range_timeout_error_names_the_flag() {
         for timeout in ["0s", "61m"] {
             let parsed = Cli::try_parse_from(["leasehold", "--timeout", timeout, "status"]);
             let error = parsed.expect_err("out of bounds").to_string();
             assert!(error.contains("--timeout") && error.contains("1ms to 1h"), "{error}");
         }
-    }
-
-    /// The command line of `command`, and those of its visible subcommands at every depth.
-    fn command_lines(parent: &str, command: &clap::Command) -> Vec<String> {
-        let own = format!("{parent}{}", command.get_name());
-        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
-        let below = visible.flat_map(|it| command_lines(&format!("{own} "), it));
-        [own.clone()].into_iter().chain(below).collect()
     }
 
     /// What `LINE --help` prints, independent of the terminal and the environment.
@@ -246,28 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn all_help_texts_match_their_snapshot() {
-        let mut all = String::new();
-        for line in command_lines("", &Cli::command()) {
-            let mut help = help_of(&line);
-            // The snapshot has each wording of the shared options only once.
-            let shared = help.find("Common options:").unwrap()..help.find("BEARER_FILE]").unwrap();
-            if all.contains(&help[shared.clone()]) {
-                help.replace_range(
-                    shared.start..shared.end + "BEARER_FILE]".len(),
-                    "[common and TLS options]",
-                );
-            }
-            all += &format!("$ {line} --help\n{help}\n");
-        }
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/help.snap");
-        if std::env::var_os("GENERATE").is_some() {
-            std::fs::write(file, &all).unwrap();
-        }
-        assert!(
-            std::fs::read_to_string(file).unwrap() == all,
-            "the help has changed: run `GENERATE=1 cargo test --workspace --lib help_texts`, and \
-             review the diff of {file}"
-        );
+    fn the_command_reference_matches_the_help_texts() {
+        reference::assert_current(Cli::command());
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
-use crate::output::{Show, human, say};
+use crate::output::{Show, format_duration, say};
 use crate::signals;
 
 /// Print the leader of an election, and each change, until stopped
@@ -43,7 +43,7 @@ impl Show for LeaderLine {
 }
 
 pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Failure> {
-    let mut stop = signals::ending()?;
+    let mut stop = signals::catch_termination()?;
     let mut observer = common.client()?.observe(&args.name);
     let deadline = tokio::time::Instant::now() + common.timeout;
     let mut has_followed = false;
@@ -57,7 +57,7 @@ pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Fai
                 leader => leader?,
             },
             () = tokio::time::sleep_until(deadline), if args.first => {
-                let (name, timeout) = (&args.name, human(common.timeout));
+                let (name, timeout) = (&args.name, format_duration(common.timeout));
                 let why = format!(
                     "no leader of {name} was seen within {timeout}; start a candidate, or raise \
                      --timeout if `leasehold status` is slow"

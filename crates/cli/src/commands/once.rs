@@ -3,25 +3,25 @@
 use leasehold_client::Error;
 use leasehold_types::check_text;
 
-use super::claim::{ClaimResult, ClaimTerms, confirm};
+use super::claim::{ClaimOptions, ClaimResult, await_release};
 use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::lock::supervisor::Outcome;
 use crate::output::say;
 
-/// Run a job that any number of hosts start and one completes
+/// Run a job to completion once, however many hosts start it
 ///
-/// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits
-/// with 0. If not, CMD runs as under `lock`. When CMD exits with 0, `once` records the job as done.
-/// When CMD fails or its host dies, the next host runs it. That also holds if `once` gets a signal
-/// such as TERM, because many programs then exit with 0 before they are done.
+/// `once` acquires the lease, and checks in the store whether the job is done. If it is, `once`
+/// exits with 0. If not, CMD runs as under `lock`. When CMD exits with 0, `once` records the job as
+/// done. When CMD fails or its host dies, the next host runs it. The job also stays unfinished if
+/// `once` gets a signal such as TERM, because many programs then exit with 0 before they are done.
 ///
 /// Otherwise only the status of CMD counts. So CMD must wait for its background processes, and it
 /// must not exit with 0 after Ctrl-C, because a terminal sends this signal to CMD alone.
 ///
-/// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to
-/// repeat.
+/// If a host dies after CMD exits but before the job is recorded, the job runs again. So CMD must
+/// be idempotent.
 ///
 /// The record is the key once/RUN of the resource. Delete it to let the job run again.
 #[derive(Debug, clap::Args)]
@@ -57,9 +57,10 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     }
     let store = common.store_client("")?;
     let (client, mut signals) = args.job.prepare(common)?;
-    let lease = match args.job.claim(common, &client, ClaimTerms::default(), &mut signals).await? {
+    let lease = match args.job.claim(common, &client, ClaimOptions::default(), &mut signals).await?
+    {
         ClaimResult::Held(lease) => lease,
-        ClaimResult::GivenUp(exit) => return Ok(exit),
+        ClaimResult::Interrupted(exit) => return Ok(exit),
     };
     let mut outcome = None;
     let work = async {
@@ -67,7 +68,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         let Ok(Outcome::Ended { status: 0, was_interrupted: false, was_killed, .. }) = ended else {
             return Err(JobError::NotCompleted);
         };
-        if signals.has_late_ending().await {
+        if signals.receives_late_termination().await {
             return Err(JobError::NotCompleted);
         }
         if *was_killed {
@@ -81,10 +82,10 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     let done = store.fenced(&lease).once(args.run.as_deref().unwrap_or_default(), work).await;
     let Some(outcome) = outcome else {
         let name = lease.resource().to_owned();
-        // Without an answer, the lease expires.
-        let _ = confirm(lease.release(), common.timeout).await;
+        // If the release is not confirmed, the lease expires.
+        let _ = await_release(lease.release(), common.timeout).await;
         if let Err(JobError::Store(error)) = done {
-            return Err(explained(
+            return Err(with_context(
                 "the command was not run, because the store did not say whether it is done",
                 error,
             ));
@@ -93,7 +94,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         return Ok(Exit::Done);
     };
     match (conclude(common, &client, lease, outcome, false).await?, done) {
-        (_, Err(JobError::Store(error))) => Err(explained(
+        (_, Err(JobError::Store(error))) => Err(with_context(
             "the command succeeded, but may run again, because the store has not confirmed its \
              record",
             error,
@@ -105,7 +106,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     }
 }
 
-fn explained(what: &str, error: Error) -> Failure {
+fn with_context(what: &str, error: Error) -> Failure {
     let failure = Failure::from(error);
     Failure { message: format!("{what}: {failure}"), ..failure }
 }

@@ -23,7 +23,7 @@ Examples:
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     lease: LeaseArgs,
-    /// Say that the work under the lease has stopped, so that there is no lock-delay
+    /// Confirm that the work under the lease has stopped, which skips the lock-delay
     #[arg(long)]
     work_stopped: bool,
 }
@@ -51,7 +51,7 @@ pub(crate) async fn run(common: &Common, args: &ReleaseArgs) -> Result<Exit, Fai
             (Some(token), answer.was_held, answer.revision)
         }
         LeaseKey::Request(request) => {
-            // Only checks the name. If the lease has ended, the next answer says so.
+            // Only checks the name. If the lease has ended, the cancel below reports that.
             let _ = key.renew(&client, resource).await?;
             let answer = client.cancel_with(request, args.work_stopped).await?;
             (answer.released_token, answer.was_live, answer.revision)

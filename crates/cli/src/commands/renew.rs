@@ -48,7 +48,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     // A renewal request has no field for the resource, so check here that the token belongs to it.
     // The check stays valid, because a token never moves to another resource.
     if let LeaseKey::Token(token) = key
-        && let Some(status) = unless_two_clusters(client.get(name).await)?
+        && let Some(status) = ignore_cluster_conflict(client.get(name).await)?
     {
         let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
         let mut leases =
@@ -76,9 +76,9 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     common.output.show(&renewal).map(|()| Exit::Done)
 }
 
-/// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the
-/// resource, too.
-fn unless_two_clusters<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+/// Ignores a read that failed because the endpoints belong to two clusters. That must not prevent a
+/// renewal, whose response also shows the resource.
+fn ignore_cluster_conflict<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Fault(Fault::OtherCluster { .. })) => Ok(None),
         read => read.map(Some),

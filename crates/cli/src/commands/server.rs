@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 
 /// Run one node of the lease cluster
 ///
-/// SIGTERM or SIGINT stop the node. Before it ends, it hands over its leadership and answers the
+/// SIGTERM or SIGINT stop the node. Before it exits, it hands over its leadership and answers the
 /// requests that it has accepted. SIGHUP stops it only in the foreground of a terminal. The file
 /// config/leasehold.toml explains every key of the config.
 #[derive(Debug, clap::Args)]
@@ -28,6 +28,6 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
     };
     leasehold_host::exit_on_panic(leasehold_server::CLIENT_THREADS);
     daemon::run(1, DRAIN_MAX, args.daemon.stop_with_stdin, |stop| async move {
-        leasehold_server::serve(config, stop).await.map_err(Failure::because)
+        leasehold_server::serve(config, stop).await.map_err(Failure::from_error)
     })
 }

@@ -1,24 +1,24 @@
-//! `leasehold status`: the short view of the health of a cluster and its stores.
+//! `leasehold status`: a short health report for a cluster and its stores.
 
 use leasehold_admin::{Finding, Health, ServerHealth, Severity};
 use serde_json::{Value, json};
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
-use crate::output::{Format, aligned, print_line};
+use crate::output::{Format, align_columns, print_line};
 
 /// Show whether the cluster is healthy, and what to do if not
 ///
-/// Asks the nodes in --endpoints, the other members of their cluster, and the stores in --store.
-/// One of the two options is enough. Commits an entry that changes nothing through each node, and
-/// tests each link between members. Each step waits up to --timeout. `doctor` is the long view.
+/// Queries the nodes in --endpoints, the other members of their cluster, and the stores in --store.
+/// One of the two options is enough. Commits a no-op entry through each node, and tests each link
+/// between members. Each step waits up to --timeout. `doctor` shows more detail.
 ///
 /// Exits with 0 if the cluster is healthy: it serves, and would serve after the loss of any one
 /// node. A cluster of one node is healthy if it serves. Exits with 1 if it is degraded: it serves,
-/// but a further loss can stop it. Exits with 69 if it is down: the cluster or the store does not
-/// serve, or a promise is at risk. Follow the remedy on stderr, and run the command again.
+/// but one more failure can stop it. Exits with 69 if it is down: the cluster or the store does not
+/// serve, or a safety guarantee is at risk. Follow the remedy on stderr, and run the command again.
 ///
-/// JSON: one line for each node (kind "node") and store (kind "store"), and last one with kind
+/// JSON: one line for each node (kind "node") and store (kind "store"), and a final line with kind
 /// "cluster": verdict, cluster_id, leader_id, spare_voters, findings.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -36,7 +36,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     conclude(&health, if common.output == Format::Json { json_lines } else { text })
 }
 
-/// Prints a view of the health, and converts the verdict to the exit code.
+/// Prints the health report with `view`, and converts the verdict to the exit code.
 pub(super) fn conclude(health: &Health, view: fn(&Health) -> String) -> Result<Exit, Failure> {
     health.denial.clone().map_or(Ok(()), Err)?;
     print_line(&view(health))?;
@@ -65,12 +65,13 @@ fn json_lines(health: &Health) -> String {
 
 fn text(Health { verdict, cluster_id, servers, findings, .. }: &Health) -> String {
     let (nodes, stores): (Vec<_>, Vec<_>) = servers.iter().partition(|it| it.kind == "node");
-    let table = aligned([HEADER.to_owned()].into_iter().chain(nodes.iter().map(|it| node_row(it))));
+    let table =
+        align_columns([HEADER.to_owned()].into_iter().chain(nodes.iter().map(|it| node_row(it))));
     let mut lines = Vec::from_iter((!nodes.is_empty()).then_some(table));
     lines.extend((!cluster_id.is_empty()).then(|| format!("cluster  {cluster_id}")));
     lines.extend(stores.iter().map(|it| format!("store  {}  {}", it.address, store_summary(it))));
     lines.push(format!("verdict  {verdict}"));
-    // After a failure, only its remedy is shown, because the others may depend on it.
+    // If the cluster is unhealthy, show only the first finding, because it may cause the others.
     match *verdict {
         "healthy" => lines.extend(warnings(findings)),
         _ if findings.len() == 1 => {}

@@ -9,7 +9,7 @@ use leasehold_types::with_causes;
 
 /// Run the store
 ///
-/// SIGTERM or SIGINT stop the store. Before it ends, it answers the requests that it has accepted.
+/// SIGTERM or SIGINT stop the store. Before it exits, it answers the requests that it has accepted.
 /// SIGHUP stops it only in the foreground of a terminal. The file config/store.toml explains every
 /// key of the config.
 #[derive(Debug, clap::Args)]
@@ -34,19 +34,19 @@ pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> 
         return Ok(Exit::Done);
     };
     if args.verify {
-        return verified(&config);
+        return run_verify(&config);
     }
     daemon::run(config.runtime_threads, DRAIN_MAX, args.daemon.stop_with_stdin, |stop| async move {
         let served = leasehold_store::serve(config, stop).await;
         served.map_err(|error| match error.is_bad_config() {
             true => Failure::config(with_causes(&error)),
-            false => Failure::because(error),
+            false => Failure::from_error(error),
         })
     })
 }
 
-fn verified(config: &Config) -> Result<Exit, Failure> {
-    let counters = verify(config).map_err(Failure::because)?;
+fn run_verify(config: &Config) -> Result<Exit, Failure> {
+    let counters = verify(config).map_err(Failure::from_error)?;
     print_line(&format!(
         "the store is consistent: {} resources, {} keys, revision {}",
         counters.resources, counters.keys, counters.revision

@@ -4,7 +4,7 @@ use leasehold_client::{WatchEvent, WatchEventKind};
 use leasehold_types::Revision;
 use serde::Serialize;
 
-use super::get::TermColumns;
+use super::get::KindAndNote;
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, ms, rfc3339};
@@ -46,7 +46,7 @@ struct EventLine {
     claim: String,
     ttl_ms: Option<u64>,
     #[serde(flatten)]
-    terms: TermColumns,
+    terms: KindAndNote,
 }
 
 impl From<WatchEvent> for EventLine {
@@ -69,7 +69,7 @@ impl From<WatchEvent> for EventLine {
             holder: happened.holder.to_string(),
             claim: format!("{:016x}", happened.claim),
             ttl_ms: ttl.map(ms),
-            terms: TermColumns::new(happened.lease_kind, happened.slot, &happened.note),
+            terms: KindAndNote::new(happened.lease_kind, happened.slot, &happened.note),
         }
     }
 }
@@ -84,7 +84,7 @@ impl Show for EventLine {
 }
 
 pub(crate) async fn run(common: &Common, args: &WatchArgs) -> Result<Exit, Failure> {
-    let mut stop = signals::ending()?;
+    let mut stop = signals::catch_termination()?;
     let client = common.client()?;
     let mut watch = client.watch(&args.prefix, args.after.map(Revision)).await?;
     loop {

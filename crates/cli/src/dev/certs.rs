@@ -1,4 +1,4 @@
-//! Makes certificates for trying TLS out: two CAs, one for clients and servers and one for the
+//! Generates certificates for trying out TLS: two CAs, one for clients and servers and one for the
 //! members of a cluster.
 
 use std::fs::{self, File};
@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use leasehold_clock::time_of_day;
+use leasehold_clock::wall_clock_time;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -22,28 +22,28 @@ use crate::exit::Failure;
 pub(crate) const YEAR: Duration = Duration::days(365);
 /// How long a CA is valid. It signs certificates in later years, too.
 pub(crate) const DECADE: Duration = Duration::days(3_650);
-/// For machines whose clocks are late.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const TOLERANCE: Duration = Duration::hours(1);
 
 /// The names at which a server on this machine is always reached.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Makes the missing certificates in `folder`, and returns the new files. Never changes a file that
-/// exists, and leaves no new one if it fails.
+/// Creates the missing certificates in `directory`, and returns the new files. Never changes a file
+/// that exists, and leaves no new one if it fails.
 ///
 /// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the
 /// members. Each has a file `.pem` and a private key `.key`. Without `hosts`, the existing
 /// certificates of the servers are not even read.
-pub(crate) fn make(
-    folder: &Path,
+pub(crate) fn generate(
+    directory: &Path,
     hosts: &[String],
     clients: &[String],
     valid_for: Duration,
 ) -> Result<Vec<PathBuf>, Failure> {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-    let mut plan = Plan { folder, valid_for, files: Vec::new() };
-    let only_clients = hosts.is_empty() && plan.has("server.pem") && plan.has("peer.pem");
+    let mut plan = Plan { directory, valid_for, files: Vec::new() };
+    let only_clients = hosts.is_empty() && plan.has_file("server.pem") && plan.has_file("peer.pem");
     let mut hosts: Vec<String> = hosts.to_vec();
     hosts.extend(LOCAL.map(str::to_owned));
     hosts.sort();
@@ -66,90 +66,90 @@ struct Leaf<'a> {
     usages: &'a [ExtendedKeyUsagePurpose],
 }
 
-/// The new files with their content. All are made in memory first, so that a refusal leaves none of
-/// them.
+/// The new files with their content. All are generated in memory first, so that an error leaves no
+/// files behind.
 struct Plan<'a> {
-    folder: &'a Path,
+    directory: &'a Path,
     valid_for: Duration,
     files: Vec<(PathBuf, String)>,
 }
 
 impl Plan<'_> {
-    fn has(&self, file: &str) -> bool {
-        self.folder.join(file).exists()
+    fn has_file(&self, file: &str) -> bool {
+        self.directory.join(file).exists()
     }
 
     /// Whether a certificate exists with its key. Refuses one without the other.
     fn has_pair(&self, name: &str) -> Result<bool, Failure> {
         let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
-        let (found, missing) = match (self.has(&pem), self.has(&key)) {
+        let (found, missing) = match (self.has_file(&pem), self.has_file(&key)) {
             (true, false) => (pem, key),
             (false, true) => (key, pem),
             (both, _) => return Ok(both),
         };
-        Err(self.incomplete(&found, &missing))
+        Err(self.incomplete_pair_error(&found, &missing))
     }
 
-    fn incomplete(&self, found: &str, missing: &str) -> Failure {
+    fn incomplete_pair_error(&self, found: &str, missing: &str) -> Failure {
         Failure::usage(format!(
-            "{} has {found}, but not {missing}; put {missing} back, or use an empty folder for a \
-             new set",
-            self.folder.display()
+            "{} has {found}, but not {missing}; put {missing} back, or use an empty directory for \
+             a new set",
+            self.directory.display()
         ))
     }
 
     fn add_pair(&mut self, name: &str, certificate: &Certificate, key: &KeyPair) {
-        self.files.push((self.folder.join(format!("{name}.key")), key.serialize_pem()));
-        self.files.push((self.folder.join(format!("{name}.pem")), certificate.pem()));
+        self.files.push((self.directory.join(format!("{name}.key")), key.serialize_pem()));
+        self.files.push((self.directory.join(format!("{name}.pem")), certificate.pem()));
     }
 
-    /// Adds the missing leaves of a CA, and checks the others.
+    /// Adds the missing leaf certificates of a CA, and checks the others.
     fn add(&mut self, ca: &str, leaves: &[Leaf<'_>]) -> Result<(), Failure> {
         let mut missing = Vec::new();
         for leaf in leaves {
             match self.has_pair(leaf.name)? {
-                true => check_hosts(&self.folder.join(format!("{}.pem", leaf.name)), leaf)?,
+                true => check_hosts(&self.directory.join(format!("{}.pem", leaf.name)), leaf)?,
                 false => missing.push(leaf),
             }
         }
         if missing.is_empty() {
             return Ok(());
         }
-        let issuer = self.ca(ca)?;
+        let issuer = self.load_or_create_ca(ca)?;
         for leaf in missing {
             let mut params = params(leaf.name, leaf.hosts, self.valid_for)?;
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.extended_key_usages = leaf.usages.to_vec();
-            let key = KeyPair::generate().map_err(Failure::because)?;
-            let certificate = params.signed_by(&key, &issuer).map_err(Failure::because)?;
+            let key = KeyPair::generate().map_err(Failure::from_error)?;
+            let certificate = params.signed_by(&key, &issuer).map_err(Failure::from_error)?;
             self.add_pair(leaf.name, &certificate, &key);
         }
         Ok(())
     }
 
     /// Reads a CA, or adds a new one.
-    fn ca(&mut self, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
+    fn load_or_create_ca(&mut self, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
         let mut params = params(&format!("leasehold {name}"), &[], DECADE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         if self.has_pair(name)? {
-            let file = self.folder.join(format!("{name}.key"));
+            let file = self.directory.join(format!("{name}.key"));
             let pem = fs::read_to_string(&file).map_err(Failure::at(&file))?;
             return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(Failure::at(&file))?));
         }
-        // A new CA would not fit the certificate of the servers.
+        // A new CA would not match the existing server or peer certificate.
         let signed = if name == "ca" { "server.pem" } else { "peer.pem" };
-        if self.has(signed) {
-            return Err(self.incomplete(signed, &format!("{name}.pem")));
+        if self.has_file(signed) {
+            return Err(self.incomplete_pair_error(signed, &format!("{name}.pem")));
         }
-        let key = KeyPair::generate().map_err(Failure::because)?;
-        self.add_pair(name, &params.self_signed(&key).map_err(Failure::because)?, &key);
+        let key = KeyPair::generate().map_err(Failure::from_error)?;
+        self.add_pair(name, &params.self_signed(&key).map_err(Failure::from_error)?, &key);
         Ok(Issuer::new(params, key))
     }
 
     /// Writes the files. Only their owner can read them.
     fn write(self) -> Result<Vec<PathBuf>, Failure> {
-        fs::create_dir_all(self.folder).map_err(Failure::at(self.folder))?;
+        fs::create_dir_all(self.directory).map_err(Failure::at(self.directory))?;
         let mut written = Vec::new();
         for (path, text) in &self.files {
             let file = File::options().write(true).create_new(true).mode(0o600).open(path);
@@ -186,7 +186,7 @@ fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
         if certificate.verify_is_valid_for_subject_name(&server_name(host)?).is_err() {
             return Err(Failure::usage(format!(
                 "{} exists, and does not name {host}; to replace it, delete server.* and peer.* \
-                 in its folder, and run this command with all hosts",
+                 in its directory, and run this command with all hosts",
                 file.display()
             )));
         }
@@ -195,7 +195,7 @@ fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
 }
 
 fn params(name: &str, hosts: &[String], valid_for: Duration) -> Result<CertificateParams, Failure> {
-    let now = OffsetDateTime::UNIX_EPOCH + time_of_day();
+    let now = OffsetDateTime::UNIX_EPOCH + wall_clock_time();
     let mut params = CertificateParams::new(hosts.to_vec()).map_err(Failure::usage)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);

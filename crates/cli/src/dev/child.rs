@@ -9,12 +9,12 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{ChildStdin, Command};
 
-use crate::process::own_program;
+use crate::process::current_exe_command;
 
 /// How long a child may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A child that was started. It may have ended since. Dropping it kills it.
+/// A child process, which may have exited. It is killed on drop.
 #[derive(Debug)]
 pub(super) struct Child {
     pub(super) name: String,
@@ -29,7 +29,7 @@ impl Child {
         name: &str,
         configure: impl FnOnce(&mut Command) -> &mut Command,
     ) -> io::Result<Self> {
-        let mut command = Command::from(own_program()?);
+        let mut command = Command::from(current_exe_command()?);
         // The child gets its own process group, so that Ctrl-C does not reach it. This process
         // stops it instead.
         command.stdin(Stdio::piped()).process_group(0).kill_on_drop(true);

@@ -23,11 +23,12 @@ use crate::common::Tls;
 use crate::connect::{connector, use_tls};
 use crate::exit::Failure;
 use crate::output::say;
-use crate::page::ServedPage;
+use crate::web_ui::UiHandle;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// For a status, which a node on this machine answers from its memory. It is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout of one status call. It is short, because a local node responds from memory and callers
+/// retry.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a
 /// leader with a majority.
@@ -36,57 +37,58 @@ const PROBE: &str = "leasehold/dev";
 /// A running cluster. Dropping it kills all its processes.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// The folder with configs, data, logs and `pids`.
-    pub(crate) folder: PathBuf,
+    /// The directory with configs, data, logs and `pids`.
+    pub(crate) directory: PathBuf,
     /// The files that a client needs to connect. None without TLS.
     pub(crate) tls: Tls,
     layout: Layout,
     /// The nodes in order, then the store.
     pub(super) daemons: Vec<Child>,
     _ports: Ports,
-    /// A locked file, so that no second cluster runs in this folder.
+    /// A locked file, so that no second cluster runs in this directory.
     _lock: File,
-    /// Deletes the folder when dropped. It is the last field, so that the processes are killed
+    /// Deletes the directory when dropped. It is the last field, so that the processes are killed
     /// first.
     temporary: Option<TempDir>,
 }
 
-/// Makes a directory in `TMPDIR`, which is deleted when the result is dropped.
-pub(crate) fn temporary_folder() -> Result<TempDir, Failure> {
+/// Creates a directory in `TMPDIR`, which is deleted when the result is dropped.
+pub(crate) fn temporary_directory() -> Result<TempDir, Failure> {
     TempDir::with_prefix("leasehold-").map_err(|error| {
         Failure::other(format!(
-            "cannot make a temporary directory: {error}; set TMPDIR to a writable directory"
+            "cannot create a temporary directory: {error}; set TMPDIR to a writable directory"
         ))
     })
 }
 
 impl Cluster {
-    /// Starts the cluster in `folder`, or a new one in a temporary folder, and waits until a leader
-    /// serves and the store answers. With `tls`, all connections are encrypted, also those of this
-    /// process. A failure has the last log lines of the daemon that did not start.
+    /// Starts the cluster in `directory`, or a new one in a temporary directory, and waits until a
+    /// leader serves and the store answers. With `tls`, all connections are encrypted, including
+    /// those of this process. A failure has the last log lines of the daemon that did not start.
     pub(crate) async fn start(
-        folder: Option<&Path>,
+        directory: Option<&Path>,
         nodes: Option<u16>,
         tls: bool,
         advertise: Option<&Address>,
         init: &InitOptions,
     ) -> Result<Self, Failure> {
-        let temporary = folder.is_none().then(temporary_folder).transpose()?;
-        let folder = folder.or(temporary.as_ref().map(TempDir::path)).expect("one of the two");
-        let _lock = lock(folder)?;
+        let temporary = directory.is_none().then(temporary_directory).transpose()?;
+        let directory =
+            directory.or(temporary.as_ref().map(TempDir::path)).expect("one of the two");
+        let _lock = lock(directory)?;
         let mut ports = Ports::default();
-        let layout = Layout::open_or_create(folder, nodes, &mut ports)?;
-        let folder = fs::canonicalize(folder).map_err(Failure::at(folder))?;
-        layout.write(&folder, tls, advertise)?;
-        let file = |name| tls.then(|| folder.join("certs").join(name));
+        let layout = Layout::open_or_create(directory, nodes, &mut ports)?;
+        let directory = fs::canonicalize(directory).map_err(Failure::at(directory))?;
+        layout.write(&directory, tls, advertise)?;
+        let file = |name| tls.then(|| directory.join("certs").join(name));
         let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(file);
         let tls = Tls { ca, cert, key, bearer_file: None };
         use_tls(&tls)?;
         let nodes = layout.members.iter().map(|member| ("server", member.name.as_str()));
         let daemons = nodes.chain([("store", "store")]);
-        let daemons = daemons.map(|(command, name)| start_daemon(&folder, command, name));
+        let daemons = daemons.map(|(command, name)| start_daemon(&directory, command, name));
         let daemons = daemons.collect::<io::Result<_>>()?;
-        let mut cluster = Self { folder, tls, layout, daemons, _ports: ports, _lock, temporary };
+        let mut cluster = Self { directory, tls, layout, daemons, _ports: ports, _lock, temporary };
         cluster.wait_until_ready(init).await?;
         cluster.write_pids()?;
         Ok(cluster)
@@ -100,22 +102,25 @@ impl Cluster {
         &self.layout.store_address
     }
 
-    /// Clients of this cluster and its store, whichever cluster the environment names.
+    /// Creates clients for this cluster and its store, ignoring the environment variables.
     pub(super) fn clients(&self) -> Result<(Client, StoreClient), Failure> {
         let config = self.client_config(START_TIMEOUT);
         let endpoints = vec![self.store_address().to_owned()];
-        Ok((Client::new(config.clone())?, StoreClient::with(StoreConfig { endpoints, ..config })?))
+        Ok((
+            Client::new(config.clone())?,
+            StoreClient::with_config(StoreConfig { endpoints, ..config })?,
+        ))
     }
 
-    /// Serves the page for this cluster, on a free port.
-    pub(crate) async fn page(&self) -> Result<ServedPage, Failure> {
+    /// Serves the web UI for this cluster, on a free port.
+    pub(crate) async fn web_ui(&self) -> Result<UiHandle, Failure> {
         let config = self.client_config(ClientConfig::default().request_timeout);
         let (listen, stores) = (([127, 0, 0, 1], 0).into(), vec![self.store_address().to_owned()]);
-        ServedPage::start((listen, None), (config, stores), Default::default(), None).await
+        UiHandle::start((listen, None), (config, stores), Default::default(), None).await
     }
 
-    /// The status of the leader. If several nodes say that they lead, the one with the latest term
-    /// is the leader.
+    /// The status of the leader. If several nodes claim leadership, the one with the latest term is
+    /// the leader.
     pub(crate) async fn leader(&self) -> Option<NodeReport> {
         let reports =
             Admin::new(self.client_config(NODE_TIMEOUT)).answering_nodes(NODE_TIMEOUT).await;
@@ -137,19 +142,19 @@ impl Cluster {
         found.ok_or_else(|| Failure::other(format!("there is no {name}")))
     }
 
-    /// Kills a node with SIGKILL, and waits until the process has ended.
+    /// Kills a node with SIGKILL, and waits until the process has exited.
     pub(crate) async fn kill_node(&mut self, name: &str) -> Result<(), Failure> {
         Ok(self.daemon(name)?.process.kill().await?)
     }
 
-    /// Restarts a node that has ended.
+    /// Restarts a node that has exited.
     pub(crate) fn start_node(&mut self, name: &str) -> Result<(), Failure> {
-        *self.daemon(name)? = start_daemon(&self.folder, "server", name)?;
+        *self.daemon(name)? = start_daemon(&self.directory, "server", name)?;
         self.write_pids()
     }
 
-    /// Waits until one more daemon ends, and returns its name, id and status. Cancel safe.
-    pub(crate) async fn next_death(&mut self) -> (String, Pid, ExitStatus) {
+    /// Waits until the next daemon exits, and returns its name, id and status. Cancel safe.
+    pub(crate) async fn next_exit(&mut self) -> (String, Pid, ExitStatus) {
         let living = self.daemons.iter_mut().filter(|daemon| daemon.process.id().is_some());
         let mut deaths = FuturesUnordered::from_iter(living.map(|daemon| async {
             // The wait cannot fail, because nothing else reaps the child.
@@ -173,7 +178,7 @@ impl Cluster {
             }
         });
         join_all(stopping).await;
-        if let Err(error) = fs::remove_file(self.folder.join("pids")) {
+        if let Err(error) = fs::remove_file(self.directory.join("pids")) {
             tracing::debug!(%error, "the file `pids` could not be removed");
         }
     }
@@ -182,7 +187,7 @@ impl Cluster {
     /// kill one.
     fn write_pids(&self) -> Result<(), Failure> {
         let lines = self.daemons.iter().map(|Child { name, pid, .. }| format!("{name} {pid}\n"));
-        Ok(fs::write(self.folder.join("pids"), String::from_iter(lines))?)
+        Ok(fs::write(self.directory.join("pids"), String::from_iter(lines))?)
     }
 
     /// Initialises the cluster and binds the store, unless an earlier run did. Then waits until the
@@ -206,7 +211,7 @@ impl Cluster {
                 let logs = String::from_iter(self.daemons.iter().map(|it| self.log_tail(&it.name)));
                 Failure { message: format!("{failure}\n{logs}"), ..failure }
             }),
-            (name, _, status) = self.next_death() => {
+            (name, _, status) = self.next_exit() => {
                 let log = self.log_tail(&name);
                 Err(Failure::other(format!("{name} did not start: {status}\n{log}")))
             }
@@ -214,7 +219,7 @@ impl Cluster {
     }
 
     fn log_tail(&self, name: &str) -> String {
-        let file = self.folder.join(format!("{name}.log"));
+        let file = self.directory.join(format!("{name}.log"));
         let text = fs::read_to_string(&file).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines[lines.len().saturating_sub(10)..].join("\n  ");
@@ -222,21 +227,22 @@ impl Cluster {
     }
 }
 
-/// Calls `look` until it returns a value, but for at most `timeout`.
-pub(crate) async fn poll<T>(timeout: Duration, look: impl AsyncFn() -> Option<T>) -> Option<T> {
+/// Calls `probe` until it returns a value, but for at most `timeout`.
+pub(crate) async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + timeout;
     loop {
-        match look().await {
-            None if Instant::now() < deadline => sleep(LOOK_EVERY).await,
+        match probe().await {
+            None if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             seen => return seen,
         }
     }
 }
 
 /// Starts `leasehold COMMAND` with the config `NAME.toml`. Its output goes to `NAME.log`.
-fn start_daemon(folder: &Path, command: &str, name: &str) -> io::Result<Child> {
-    let log = File::options().create(true).append(true).open(folder.join(format!("{name}.log")))?;
-    let (stdout, config) = (log.try_clone()?, config_file(folder, name));
+fn start_daemon(directory: &Path, command: &str, name: &str) -> io::Result<Child> {
+    let log =
+        File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
+    let (stdout, config) = (log.try_clone()?, config_file(directory, name));
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
         // These variables are meant for another server, and could name its data directory.
@@ -248,14 +254,14 @@ fn start_daemon(folder: &Path, command: &str, name: &str) -> io::Result<Child> {
     })
 }
 
-/// Creates the folder if it does not exist, and locks it.
-fn lock(folder: &Path) -> Result<File, Failure> {
-    let file = fs::create_dir_all(folder).and_then(|()| File::create(folder.join("lock")));
-    let file = file.map_err(Failure::at(folder))?;
+/// Creates the directory if it does not exist, and locks it.
+fn lock(directory: &Path) -> Result<File, Failure> {
+    let file = fs::create_dir_all(directory).and_then(|()| File::create(directory.join("lock")));
+    let file = file.map_err(Failure::at(directory))?;
     match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(Failure::at(folder)(
-            "another `leasehold dev` uses this folder; stop it, or choose another --data-dir",
+        Err(TryLockError::WouldBlock) => Err(Failure::at(directory)(
+            "another `leasehold dev` uses this directory; stop it, or choose another --data-dir",
         )),
-        locked => locked.map(|()| file).map_err(Failure::at(folder)),
+        locked => locked.map(|()| file).map_err(Failure::at(directory)),
     }
 }

@@ -1,6 +1,6 @@
-//! The folder of a development cluster. It has a config file and a data folder for each daemon, and
-//! the file `cluster.toml` with names and ports, so that a second run starts the same cluster
-//! again.
+//! The directory of a development cluster. It has a config file and a data directory for each
+//! daemon, and the file `cluster.toml` with names and ports, so that a second run starts the same
+//! cluster again.
 
 use std::fs;
 use std::io;
@@ -14,8 +14,8 @@ use super::certs;
 use super::ports::Ports;
 use crate::exit::Failure;
 
-/// Names and addresses of a cluster, as in `cluster.toml`. They are chosen once, when the folder is
-/// new.
+/// Names and addresses of a cluster, as in `cluster.toml`. They are chosen once, when the directory
+/// is new.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Layout {
@@ -32,13 +32,13 @@ pub(super) struct Member {
 }
 
 impl Layout {
-    /// Reads the cluster in `folder`, or creates one with `nodes` nodes (default 3) on new `ports`.
+    /// Reads the cluster in `directory`, or creates one of `nodes` nodes (default 3) on `ports`.
     pub(super) fn open_or_create(
-        folder: &Path,
+        directory: &Path,
         nodes: Option<u16>,
         ports: &mut Ports,
     ) -> Result<Self, Failure> {
-        let file = folder.join("cluster.toml");
+        let file = directory.join("cluster.toml");
         let text = match fs::read_to_string(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Self::create(nodes.unwrap_or(3), ports)?);
@@ -68,16 +68,17 @@ impl Layout {
         Ok(Self { members, store_address: ports.reserve()? })
     }
 
-    /// Writes the config file of every daemon, at every start, because the folder may have been
+    /// Writes the config file of every daemon, at every start, because the directory may have been
     /// moved. Writes `cluster.toml` last, because its existence means that the other files are
-    /// complete. With `tls`, makes certificates in the folder `certs`.
+    /// complete. With `tls`, generates certificates in the directory `certs`.
     pub(super) fn write(
         &self,
-        folder: &Path,
+        directory: &Path,
         tls: bool,
         advertise: Option<&Address>,
     ) -> Result<(), Failure> {
-        let root = folder.to_str().ok_or("the path is not UTF-8").map_err(Failure::at(folder))?;
+        let root =
+            directory.to_str().ok_or("the path is not UTF-8").map_err(Failure::at(directory))?;
         let path = |name: &str| Value::from(format!("{root}/{name}"));
         let section = |title: &str, own: &str, ca: &str| {
             let [pem, key] = ["pem", "key"].map(|kind| path(&format!("certs/{own}.{kind}")));
@@ -86,7 +87,7 @@ impl Layout {
         };
         let (mut tls_section, mut peer_tls_section) = (String::new(), String::new());
         if tls {
-            certs::make(&folder.join("certs"), &[], &["client".to_owned()], certs::DECADE)?;
+            certs::generate(&directory.join("certs"), &[], &["client".to_owned()], certs::DECADE)?;
             tls_section = section("tls", "server", "ca");
             peer_tls_section = section("peer_tls", "peer", "peer-ca");
         }
@@ -103,18 +104,18 @@ impl Layout {
                  {tls_section}{peer_tls_section}",
                 path(name)
             );
-            save(&config_file(folder, name), &text)?;
+            save(&config_file(directory, name), &text)?;
         }
         let (data, listen) = (path("store"), &self.store_address);
         let text =
             format!("data_dir = {data}\nlisten = {listen:?}\nruntime_threads = 1\n{tls_section}");
-        save(&config_file(folder, "store"), &text)?;
-        save(&folder.join("cluster.toml"), &toml::to_string(self).map_err(Failure::because)?)
+        save(&config_file(directory, "store"), &text)?;
+        save(&directory.join("cluster.toml"), &toml::to_string(self).map_err(Failure::from_error)?)
     }
 }
 
-pub(super) fn config_file(folder: &Path, name: &str) -> PathBuf {
-    folder.join(format!("{name}.toml"))
+pub(super) fn config_file(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.toml"))
 }
 
 fn save(file: &Path, text: &str) -> Result<(), Failure> {
@@ -133,41 +134,41 @@ fn save(file: &Path, text: &str) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    fn start(folder: &Path, nodes: Option<u16>) -> Result<Layout, Failure> {
-        let layout = Layout::open_or_create(folder, nodes, &mut Ports::default())?;
-        layout.write(folder, false, None).map(|()| layout)
+    fn start(directory: &Path, nodes: Option<u16>) -> Result<Layout, Failure> {
+        let layout = Layout::open_or_create(directory, nodes, &mut Ports::default())?;
+        layout.write(directory, false, None).map(|()| layout)
     }
 
     #[test]
     fn a_second_run_finds_the_cluster_of_the_first() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let first = start(folder.path(), Some(3)).expect("new");
-        let second = start(folder.path(), None).expect("there already");
+        let directory = tempfile::tempdir().expect("a directory");
+        let first = start(directory.path(), Some(3)).expect("new");
+        let second = start(directory.path(), None).expect("there already");
         assert_eq!(first, second);
         assert_eq!(first.members.len(), 3);
     }
 
     #[test]
     fn a_cluster_does_not_change_its_size() {
-        let folder = tempfile::tempdir().expect("a folder");
-        start(folder.path(), Some(1)).expect("new");
-        let refused = start(folder.path(), Some(3)).expect_err("it has one node");
+        let directory = tempfile::tempdir().expect("a directory");
+        start(directory.path(), Some(1)).expect("new");
+        let refused = start(directory.path(), Some(3)).expect_err("it has one node");
         assert_eq!(refused.code, crate::exit::USAGE);
     }
 
     #[test]
     fn a_config_of_the_user_is_not_replaced() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let own = config_file(folder.path(), "store");
+        let directory = tempfile::tempdir().expect("a directory");
+        let own = config_file(directory.path(), "store");
         fs::write(&own, "mine").expect("there is room");
-        start(folder.path(), None).expect_err("the file is in the way");
+        start(directory.path(), None).expect_err("the file is in the way");
         assert_eq!(fs::read_to_string(own).expect("it is there"), "mine");
     }
 
     #[test]
     fn no_two_daemons_share_an_address() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let layout = start(folder.path(), Some(5)).expect("new");
+        let directory = tempfile::tempdir().expect("a directory");
+        let layout = start(directory.path(), Some(5)).expect("new");
         let mut all: Vec<_> = layout.members.iter().map(|it| it.client_address.clone()).collect();
         all.extend(layout.members.iter().map(|member| member.peer_address.clone()));
         all.push(layout.store_address);

@@ -6,11 +6,11 @@ use std::process::Command;
 use leasehold_client::LeaseGuard;
 use leasehold_types::{LeaseKind, RequestId, resource_of_slot};
 
-/// The variable that lists the lease of each `lock` around a process, as
-/// `SESSION:REQUEST_ID:RESOURCE`. Tabs separate the items, because no resource has one in its name.
+/// The variable that lists the lease of each enclosing `lock`, as `SESSION:REQUEST_ID:RESOURCE`.
+/// Tabs separate the items, because no resource has one in its name.
 const ENCLOSING: &str = "LEASEHOLD_ENCLOSING";
 
-/// Sets or removes all variables, because the command may also run under an outer `lock`.
+/// Sets or removes every lease variable, so that none is inherited from an outer `lock`.
 pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
     let outer = var(ENCLOSING).map_or_else(|_| String::new(), |outer| outer + "\t");
     let (request, resource) = (lease.request_id(), lease.resource());
@@ -27,15 +27,15 @@ pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
         .envs(lease.slot().map(|slot| ("LEASEHOLD_SLOT", slot.to_string())));
 }
 
-/// The lease of a `lock` around this process. It may have ended.
+/// The lease of an enclosing `lock`. It may have ended.
 pub(crate) struct EnclosingLease {
     pub(crate) request: RequestId,
     /// Whether this process is in the session of that `lock`, which then outlasts it.
     pub(crate) outlasts_us: bool,
 }
 
-/// The leases on `resource` of every `lock` around this process.
-pub(crate) fn enclosing(resource: &str) -> Vec<EnclosingLease> {
+/// The leases on `resource` of every enclosing `lock`.
+pub(crate) fn enclosing_leases(resource: &str) -> Vec<EnclosingLease> {
     let parse = |item: &str| {
         let (session, rest) = item.split_once(':')?;
         let (request, _) = rest.split_once(':').filter(|(_, name)| *name == resource)?;
@@ -47,8 +47,8 @@ pub(crate) fn enclosing(resource: &str) -> Vec<EnclosingLease> {
     var(ENCLOSING).unwrap_or_default().split('\t').filter_map(parse).collect()
 }
 
-/// The number of `lock` processes around this process, in its own session.
-pub(super) fn depth() -> usize {
+/// The number of enclosing `lock` processes in this process's session.
+pub(super) fn nesting_depth() -> usize {
     let session = own_session() + ":";
     var(ENCLOSING).unwrap_or_default().split('\t').filter(|it| it.starts_with(&session)).count()
 }
@@ -67,7 +67,8 @@ pub(crate) struct OuterLease {
 }
 
 impl OuterLease {
-    /// Needs only resource and token, because scripts set these two after `leasehold acquire`.
+    /// Reads the lease from the environment. Only resource and token are required, because scripts
+    /// set these two after `leasehold acquire`.
     pub(crate) fn from_environment() -> Option<Self> {
         let resource = var("LEASEHOLD_RESOURCE").ok()?;
         let token = var("LEASEHOLD_TOKEN").ok()?.parse().ok()?;

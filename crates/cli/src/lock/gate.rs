@@ -17,7 +17,7 @@ use rustix::process::{Pid, getpid, getppid};
 use super::protocol::{receive_descriptor, send_descriptor};
 use crate::exit::{Exit, Failure};
 use crate::os::die_with_parent;
-use crate::process::{cannot_run, own_program};
+use crate::process::{current_exe_command, report_spawn_error};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GateArgs {
@@ -28,7 +28,8 @@ pub(crate) struct GateArgs {
     command: Vec<OsString>,
 }
 
-/// The watchdog's handle of a process that waits at the gate. Dropping it ends that process.
+/// The watchdog's handle to the process that is waiting to exec the command. That process exits
+/// when the handle is dropped.
 #[derive(Debug)]
 pub(super) struct Gate {
     socket: UnixStream,
@@ -40,7 +41,7 @@ impl Gate {
     /// to the stdout and stderr of this process.
     pub(super) fn spawn(command: &[OsString], stdin: OwnedFd) -> io::Result<(Self, Pid)> {
         let (socket, theirs) = UnixStream::pair()?;
-        let child = own_program()?
+        let child = current_exe_command()?
             .args(["gate", "--parent", &getpid().to_string(), "--"])
             .args(command)
             .stdin(OwnedFd::from(theirs))
@@ -68,5 +69,5 @@ pub(crate) fn run(args: &GateArgs) -> Result<Exit, Failure> {
         Failure::other(format!("the watchdog process did not start the command: {error}"))
     })?;
     let (program, arguments) = args.command.split_first().expect("clap requires one");
-    Ok(cannot_run(program, &Command::new(program).args(arguments).stdin(stdin).exec()))
+    Ok(report_spawn_error(program, &Command::new(program).args(arguments).stdin(stdin).exec()))
 }

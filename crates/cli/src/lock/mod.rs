@@ -3,10 +3,10 @@
 //! ```text
 //! leasehold lock ──socket──> watchdog ──parent of──> CMD and its descendants
 //!   holds the lease            owns the tree            runs
-//!   renews, sends bounds       TERM, KILL, reaps
+//!   renews, sends deadlines    TERM, KILL, reaps
 //! ```
 //!
-//! The *bound* of a lease is the instant until which the lease is guaranteed to be held.
+//! The *deadline* of a lease is the instant until which the lease is guaranteed to be held.
 //!
 //! Reading order: [`schedule`] (when to stop), [`protocol`] (messages), [`tree`] (signals),
 //! [`gate`] (the start of the command), [`watchdog`], [`supervisor`], [`terminal`].

@@ -1,8 +1,8 @@
 //! The protocol between supervisor and watchdog: one JSON object per line, over a socket pair.
 //!
 //! The socket takes the place of the watchdog's standard input. The command needs the standard
-//! input of `lock`, so the supervisor sends it in the first message, as a file descriptor. The end
-//! of the stream means that the other process has ended.
+//! input of `lock`, so the supervisor sends it in the first message, as a file descriptor. EOF
+//! means that the other process has exited.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -42,7 +42,7 @@ pub(crate) enum ToSupervisor {
     },
     /// The terminal has suspended the command, for instance by Ctrl-Z.
     Suspended,
-    /// A signal cannot stop some processes. The supervisor prints this report, because a write to
+    /// Some processes have survived a signal. The supervisor prints this report, because a write to
     /// stderr could block the watchdog.
     Survivors(String),
     /// All processes of the command have ended, except the daemons of a command that has exited
@@ -57,9 +57,9 @@ pub(crate) enum ToSupervisor {
     },
 }
 
-/// Whether no signal has ended the command. A shell also exits with a status above 128 if a signal
-/// has ended its child.
-pub(crate) fn is_normal(status: u8) -> bool {
+/// Whether the command exited normally, not by a signal. A shell also exits with a status above 128
+/// if a signal has ended its child.
+pub(crate) fn is_normal_exit(status: u8) -> bool {
     status <= 128
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct WireMoment {
 
 impl WireMoment {
     /// Expresses `moment` relative to the reading `now`.
-    pub(crate) fn seen_from(now: &Reading, moment: &Moment) -> Self {
+    pub(crate) fn relative_to(now: &Reading, moment: &Moment) -> Self {
         let Reading { monotonic, raw, boot } = *now;
         Self { monotonic, raw, boot, after: moment.remaining(now) }
     }
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_is_the_same_moment_after_the_wire_however_long_that_took() {
-        let bound = Moment::new(at(10), Duration::from_secs(10));
-        let text = line(&ToWatchdog::Bound(WireMoment::seen_from(&at(12), &bound)));
+    fn a_delayed_message_does_not_move_the_deadline() {
+        let deadline = Moment::new(at(10), Duration::from_secs(10));
+        let text = line(&ToWatchdog::Bound(WireMoment::relative_to(&at(12), &deadline)));
         let Ok(ToWatchdog::Bound(wire)) = parse(&text) else { panic!("{text}") };
         for seconds in [12, 15, 19, 20, 30] {
             let now = at(seconds);
-            assert_eq!(Moment::from(wire).remaining(&now), bound.remaining(&now));
+            assert_eq!(Moment::from(wire).remaining(&now), deadline.remaining(&now));
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Decides when a command is asked to stop (TERM) and when it is killed (KILL).
 //!
-//! The *bound* of a lease is the instant until which the lease is guaranteed to be held. After the
-//! bound, the cluster may grant the resource to another client, so all processes of the command
-//! must be dead by then. TERM is sent a quarter of the ttl before the bound (at most 10 s), and
-//! KILL a tenth of the ttl before it (at most 2 s). A killed process needs only milliseconds to
-//! end; the remainder is a reserve for a busy machine.
+//! The *deadline* of a lease is the instant until which the lease is guaranteed to be held. After
+//! the deadline, the cluster may grant the resource to another client, so all processes of the
+//! command must be dead by then. TERM is sent a quarter of the ttl before the deadline (at most 10
+//! s), and KILL a tenth of the ttl before it (at most 2 s). A killed process needs only
+//! milliseconds to end; the remainder is a reserve for a busy machine.
 //!
 //! The client library renews every third of the ttl. If a renewal fails, the client still has more
 //! than a third of the ttl to find a new leader before TERM is sent. `--kill-after` moves TERM, and
 //! never KILL.
 //!
 //! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has
-//! to end, but it gets its full time to clean up. If the lease is already lost, KILL is sent at
-//! once, because another client may hold the resource.
+//! to end, but it gets its full time to clean up. If the lease is already lost, KILL is sent
+//! immediately, because another client may hold the resource.
 
 use std::time::Duration;
 
@@ -20,23 +20,23 @@ use leasehold_client::Moment;
 use leasehold_clock::Reading;
 use rustix::process::Signal;
 
-/// TERM is sent at most this long before the bound.
+/// TERM is sent at most this long before the lease's deadline.
 const TERM_LEAD_MAX: Duration = Duration::from_secs(10);
-/// KILL is sent at most this long before the bound.
+/// KILL is sent at most this long before the lease's deadline.
 const KILL_LEAD_MAX: Duration = Duration::from_secs(2);
 /// Time between TERM and KILL if the supervisor has died, so that nothing renews the lease.
 const KILL_DELAY_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
 /// Time between TERM and KILL for processes that still run after the command has exited.
 const KILL_DELAY_LEFTOVERS: Duration = Duration::from_secs(1);
-/// Longest sleep between two checks of the schedule. It is short, because timers stand still while
-/// the machine is suspended. The clocks go on, so the first check after a resume sends the signals
-/// that are overdue.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Longest sleep between two checks of the schedule. It is short, because timers pause while the
+/// machine is suspended. The clocks keep running, so the first check after a resume sends the
+/// signals that are overdue.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The ttl must be this many times `--kill-after`, so that TERM comes well after a renewal is due.
 pub(crate) const TTL_PER_KILL_AFTER: u32 = 3;
 
-/// The times between the signals and the bound.
+/// When TERM and KILL are sent, relative to the lease's deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) ttl: Duration,
@@ -45,28 +45,28 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// TERM is sent this long before the bound.
-    pub(crate) fn term_lead(self) -> Duration {
+    /// TERM is sent this long before the lease's deadline.
+    pub(crate) fn sigterm_lead(self) -> Duration {
         let usual = (self.ttl / 4).min(TERM_LEAD_MAX);
-        self.kill_after.map_or(usual, |kill_after| kill_after + self.kill_lead())
+        self.kill_after.map_or(usual, |kill_after| kill_after + self.sigkill_lead())
     }
 
-    /// KILL is sent this long before the bound.
-    pub(crate) fn kill_lead(self) -> Duration {
+    /// KILL is sent this long before the lease's deadline.
+    pub(crate) fn sigkill_lead(self) -> Duration {
         (self.ttl / 10).min(KILL_LEAD_MAX)
     }
 
     /// The time that a renewal may take before TERM is sent.
     pub(crate) fn time_to_renew(self) -> Duration {
-        (self.ttl * 2 / 3).saturating_sub(self.term_lead())
+        (self.ttl * 2 / 3).saturating_sub(self.sigterm_lead())
     }
 
-    /// The time between TERM and KILL, unless the bound is nearer.
+    /// The time between TERM and KILL, unless the lease's deadline comes sooner.
     pub(crate) fn kill_delay(self, cause: Cause) -> Duration {
         self.kill_after.unwrap_or(match cause {
             Cause::SupervisorGone => KILL_DELAY_SUPERVISOR_GONE,
             Cause::CommandExited => KILL_DELAY_LEFTOVERS,
-            _ => self.term_lead().saturating_sub(self.kill_lead()),
+            _ => self.sigterm_lead().saturating_sub(self.sigkill_lead()),
         })
     }
 }
@@ -74,7 +74,7 @@ impl Timing {
 /// Why the watchdog stops the command, or the processes that the command left running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Cause {
-    /// Renewals got no answer until the bound was near.
+    /// Renewals got no response until the lease's deadline was near.
     BoundNear,
     /// The cluster said that the lease has ended, or the lease of an outer `lock` may have ended.
     LeaseLost,
@@ -84,7 +84,7 @@ pub(crate) enum Cause {
     CommandExited,
     /// The command has run for as long as `--max-run` allows.
     MaxRun,
-    /// The command has outlasted a forwarded TERM by `--kill-after`.
+    /// The command was still running `--kill-after` after a forwarded TERM.
     Terminated,
 }
 
@@ -98,27 +98,28 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Schedule {
     timing: Timing,
-    bound: Moment,
+    deadline: Moment,
     phase: Phase,
-    /// When KILL follows a forwarded TERM. That is no [`Phase`], because a command that ends in
-    /// time has ended by itself.
+    /// When KILL follows a forwarded TERM. This is not a [`Phase`], because a command that exits in
+    /// time does not count as stopped.
     kill_at: Option<Moment>,
 }
 
 impl Schedule {
-    pub(crate) fn new(timing: Timing, bound: Moment) -> Self {
-        Self { timing, bound, phase: Phase::Guarding, kill_at: None }
+    pub(crate) fn new(timing: Timing, deadline: Moment) -> Self {
+        Self { timing, deadline, phase: Phase::Guarding, kill_at: None }
     }
 
-    /// Records that TERM was forwarded to the command. Only with `--kill-after` does KILL follow.
-    pub(crate) fn forwarded_term(&mut self, now: &Reading) {
+    /// Records that TERM was forwarded to the command. KILL follows only with `--kill-after`.
+    pub(crate) fn on_sigterm_forwarded(&mut self, now: &Reading) {
         self.kill_at = self.kill_at.or(self.timing.kill_after.map(|it| Moment::new(*now, it)));
     }
 
-    /// Moves the bound, after a renewal. A bound that is earlier than the current one is ignored.
-    pub(crate) fn extend(&mut self, bound: Moment, now: &Reading) {
-        if bound.remaining(now) > self.bound.remaining(now) {
-            self.bound = bound;
+    /// Moves the deadline, after a renewal. A deadline that is earlier than the current one is
+    /// ignored.
+    pub(crate) fn extend(&mut self, deadline: Moment, now: &Reading) {
+        if deadline.remaining(now) > self.deadline.remaining(now) {
+            self.deadline = deadline;
         }
     }
 
@@ -146,8 +147,12 @@ impl Schedule {
                 self.phase = Phase::Killed { cause: self.cause().unwrap_or(Cause::Terminated) };
                 Some(Signal::KILL)
             }
-            Phase::Guarding if self.due_for_term(now).is_zero() => self.stop(Cause::BoundNear, now),
-            Phase::Stopping { cause, since } if self.due_for_kill(cause, &since, now).is_zero() => {
+            Phase::Guarding if self.time_until_sigterm(now).is_zero() => {
+                self.stop(Cause::BoundNear, now)
+            }
+            Phase::Stopping { cause, since }
+                if self.time_until_sigkill(cause, &since, now).is_zero() =>
+            {
                 self.phase = Phase::Killed { cause };
                 Some(Signal::KILL)
             }
@@ -156,13 +161,13 @@ impl Schedule {
     }
 
     /// How long to sleep before the next [`Self::tick`].
-    pub(crate) fn next_look(&self, now: &Reading) -> Duration {
+    pub(crate) fn next_tick_in(&self, now: &Reading) -> Duration {
         let due = match self.phase {
-            Phase::Guarding => self.due_for_term(now),
-            Phase::Stopping { cause, since } => self.due_for_kill(cause, &since, now),
-            Phase::Killed { .. } => LOOK_EVERY,
+            Phase::Guarding => self.time_until_sigterm(now),
+            Phase::Stopping { cause, since } => self.time_until_sigkill(cause, &since, now),
+            Phase::Killed { .. } => POLL_INTERVAL,
         };
-        due.min(LOOK_EVERY)
+        due.min(POLL_INTERVAL)
     }
 
     /// Why the command is being stopped. `None` while it may run.
@@ -177,15 +182,15 @@ impl Schedule {
         matches!(self.phase, Phase::Killed { .. })
     }
 
-    fn due_for_term(&self, now: &Reading) -> Duration {
-        self.bound.remaining(now).saturating_sub(self.timing.term_lead())
+    fn time_until_sigterm(&self, now: &Reading) -> Duration {
+        self.deadline.remaining(now).saturating_sub(self.timing.sigterm_lead())
     }
 
-    fn due_for_kill(&self, cause: Cause, since: &Reading, now: &Reading) -> Duration {
+    fn time_until_sigkill(&self, cause: Cause, since: &Reading, now: &Reading) -> Duration {
         let kill_delay = self.timing.kill_delay(cause);
         let by_kill_delay = kill_delay.saturating_sub(now.holder_elapsed_since(since));
-        let by_bound = self.bound.remaining(now).saturating_sub(self.timing.kill_lead());
-        by_kill_delay.min(by_bound)
+        let by_deadline = self.deadline.remaining(now).saturating_sub(self.timing.sigkill_lead());
+        by_kill_delay.min(by_deadline)
     }
 }
 
@@ -202,7 +207,7 @@ mod tests {
         Reading { monotonic: time, raw: time, boot: time }
     }
 
-    fn bound(from_ms: u64) -> Moment {
+    fn deadline(from_ms: u64) -> Moment {
         Moment::new(at(from_ms), TTL)
     }
 
@@ -214,8 +219,8 @@ mod tests {
     }
 
     #[test]
-    fn without_renewals_everything_is_dead_before_the_bound() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+    fn without_renewals_everything_is_dead_before_the_deadline() {
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
             [(3_000, Signal::TERM), (3_600, Signal::KILL)]
@@ -225,18 +230,18 @@ mod tests {
 
     #[test]
     fn with_renewals_nothing_happens() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         for round in 0..20 {
             let now = round * 1_000;
-            schedule.extend(bound(now), &at(now));
+            schedule.extend(deadline(now), &at(now));
             assert_eq!(signals(&mut schedule, now, now + 1_000), []);
         }
     }
 
     #[test]
-    fn a_bound_that_was_told_late_counts_from_its_own_reading() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
-        schedule.extend(bound(500), &at(2_900));
+    fn a_delayed_deadline_counts_from_the_senders_clock_reading() {
+        let mut schedule = Schedule::new(USUAL, deadline(0));
+        schedule.extend(deadline(500), &at(2_900));
         assert_eq!(
             signals(&mut schedule, 2_900, 9_000),
             [(3_500, Signal::TERM), (4_100, Signal::KILL)]
@@ -244,9 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_bound_changes_nothing() {
-        let mut schedule = Schedule::new(USUAL, bound(1_000));
-        schedule.extend(bound(0), &at(1_500));
+    fn an_earlier_deadline_changes_nothing() {
+        let mut schedule = Schedule::new(USUAL, deadline(1_000));
+        schedule.extend(deadline(0), &at(1_500));
         assert_eq!(
             signals(&mut schedule, 1_500, 9_000),
             [(4_000, Signal::TERM), (4_600, Signal::KILL)]
@@ -254,24 +259,24 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_after_term_gives_time_to_clean_up_but_saves_no_command() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+    fn a_renewal_after_term_does_not_cancel_the_kill() {
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(signals(&mut schedule, 0, 3_001), [(3_000, Signal::TERM)]);
-        schedule.extend(bound(3_000), &at(3_100));
+        schedule.extend(deadline(3_000), &at(3_100));
         assert_eq!(signals(&mut schedule, 3_100, 9_000), [(3_600, Signal::KILL)]);
     }
 
     #[test]
-    fn a_lost_lease_is_not_waited_for() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+    fn a_lost_lease_kills_immediately() {
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Signal::KILL));
         assert!(schedule.has_killed());
     }
 
     #[test]
-    fn no_kill_delay_reaches_past_the_bound() {
+    fn no_kill_delay_reaches_past_the_deadline() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited] {
-            let mut schedule = Schedule::new(USUAL, bound(0));
+            let mut schedule = Schedule::new(USUAL, deadline(0));
             assert_eq!(schedule.stop(cause, &at(2_999)), Some(Signal::TERM), "{cause:?}");
             let killed = signals(&mut schedule, 2_999, 9_000);
             assert!(
@@ -282,8 +287,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_wakes_up_past_the_bound_kills_at_once() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+    fn a_watchdog_that_wakes_past_the_deadline_kills_immediately() {
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(
             signals(&mut schedule, 60_000, 60_010),
             [(60_000, Signal::TERM), (60_001, Signal::KILL)]
@@ -292,7 +297,7 @@ mod tests {
 
     #[test]
     fn time_suspended_counts() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         let resumed = Reading { boot: Duration::from_millis(3_700), ..at(100) };
         assert_eq!(schedule.tick(&resumed), Some(Signal::TERM));
         assert_eq!(schedule.tick(&resumed), Some(Signal::KILL));
@@ -300,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_stop_that_has_begun_keeps_its_cause() {
-        let mut schedule = Schedule::new(USUAL, bound(0));
+        let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::SupervisorGone, &at(1)), None);
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(2)), Some(Signal::KILL));
@@ -308,23 +313,23 @@ mod tests {
     }
 
     #[test]
-    fn nobody_sleeps_past_what_is_due() {
-        let schedule = Schedule::new(USUAL, bound(0));
-        assert_eq!(schedule.next_look(&at(0)), LOOK_EVERY);
-        assert_eq!(schedule.next_look(&at(2_990)), Duration::from_millis(10));
-        assert_eq!(schedule.next_look(&at(4_000)), Duration::ZERO);
+    fn the_next_tick_is_never_after_a_due_signal() {
+        let schedule = Schedule::new(USUAL, deadline(0));
+        assert_eq!(schedule.next_tick_in(&at(0)), POLL_INTERVAL);
+        assert_eq!(schedule.next_tick_in(&at(2_990)), Duration::from_millis(10));
+        assert_eq!(schedule.next_tick_in(&at(4_000)), Duration::ZERO);
     }
 
     #[test]
-    fn long_leases_are_not_cut_short_by_much() {
+    fn lead_times_are_capped_for_long_ttls() {
         let timing = Timing { ttl: Duration::from_secs(3_600), kill_after: None };
-        assert_eq!(timing.term_lead(), Duration::from_secs(10));
-        assert_eq!(timing.kill_lead(), Duration::from_secs(2));
+        assert_eq!(timing.sigterm_lead(), Duration::from_secs(10));
+        assert_eq!(timing.sigkill_lead(), Duration::from_secs(2));
     }
 
     #[test]
     fn kill_after_lets_term_come_earlier_and_kill_no_later() {
-        let mut schedule = Schedule::new(PATIENT, bound(0));
+        let mut schedule = Schedule::new(PATIENT, deadline(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
             [(2_300, Signal::TERM), (3_600, Signal::KILL)]
@@ -334,11 +339,11 @@ mod tests {
     #[test]
     fn kill_after_applies_to_every_stop_but_that_of_a_lost_lease() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited, Cause::MaxRun] {
-            let mut schedule = Schedule::new(PATIENT, bound(0));
+            let mut schedule = Schedule::new(PATIENT, deadline(0));
             assert_eq!(schedule.stop(cause, &at(100)), Some(Signal::TERM), "{cause:?}");
             assert_eq!(signals(&mut schedule, 100, 9_000), [(1_400, Signal::KILL)], "{cause:?}");
         }
-        let mut schedule = Schedule::new(PATIENT, bound(0));
+        let mut schedule = Schedule::new(PATIENT, deadline(0));
         assert_eq!(schedule.stop(Cause::MaxRun, &at(100)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(101)), Some(Signal::KILL));
     }
@@ -346,9 +351,9 @@ mod tests {
     #[test]
     fn kill_follows_the_first_forwarded_term_only_with_kill_after() {
         for (timing, expected) in [(USUAL, vec![]), (PATIENT, vec![(1_400, Signal::KILL)])] {
-            let mut schedule = Schedule::new(timing, bound(0));
-            schedule.forwarded_term(&at(100));
-            schedule.forwarded_term(&at(200));
+            let mut schedule = Schedule::new(timing, deadline(0));
+            schedule.on_sigterm_forwarded(&at(100));
+            schedule.on_sigterm_forwarded(&at(200));
             assert_eq!(schedule.cause(), None);
             assert_eq!(signals(&mut schedule, 200, 2_000), expected);
         }

@@ -1,9 +1,9 @@
 //! The part of `leasehold lock` that holds the lease, while its watchdog process runs the command.
 //!
-//! After each renewal, the supervisor sends the watchdog the new *bound*: the instant until which
-//! the lease is guaranteed to be held. It also forwards signals, and orders a stop when the lease
-//! is lost. The watchdog controls the command's processes. The supervisor kills them only if the
-//! watchdog has died or is late.
+//! After each renewal, the supervisor sends the watchdog the new *deadline*: the instant until
+//! which the lease is guaranteed to be held. It also forwards signals, and orders a stop when the
+//! lease is lost. The watchdog controls the command's processes. The supervisor kills them only if
+//! the watchdog has died or is late.
 
 use std::ffi::OsString;
 use std::io;
@@ -23,16 +23,16 @@ use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use super::environment;
 use super::protocol::{
-    ToSupervisor, ToWatchdog, WireMoment, is_normal, line, parse, send_descriptor,
+    ToSupervisor, ToWatchdog, WireMoment, is_normal_exit, line, parse, send_descriptor,
 };
 use super::schedule::Cause;
 use super::terminal::Terminal;
 use super::tree::{Tree, reap};
 use super::watchdog::StopOptions;
 use crate::os::{Descendants, Scope, adopt_orphans};
-use crate::output::{human, say};
-use crate::process::own_program;
-use crate::signals::{Signals, is_ending};
+use crate::output::{format_duration, say};
+use crate::process::current_exe_command;
+use crate::signals::{Signals, is_termination};
 
 /// How long a new watchdog may take to create the command's process.
 const WATCHDOG_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,17 +40,17 @@ const WATCHDOG_START_TIMEOUT: Duration = Duration::from_secs(10);
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(20);
 /// How late the watchdog may be with the KILL after `--max-run`, before this process sends it.
 const MAX_RUN_MARGIN: Duration = Duration::from_secs(2);
-/// The shortest and the longest interval between two checks for a new bound.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(10);
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
+/// The shortest and the longest interval between two checks for a new deadline.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The command ended by itself, or by a forwarded signal.
     Ended {
         status: u8,
-        /// A signal has ended the command or one of its children. Their requests may still be under
-        /// way.
+        /// A signal has ended the command or one of its children. Their requests may still be in
+        /// flight.
         was_killed: bool,
         /// This process has forwarded a signal that asks the command to stop.
         was_interrupted: bool,
@@ -65,8 +65,8 @@ pub(crate) enum Outcome {
     WatchdogDied,
 }
 
-/// Makes this process adopt and reap orphans. Call it before the claim, because the first process
-/// of a container also gets orphans while it waits.
+/// Makes this process adopt and reap orphans. Call it before the claim, because PID 1 of a
+/// container also inherits orphans while it waits.
 pub(crate) fn prepare() -> io::Result<()> {
     adopt_orphans()?;
     let mut sigchld = signal(SignalKind::child())?;
@@ -97,7 +97,7 @@ pub(crate) async fn supervise(
     Ok(outcome)
 }
 
-/// The watchdog process. Dropping it kills it.
+/// The watchdog process. It is killed on drop.
 struct Watchdog(Child);
 
 impl Watchdog {
@@ -111,7 +111,7 @@ impl Watchdog {
         send_descriptor(&ours, io::stdin())?;
         ours.set_nonblocking(true)?;
         let ours = UnixStream::from_std(ours)?;
-        let mut watchdog = own_program()?;
+        let mut watchdog = current_exe_command()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
             .args(["watchdog", "--ttl-ms", &lease.ttl().as_millis().to_string()])
@@ -150,7 +150,7 @@ struct Supervisor {
     terminal: Terminal,
     sigchld: SignalStream,
     limits: StopOptions,
-    bound_sent: Moment,
+    deadline_sent: Moment,
     was_interrupted: bool,
 }
 
@@ -162,13 +162,14 @@ impl Supervisor {
         limits: StopOptions,
     ) -> io::Result<Self> {
         // A script that ends with `exec leasehold lock` leaves its children to this process.
-        let descendants = Descendants::from_now_on();
+        let descendants = Descendants::excluding_existing();
         let sigchld = signal(SignalKind::child())?;
         let (watchdog, socket) = Watchdog::start(lease, command, limits)?;
         let (reader, mut writer) = socket.into_split();
         let mut reader = BufReader::new(reader).lines();
-        let bound_sent = lease.bound();
-        let first = ToWatchdog::Bound(WireMoment::seen_from(&MachineClock.read(), &bound_sent));
+        let deadline_sent = lease.bound();
+        let first =
+            ToWatchdog::Bound(WireMoment::relative_to(&MachineClock.read(), &deadline_sent));
         writer.write_all(line(&first).as_bytes()).await?;
         let group =
             match tokio::time::timeout(WATCHDOG_START_TIMEOUT, next_message(&mut reader)).await {
@@ -186,15 +187,15 @@ impl Supervisor {
             terminal,
             sigchld,
             limits,
-            bound_sent,
+            deadline_sent,
             was_interrupted,
         })
     }
 
     async fn run(&mut self, lease: &LeaseGuard, signals: &mut Signals) -> Outcome {
-        // Renewals extend the bound every third of the ttl. Check often, so that the watchdog soon
-        // gets the new bound.
-        let look_every = (lease.ttl() / 20).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
+        // Renewals extend the deadline every third of the ttl. Check often, so that the watchdog
+        // soon gets the new deadline.
+        let poll_interval = (lease.ttl() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         let mut changes = lease.changes();
         // The lease can have ended while the watchdog started.
         if lease.check().is_ok() {
@@ -205,9 +206,10 @@ impl Supervisor {
         let run_overdue = Moment::new(MachineClock.read(), max_run.saturating_add(to_stop));
         loop {
             let now = MachineClock.read();
-            self.send_bound(lease, &now);
-            // The watchdog is overdue when half of the time between KILL and the bound has passed.
-            let left = self.bound_sent.remaining(&now).saturating_sub(timing.kill_lead() / 2);
+            self.send_deadline(lease, &now);
+            // The watchdog is overdue when half of the time between KILL and the deadline has
+            // passed.
+            let left = self.deadline_sent.remaining(&now).saturating_sub(timing.sigkill_lead() / 2);
             if left.is_zero() {
                 return self.final_report(lease).await.unwrap_or(Outcome::LeaseLost);
             }
@@ -233,14 +235,16 @@ impl Supervisor {
                     return self.final_report(lease).await.unwrap_or(Outcome::LeaseLost);
                 }
                 // This cannot fail, because the sender lives as long as the lease.
-                _ = changes.changed() => report(lease.resource(), *changes.borrow_and_update()),
-                () = tokio::time::sleep(look_every.min(left)) => {}
+                _ = changes.changed() => {
+                    report_lease_state(lease.resource(), *changes.borrow_and_update())
+                }
+                () = tokio::time::sleep(poll_interval.min(left)) => {}
             }
         }
     }
 
     fn on_signal(&mut self, signal: Signal) {
-        self.was_interrupted |= is_ending(signal);
+        self.was_interrupted |= is_termination(signal);
         if signal == Signal::CONT {
             self.terminal.give_to(self.tree.group());
         }
@@ -249,12 +253,12 @@ impl Supervisor {
         self.watchdog.signal(Signal::CONT);
     }
 
-    /// Sends the watchdog the bound of the lease, if it has changed since the last one was sent.
-    fn send_bound(&mut self, lease: &LeaseGuard, now: &Reading) {
-        let bound = lease.bound();
-        let message = ToWatchdog::Bound(WireMoment::seen_from(now, &bound));
-        if bound != self.bound_sent && self.send(&message) {
-            self.bound_sent = bound;
+    /// Sends the watchdog the deadline of the lease, if it has changed since the last one was sent.
+    fn send_deadline(&mut self, lease: &LeaseGuard, now: &Reading) {
+        let deadline = lease.bound();
+        let message = ToWatchdog::Bound(WireMoment::relative_to(now, &deadline));
+        if deadline != self.deadline_sent && self.send(&message) {
+            self.deadline_sent = deadline;
         }
     }
 
@@ -291,7 +295,7 @@ impl Supervisor {
         match stopped {
             None | Some(Cause::CommandExited | Cause::Terminated) => Outcome::Ended {
                 status,
-                was_killed: stopped.is_some() || !is_normal(status),
+                was_killed: stopped.is_some() || !is_normal_exit(status),
                 was_interrupted: self.was_interrupted,
                 has_daemons,
             },
@@ -304,7 +308,7 @@ impl Supervisor {
     /// client library renews the lease meanwhile.
     async fn kill_tree(&mut self, lease: &LeaseGuard) {
         if self.watchdog.signal(Signal::KILL) {
-            // At the watchdog's end, this process adopts the command, and can kill it without a
+            // When the watchdog exits, this process adopts the command, and can kill it without a
             // search.
             let _ = tokio::time::timeout(self.tree.poll_interval(), self.sigchld.recv()).await;
         }
@@ -349,16 +353,16 @@ fn report_survivors(lease: &LeaseGuard, survivors: &str) {
     let name = lease.resource();
     let next = match lease.check() {
         Ok(_) => format!("the lease on {name} is renewed until it ends"),
-        Err(_) => format!("the lease on {name} is lost, so end it by hand at once"),
+        Err(_) => format!("the lease on {name} is lost, so kill the process by hand now"),
     };
     say(&format!("leasehold: {survivors}; {next}"));
 }
 
 /// Prints a change of the lease's state. A loss is reported later, when the command has ended.
-fn report(resource: &str, state: LeaseState) {
+fn report_lease_state(resource: &str, state: LeaseState) {
     match state {
         LeaseState::Uncertain { remaining } => {
-            let left = human(remaining);
+            let left = format_duration(remaining);
             say(&format!(
                 "leasehold: renewals of {resource} get no answer; the lease is valid for another \
                  {left}"

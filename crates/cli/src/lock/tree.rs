@@ -15,7 +15,7 @@ use crate::signals;
 /// A process that still runs this long after KILL is reported.
 const KILL_TAKES_MAX: Duration = Duration::from_secs(1);
 /// Polling interval for a tree that is ending. Polling is necessary, because the kernel reports
-/// only the end of children, not of grandchildren.
+/// only the exit of children, not of grandchildren.
 const POLL: Duration = Duration::from_millis(10);
 /// Polling interval after KILL has failed, because the wait can then take hours.
 const POLL_SURVIVORS: Duration = Duration::from_millis(100);
@@ -53,7 +53,7 @@ impl Tree {
     /// signal.
     pub(super) fn stop(&mut self, signal: Signal, scope: Scope) -> Option<String> {
         let is_kill = signal == Signal::KILL;
-        // A suspended process acts on other signals than KILL only after CONT.
+        // A suspended process acts on signals other than KILL only after CONT.
         let signals: &[Signal] = if is_kill { &[signal] } else { &[signal, Signal::CONT] };
         let Delivery { is_refused, recipients } =
             self.descendants.signal(self.group, scope, signals);

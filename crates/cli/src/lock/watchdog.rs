@@ -2,10 +2,10 @@
 //! its tree of processes, and reaps them.
 //!
 //! The watchdog exists because `lock` cannot stop the command while `lock` itself is suspended or
-//! after it was killed. After each renewal, `lock` sends it the new *bound*: the instant until
-//! which the lease is guaranteed to be held. The watchdog stops the command when the bound is near,
-//! when `lock` orders it, or when the socket to `lock` closes. The kernel closes the socket even if
-//! `lock` is killed.
+//! after it was killed. After each renewal, `lock` sends it the new *deadline*: the instant until
+//! which the lease is guaranteed to be held. The watchdog stops the command when the deadline is
+//! near, when `lock` orders it, or when the socket to `lock` closes. The kernel closes the socket
+//! even if `lock` is killed.
 //!
 //! The watchdog ignores signals such as SIGINT and SIGTERM, which an operator may send to all
 //! processes named `leasehold`. `lock` forwards them to the command.
@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::environment;
 use super::gate::Gate;
-use super::protocol::{ToSupervisor, ToWatchdog, is_normal, line, parse, receive_descriptor};
+use super::protocol::{ToSupervisor, ToWatchdog, is_normal_exit, line, parse, receive_descriptor};
 use super::schedule::{Cause, Schedule, Timing};
 use super::tree::{Tree, reap};
 use crate::common::duration;
@@ -95,7 +95,7 @@ impl StopOptions {
 
 fn max_run(text: &str) -> Result<Duration, String> {
     let limit = Some(duration(text)?).filter(|limit| !limit.is_zero());
-    limit.ok_or_else(|| "more than 0 is allowed; for no limit, leave the option out".to_owned())
+    limit.ok_or_else(|| "must be more than 0; for no limit, leave the option out".to_owned())
 }
 
 pub(crate) fn run(args: &WatchdogArgs) -> Result<Exit, Failure> {
@@ -104,7 +104,7 @@ pub(crate) fn run(args: &WatchdogArgs) -> Result<Exit, Failure> {
 }
 
 async fn watch(args: &WatchdogArgs) -> io::Result<()> {
-    let _ignored = signals::forwarded()?;
+    let _ignored = signals::catch_forwarded()?;
     adopt_orphans()?;
     let socket = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let stdin = receive_descriptor(&socket)?;
@@ -113,17 +113,17 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     let mut lines = BufReader::new(reader).lines();
 
     let Some(first) = lines.next_line().await? else { return Ok(()) };
-    let ToWatchdog::Bound(bound) = parse(&first)? else {
+    let ToWatchdog::Bound(deadline) = parse(&first)? else {
         return Err(io::Error::other(format!(
             "the first message must be the deadline of the lease, not {first}"
         )));
     };
     let mut sigchld = signal(SignalKind::child())?;
-    let descendants = Descendants::from_now_on();
+    let descendants = Descendants::excluding_existing();
     let (gate, group) = Gate::spawn(&args.command, stdin)?;
     let timing = args.limits.timing(Duration::from_millis(args.ttl_ms));
     let mut watchdog = Watchdog {
-        schedule: Schedule::new(timing, Moment::from(bound)),
+        schedule: Schedule::new(timing, Moment::from(deadline)),
         options: args.limits,
         tree: Tree::new(group, descendants),
         gate: Some(gate),
@@ -135,10 +135,10 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
 
     // An outer `lock` kills the supervisor when its own lease ends. On macOS, its KILL does not
     // reach this process or the command, so the command must not get more time.
-    let is_nested = environment::depth() > 1;
+    let is_nested = environment::nesting_depth() > 1;
     let without_supervisor = if is_nested { Cause::LeaseLost } else { Cause::SupervisorGone };
     let mut supervisor_lives = true;
-    while !watchdog.look().await {
+    while !watchdog.tick().await {
         tokio::select! {
             received = lines.next_line(), if supervisor_lives => match received {
                 Ok(Some(text)) => watchdog.on_message(parse(&text)?).await,
@@ -148,7 +148,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
                 }
             },
             _ = sigchld.recv() => {}
-            () = tokio::time::sleep(watchdog.next_look()) => {}
+            () = tokio::time::sleep(watchdog.next_tick_in()) => {}
         }
     }
     Ok(())
@@ -159,7 +159,7 @@ struct Watchdog {
     schedule: Schedule,
     options: StopOptions,
     tree: Tree,
-    /// `None` after it was opened.
+    /// `None` once the command has been started.
     gate: Option<Gate>,
     state: State,
     /// A signal or a lost lease has interrupted the command, so its exit is not a normal one.
@@ -178,10 +178,10 @@ enum State {
 impl Watchdog {
     async fn on_message(&mut self, message: ToWatchdog) {
         match message {
-            ToWatchdog::Bound(bound) => {
-                self.schedule.extend(Moment::from(bound), &MachineClock.read());
+            ToWatchdog::Bound(deadline) => {
+                self.schedule.extend(Moment::from(deadline), &MachineClock.read());
             }
-            ToWatchdog::Go => self.go().await,
+            ToWatchdog::Go => self.start_command().await,
             ToWatchdog::Stop => self.stop(Cause::LeaseLost).await,
             ToWatchdog::Signal(number) => {
                 if let Some(signal) = Signal::from_named_raw(number) {
@@ -191,14 +191,14 @@ impl Watchdog {
         }
     }
 
-    /// Starts the command, unless the bound is already near. That can happen if `lock` or this
+    /// Starts the command, unless the deadline is already near. That can happen if `lock` or this
     /// process was suspended before the message was read.
-    async fn go(&mut self) {
-        self.act_as_scheduled().await;
+    async fn start_command(&mut self) {
+        self.send_due_signal().await;
         if self.state == State::AtGate && self.schedule.cause().is_none() {
             self.state = State::Running { since: MachineClock.read() };
             if let Some(Err(error)) = self.gate.take().map(Gate::open) {
-                // The process at the gate has ended or ends now, and `reap` gets its status.
+                // The gate process has exited or is exiting, and `reap` collects its status.
                 tracing::debug!(%error, "the gate cannot be opened");
             }
         }
@@ -208,14 +208,14 @@ impl Watchdog {
     /// before it handles a signal. The other signals go only to the command's group, because
     /// programs give them meanings of their own, such as "reload".
     async fn forward(&mut self, signal: Signal) {
-        self.was_interrupted |= signals::is_ending(signal);
+        self.was_interrupted |= signals::is_termination(signal);
         if signal == Signal::TERM {
-            self.schedule.forwarded_term(&MachineClock.read());
+            self.schedule.on_sigterm_forwarded(&MachineClock.read());
         }
         match (self.state, signal) {
             (State::AtGate, _) => {}
             (_, Signal::INT | Signal::TERM) => self.signal(signal, Scope::WithoutDaemons).await,
-            // Another process may have the id of the group now.
+            // The process group id may have been reused.
             (State::Reaped { .. }, _) => {}
             (State::Running { .. }, _) => {
                 if !signal_group(self.tree.group(), signal) {
@@ -230,15 +230,15 @@ impl Watchdog {
     async fn stop(&mut self, cause: Cause) {
         self.was_interrupted |= cause != Cause::CommandExited;
         let due = self.schedule.stop(cause, &MachineClock.read());
-        self.perform(due).await;
+        self.send_stop_signal(due).await;
     }
 
-    async fn act_as_scheduled(&mut self) {
+    async fn send_due_signal(&mut self) {
         let due = self.schedule.tick(&MachineClock.read());
-        self.perform(due.or(self.schedule.has_killed().then_some(Signal::KILL))).await;
+        self.send_stop_signal(due.or(self.schedule.has_killed().then_some(Signal::KILL))).await;
     }
 
-    async fn perform(&mut self, due: Option<Signal>) {
+    async fn send_stop_signal(&mut self, due: Option<Signal>) {
         let Some(signal) = due else { return };
         // A command that has not started has nothing to clean up.
         let signal = if self.state == State::AtGate { Signal::KILL } else { signal };
@@ -258,7 +258,8 @@ impl Watchdog {
 
     /// The processes that must end. Daemons may outlive only a normal exit of the command.
     fn scope(&self) -> Scope {
-        let has_exited = matches!(self.state, State::Reaped { status, .. } if is_normal(status));
+        let has_exited =
+            matches!(self.state, State::Reaped { status, .. } if is_normal_exit(status));
         let was_stopped = !matches!(self.schedule.cause(), None | Some(Cause::CommandExited));
         match has_exited && !was_stopped && !self.was_interrupted {
             true => Scope::WithoutDaemons,
@@ -268,9 +269,9 @@ impl Watchdog {
 
     /// Sends the signal that is due, and reports changes of the command's state. Returns true when
     /// all processes that must end have ended.
-    async fn look(&mut self) -> bool {
+    async fn tick(&mut self) -> bool {
         self.reap().await;
-        self.act_as_scheduled().await;
+        self.send_due_signal().await;
         if let State::Running { since } = self.state
             && MachineClock.read().holder_elapsed_since(&since) >= self.options.max_run()
         {
@@ -307,8 +308,8 @@ impl Watchdog {
         }
     }
 
-    fn next_look(&self) -> Duration {
-        let scheduled = self.schedule.next_look(&MachineClock.read());
+    fn next_tick_in(&self) -> Duration {
+        let scheduled = self.schedule.next_tick_in(&MachineClock.read());
         let is_ending = self.schedule.has_killed() || matches!(self.state, State::Reaped { .. });
         if is_ending { scheduled.min(self.tree.poll_interval()) } else { scheduled }
     }

@@ -1,7 +1,7 @@
 //! The code that differs between operating systems.
 //!
-//! `linux` and `portable` have the same interface. `portable` uses only POSIX, and is the variant
-//! for macOS. The feature `portable` selects it on Linux too, so that CI runs it.
+//! `linux` and `portable` have the same interface. `portable` uses only POSIX, and is used on
+//! macOS. The feature `portable` selects it on Linux too, so that CI runs it.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;

@@ -1,4 +1,4 @@
-//! The variant for macOS. It uses only POSIX, so it cannot follow a process that leaves the
+//! The implementation for macOS. It uses only POSIX, so it cannot follow a process that leaves the
 //! command's process group.
 
 use std::io;
@@ -12,7 +12,7 @@ use rustix::process::{
 
 use super::types::{Delivery, Scope};
 
-/// The path from which this program was started. After an upgrade, it has the new version.
+/// The path from which this program was started. After an upgrade, it points to the new binary.
 pub(crate) fn own_path() -> io::Result<PathBuf> {
     std::env::current_exe()
 }
@@ -27,7 +27,8 @@ pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(())
 }
 
-/// Those of `signals` that this process ignores. The calling thread must block none of them.
+/// Returns the subset of `signals` that this process ignores. The calling thread must block none of
+/// them.
 ///
 /// `sigaction` would need `unsafe`. So a shell traps each signal and sends it to itself. By POSIX,
 /// a shell cannot trap a signal that its parent has ignored.
@@ -38,7 +39,7 @@ pub(crate) fn ignored_signals(signals: &[Signal]) -> io::Result<Vec<Signal>> {
     shell.env_clear().args(["-c", PROBE, "sh"]).args(signals.iter().map(number));
     let mut shell = shell.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let trapped = io::read_to_string(shell.stdout.take().expect("it is a pipe"))?;
-    // The output decides, because this wait fails if SIGCHLD is ignored.
+    // Rely on the shell's output, not its status, because `wait` fails if SIGCHLD is ignored.
     let status = shell.wait();
     if !trapped.ends_with("end\n") {
         return Err(io::Error::other(format!("/bin/sh has ended early: {}", status?)));
@@ -47,11 +48,11 @@ pub(crate) fn ignored_signals(signals: &[Signal]) -> io::Result<Vec<Signal>> {
 }
 
 /// Always false, because POSIX does not give the type of a file system.
-pub(crate) fn is_in_memory(_folder: &Path) -> bool {
+pub(crate) fn is_in_memory(_directory: &Path) -> bool {
     false
 }
 
-/// Does nothing, because POSIX has no subreapers. The system's first process reaps the orphans.
+/// Does nothing, because POSIX has no subreapers. The init process reaps the orphans.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
@@ -70,7 +71,7 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
 pub(crate) struct Descendants;
 
 impl Descendants {
-    pub(crate) fn from_now_on() -> Self {
+    pub(crate) fn excluding_existing() -> Self {
         Self
     }
 
@@ -89,7 +90,7 @@ impl Descendants {
     }
 }
 
-/// Only Linux has transparent huge pages.
+/// Does nothing, because only Linux has transparent huge pages.
 pub(crate) fn disable_huge_pages() -> io::Result<()> {
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! The types that both variants share.
+//! Types shared by the Linux and the portable implementation.
 
-/// A part of a command's processes.
+/// A subset of a command's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
@@ -13,6 +13,6 @@ pub(crate) enum Scope {
 pub(crate) struct Delivery {
     /// The kernel has refused a signal, because a process runs as another user.
     pub(crate) is_refused: bool,
-    /// The processes that have refused, or else all recipients, such as `pid 7 "sudo"`.
+    /// The processes that could not be signalled, or else all recipients, such as `pid 7 "sudo"`.
     pub(crate) recipients: Vec<String>,
 }

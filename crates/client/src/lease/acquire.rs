@@ -5,25 +5,50 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SlotCount, Standing, Terms, WaitLimit,
+    Acquire, BadField, Caller, ClaimOptions, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay,
+    Note, Refusal, RequestId, ResourceName, SlotCount, Standing, WaitLimit,
 };
 use tokio::sync::oneshot;
 
-use crate::error::{Error, WaitOver, shut_down};
+use crate::error::{Error, WaitOver, shutdown_error};
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 
-/// The ttl of a request that names none, unless the cluster's `ttl_max` is less.
+/// The default ttl. The cluster's `ttl_max` is used instead if it is lower.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// Time limit for reading the holder after a failed wait. It is short, because it delays an error.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
+    ///
+    /// # Errors
+    /// Awaiting the builder fails with:
+    /// * [`Error::BadField`] if the resource name or an option is invalid.
+    /// * [`Error::Refused`] if the resource is not free and no wait is set ([`Refusal::Held`],
+    ///   [`Refusal::InLockDelay`]), or the cluster refuses for another reason, such as a full
+    ///   quota.
+    /// * [`Error::WaitOver`] if the resource was not granted within the wait limit.
+    /// * [`Error::Denied`] if the client lacks the `hold` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the wait limit plus the request
+    ///   timeout. The client cancels the claim in the background.
+    /// * [`Error::Closed`] after [`close`](Self::close).
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use leasehold_client::*;
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// match client.acquire("jobs/nightly").ttl(Duration::from_secs(10)).await {
+    ///     Ok(lease) => println!("acquired with token {}", lease.token()),
+    ///     Err(Error::Refused(types::Refusal::Held { .. })) => println!("already held"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn acquire(&self, resource: &str) -> AcquireBuilder {
         AcquireBuilder::new(self.clone(), resource.to_owned())
     }
@@ -34,6 +59,9 @@ impl Client {
 /// `T` is the target: one resource, or the resources of [`Client::acquire_all`].
 ///
 /// Cancel safe: dropping the future, at any point, cancels the claim in the background.
+///
+/// # Errors
+/// See [`Client::acquire`] and [`Client::acquire_all`].
 #[derive(Clone, Debug)]
 #[must_use = "the builder sends no request until you `.await` it"]
 pub struct AcquireBuilder<T = String> {
@@ -41,7 +69,7 @@ pub struct AcquireBuilder<T = String> {
     pub(crate) target: T,
     pub(crate) wait: Duration,
     pub(crate) max_hold: Option<Duration>,
-    /// `None`: the default.
+    /// `None` selects [`TTL_DEFAULT`].
     ttl: Option<Duration>,
     notice: Option<Duration>,
     holder: Option<String>,
@@ -77,46 +105,55 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0,
-    /// which means that the acquire fails at once.
+    /// which means that the acquire fails immediately.
     ///
-    /// [`Duration::MAX`] waits for ever, also while the cluster cannot be reached. After each 24 h
+    /// [`Duration::MAX`] waits forever, even while the cluster cannot be reached. After each 24 h
     /// the claim then joins the end of the queue again.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use leasehold_client::*;
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let lease = client.acquire("jobs/nightly").wait(Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
     }
 
-    /// How long before the end of its validity a holder that cannot renew gets
-    /// [notice](LeaseGuard::notice): up to a third of the ttl. Default: a tenth of the ttl.
+    /// If renewals fail, the holder gets [notice](LeaseGuard::notice) this long before the lease
+    /// becomes invalid. At most a third of the ttl. Default: a tenth of the ttl.
     pub fn notice(mut self, notice: Duration) -> Self {
         self.notice = Some(notice);
         self
     }
 
-    /// A limit for work that hangs: 1 ms or more, from the return of the acquire. Then the client
-    /// gives [notice](LeaseGuard::notice) and stops renewing, so the lease ends within its ttl.
-    /// Default: no limit.
+    /// Limits how long hung work can keep the lease: 1 ms or more, counted from when the acquire
+    /// returns. After this time, the client gives [notice](LeaseGuard::notice) and stops renewing,
+    /// so the lease ends within its ttl. Default: no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
         self
     }
 
-    /// The holder's name, for people to read. Default:
+    /// A human-readable holder name. Default:
     /// [`ClientConfig::holder`](crate::ClientConfig::holder).
     pub fn holder(mut self, holder: &str) -> Self {
         self.holder = Some(holder.to_owned());
         self
     }
 
-    /// Asks for a shared lease, for reading. Any number of clients can hold one, but never beside
-    /// an exclusive lease. Replaces [`slots`](Self::slots).
+    /// Requests a shared lease, for reading. Any number of clients can hold one, but never at the
+    /// same time as an exclusive lease. Replaces [`slots`](Self::slots).
     pub fn shared(mut self) -> Self {
         self.kind = Ok(LeaseKind::Shared);
         self
     }
 
-    /// Asks for one of `count` slots: 1 to 1,000,000. The lease gets the lowest free
-    /// [number](LeaseGuard::slot). All clients of a resource should name the same count. Replaces
+    /// Requests one of `count` slots: 1 to 1,000,000. The lease gets the lowest free
+    /// [number](LeaseGuard::slot). All clients of a resource should use the same count. Replaces
     /// [`shared`](Self::shared).
     pub fn slots(mut self, count: u32) -> Self {
         self.kind = SlotCount::new(count.into()).map(|of| LeaseKind::Slot { of });
@@ -124,7 +161,7 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Keeps the resource or slot closed for this long after the lease has ended: 0 to 24 h. This
-    /// gives late writes time to arrive at data that cannot check tokens. Only
+    /// gives late writes time to reach storage that cannot check tokens. Only
     /// [`LeaseGuard::release`] ends a lease without its lock-delay.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
         self.lock_delay = lock_delay;
@@ -132,15 +169,16 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Lengthens the lock-delay, so that the resource or slot stays closed until this long after
-    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. This
-    /// holds after a release, too. It excludes [`wait`](Self::wait) and [`shared`](Self::shared).
+    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. Applies
+    /// even after a release. Cannot be combined with [`wait`](Self::wait) or
+    /// [`shared`](Self::shared).
     pub fn hold_at_least(mut self, time: Duration) -> Self {
         self.hold_at_least = time;
         self
     }
 
-    /// A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
-    /// [`LeaseGuard::set_note`] replaces it.
+    /// A note that other clients can read, such as this holder's address: one line of at most 1,024
+    /// bytes. [`LeaseGuard::set_note`] replaces it.
     pub fn note(mut self, note: &str) -> Self {
         note.clone_into(&mut self.note);
         self
@@ -150,7 +188,7 @@ impl<T> AcquireBuilder<T> {
         self.ttl.unwrap_or(TTL_DEFAULT)
     }
 
-    /// Checks the options that the cluster does not see, or would accept.
+    /// Validates the constraints that the cluster does not enforce.
     fn check(&self, ttl: Duration) -> Result<(), BadField> {
         let bad = |field, got, allowed: &str| {
             Err(BadField::new(field, format!("{got:?}"), allowed.to_owned()))
@@ -187,14 +225,15 @@ impl<T> AcquireBuilder<T> {
         loop {
             match self.claim_within(resource, Duration::from_millis(WaitLimit::MAX.as_ms())).await {
                 Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
-                // The wait has ended during an outage.
+                // The wait limit expired during an outage.
                 Err(error) if error.is_outage() && !self.client.session().requests.is_closed() => {}
                 answer => return answer,
             }
         }
     }
 
-    /// The error of a failed wait. It names the holder, unless the read is refused or slow.
+    /// Builds the error for a wait that timed out. Includes the current holder, on a best-effort
+    /// basis.
     pub(crate) async fn wait_over(&self, resource: &str) -> Error {
         let read = self.client.config().runtime.timeout(HOLDER_TIMEOUT, self.client.get(resource));
         let status = read.await.and_then(Result::ok);
@@ -219,7 +258,7 @@ impl<T> AcquireBuilder<T> {
                     if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
                 {
                     ttl = Duration::from_millis(ttl_max_ms);
-                    // At least 1 ms is left of a wait, because 0 means "do not wait".
+                    // Keep at least 1 ms of the wait, because 0 means "do not wait".
                     let least = wait.min(Duration::from_millis(1));
                     left = wait.saturating_sub(runtime.now() - began).max(least);
                 }
@@ -239,7 +278,7 @@ impl<T> AcquireBuilder<T> {
             request: RequestId::from_bytes(config.random.draw()),
             ttl: LeaseTtl::from_duration(ttl)?,
             wait: WaitLimit::from_duration(wait)?,
-            terms: Terms {
+            terms: ClaimOptions {
                 kind: self.kind.clone()?,
                 lock_delay: LockDelay::from_duration(self.lock_delay)?,
                 hold_at_least: HoldTime::from_duration(self.hold_at_least)?,
@@ -268,9 +307,9 @@ impl<T> AcquireBuilder<T> {
             .requests
             .send(Request { key, acquire, notice, reply })
             .await
-            .map_err(|_| shut_down())?;
+            .map_err(|_| shutdown_error())?;
         let mut pending = PendingClaim { key, session: Some(session) };
-        let outcome = answer.await.unwrap_or_else(|_| Err(shut_down()));
+        let outcome = answer.await.unwrap_or_else(|_| Err(shutdown_error()));
         pending.session = None;
         match outcome {
             Ok(lease) => {
@@ -288,7 +327,7 @@ impl AcquireBuilder {
     /// Checks the name and the options, apart from the wait. Sends no request.
     pub(crate) fn validate(&self) -> Result<(), BadField> {
         let request = self.request(&self.target, self.ttl_or_default(), Duration::ZERO)?;
-        leasehold_api::claimable(&self.target, request.terms.kind).map(drop)
+        leasehold_api::claimable_name(&self.target, request.terms.kind).map(drop)
     }
 }
 
@@ -299,13 +338,13 @@ impl IntoFuture for AcquireBuilder {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let lease = self.claim(&self.target, Duration::ZERO).await?;
-            lease.limit_to(self.max_hold);
+            lease.set_max_hold(self.max_hold);
             Ok(lease)
         })
     }
 }
 
-/// Cancels the claim if the application drops the future before the answer arrives. If the claim
+/// Cancels the claim if the application drops the future before the response arrives. If the claim
 /// was granted in the meantime, this releases the lease.
 struct PendingClaim<'a> {
     key: ClaimKey,

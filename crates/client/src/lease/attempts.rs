@@ -1,8 +1,8 @@
-//! Matches answers to attempts, and knows when each attempt was sent. An attempt is one message
-//! that carries a request. A request that is sent again is a new attempt.
+//! Matches responses to attempts, and records when each attempt was sent. An attempt is one message
+//! that carries a request. Each retry is a new attempt.
 //!
-//! An answer is matched by the number of its attempt, and only once. So a duplicate answer, a
-//! pushed event, or an answer to a forgotten attempt matches nothing and cannot extend a lease.
+//! A response is matched by the number of its attempt, and only once. So a duplicate response, a
+//! pushed event, or a response to a forgotten attempt matches nothing and cannot extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use leasehold_clock::Reading;
 
-/// The unanswered attempts of all streams. Each one carries data `T`, which is
-/// returned with the answer.
+/// The unanswered attempts of all streams. Each one carries data `T`, which is returned with the
+/// response.
 #[derive(Debug)]
 pub(crate) struct Attempts<T> {
     last: u64,
     /// The number of the first attempt on the current stream.
     first_of_stream: u64,
-    open: BTreeMap<u64, Open<T>>,
+    open: BTreeMap<u64, PendingAttempt<T>>,
     /// Deadlines of attempts that have not timed out yet.
     timeouts: BTreeSet<(Duration, u64)>,
 }
 
 #[derive(Debug)]
-struct Open<T> {
+struct PendingAttempt<T> {
     sent: Reading,
     times_out_at: Duration,
     about: T,
@@ -50,21 +50,21 @@ impl<T> Attempts<T> {
     pub(crate) fn open(&mut self, sent: Reading, times_out_at: Duration, about: T) -> u64 {
         self.last += 1;
         let number = self.last;
-        self.open.insert(number, Open { sent, times_out_at, about });
+        self.open.insert(number, PendingAttempt { sent, times_out_at, about });
         self.timeouts.insert((times_out_at, number));
         number
     }
 
     /// Removes and returns the attempt with this number. `None` if it was answered before or does
     /// not exist.
-    pub(crate) fn answered(&mut self, number: u64) -> Option<AnsweredAttempt<T>> {
-        let Open { sent, times_out_at, about } = self.open.remove(&number)?;
+    pub(crate) fn complete(&mut self, number: u64) -> Option<AnsweredAttempt<T>> {
+        let PendingAttempt { sent, times_out_at, about } = self.open.remove(&number)?;
         self.timeouts.remove(&(times_out_at, number));
         Some(AnsweredAttempt { sent, about })
     }
 
-    /// Returns the attempts that have timed out since the last call. Their answers are still
-    /// accepted, because a late answer can still extend a lease.
+    /// Returns the attempts that have timed out since the last call. Their responses are still
+    /// accepted, because a late response can still extend a lease.
     pub(crate) fn take_timed_out(&mut self, at: Duration) -> Vec<u64> {
         let later = self.timeouts.split_off(&(at + Duration::from_nanos(1), 0));
         let due = std::mem::replace(&mut self.timeouts, later);
@@ -82,20 +82,20 @@ impl<T> Attempts<T> {
     }
 
     /// The unanswered attempts with these numbers, oldest first.
-    pub(crate) fn among(&self, numbers: Range<u64>) -> impl Iterator<Item = (u64, &T)> {
+    pub(crate) fn pending_in(&self, numbers: Range<u64>) -> impl Iterator<Item = (u64, &T)> {
         self.open.range(numbers).map(|(number, open)| (*number, &open.about))
     }
 
     /// The numbers of the attempts on the current stream.
-    pub(crate) const fn of_stream(&self) -> Range<u64> {
+    pub(crate) const fn current_stream_range(&self) -> Range<u64> {
         self.first_of_stream..self.last + 1
     }
 
-    /// Begins the next stream, and returns the numbers of the previous one. Its attempts no longer
-    /// time out, but their answers are still accepted.
+    /// Switches to a new stream, and returns the attempt numbers of the previous one. Those
+    /// attempts no longer time out, but their responses are still accepted.
     pub(crate) fn change_stream(&mut self) -> Range<u64> {
         self.timeouts.clear();
-        let numbers = self.of_stream();
+        let numbers = self.current_stream_range();
         self.first_of_stream = numbers.end;
         numbers
     }
@@ -120,19 +120,19 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_matched_by_number_and_only_once() {
+    fn a_response_is_matched_by_number_and_only_once() {
         let mut attempts = Attempts::default();
         let first = attempts.open(sent(1), SECOND, "first");
         let second = attempts.open(sent(2), SECOND, "second");
         assert_eq!(
-            attempts.answered(second),
+            attempts.complete(second),
             Some(AnsweredAttempt { sent: sent(2), about: "second" })
         );
-        assert_eq!(attempts.answered(second), None, "a duplicate");
-        assert_eq!(attempts.answered(0), None, "a push");
-        assert_eq!(attempts.answered(99), None, "nobody's");
+        assert_eq!(attempts.complete(second), None, "a duplicate");
+        assert_eq!(attempts.complete(0), None, "a push");
+        assert_eq!(attempts.complete(99), None, "an unknown attempt");
         assert_eq!(
-            attempts.answered(first),
+            attempts.complete(first),
             Some(AnsweredAttempt { sent: sent(1), about: "first" })
         );
     }
@@ -144,16 +144,16 @@ mod tests {
         assert_eq!(attempts.take_timed_out(SECOND - Duration::from_nanos(1)), []);
         assert_eq!(attempts.take_timed_out(SECOND), [number]);
         assert_eq!(attempts.take_timed_out(SECOND * 2), []);
-        assert!(attempts.answered(number).is_some());
+        assert!(attempts.complete(number).is_some());
     }
 
     #[test]
-    fn what_was_asked_on_a_lost_stream_is_never_answered_and_its_numbers_never_return() {
+    fn attempts_of_a_lost_stream_are_forgotten_and_their_numbers_are_not_reused() {
         let mut attempts = Attempts::default();
         let old = attempts.open(sent(1), SECOND, "old");
         let numbers = attempts.change_stream();
         attempts.forget(numbers);
-        assert_eq!(attempts.answered(old), None);
+        assert_eq!(attempts.complete(old), None);
         assert!(attempts.open(sent(2), SECOND, "new") > old);
         assert_eq!(attempts.next_timeout(), Some(SECOND));
     }

@@ -1,7 +1,7 @@
 //! All claims of a client, and the messages about them: the logic of the background task, without
 //! its IO.
 //!
-//! It combines due renewals into one message, matches answers to attempts, measures round trips,
+//! It combines due renewals into one message, matches responses to attempts, measures round trips,
 //! and detects a broken stream. The background task or a simulator reads the clock, transports the
 //! messages, and reports the events to the application before it sends anything new.
 
@@ -16,7 +16,7 @@ use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
-use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
+use crate::lease::claim::{Claim, ClaimEvent, MessageKind, Settings, Step};
 use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::lease::validity::Moment;
 use crate::random::Random;
@@ -47,7 +47,7 @@ pub struct Claims {
     heard_at: Duration,
     timeouts_in_a_row: u32,
     suspect: bool,
-    /// Why the last attempt to connect failed. `None` after one that succeeded.
+    /// The error of the last connection attempt. `None` if it succeeded.
     unreachable: Option<Fault>,
     events: Vec<(ClaimKey, ClaimEvent)>,
 }
@@ -65,7 +65,7 @@ struct IndexedClaim {
 struct Attempt {
     sent_at: Duration,
     timeout: Duration,
-    to_send: ToSend,
+    to_send: MessageKind,
     about: Vec<(ClaimKey, RequestId)>,
 }
 
@@ -103,64 +103,64 @@ impl Claims {
 
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
     pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, notice: Duration, now: Reading) {
-        self.move_to(&now);
+        self.advance_to(&now);
         let mut events = Vec::new();
         let claim = Claim::new(acquire, notice, &self.step(now, &mut events));
         let request = claim.request();
         let entry = IndexedClaim { claim, request, send_at: None, tick_at: None };
         self.entries.insert(key, Box::new(entry));
         self.by_request.insert(request, key);
-        self.touch(key, now, |_, _| {});
+        self.update_claim(key, now, |_, _| {});
     }
 
     /// Releases or cancels a claim that the application no longer needs. Returns false if there is
     /// no such claim.
     pub fn give_up(&mut self, key: ClaimKey, now: Reading) -> bool {
-        self.move_to(&now);
-        self.touch(key, now, |claim, step| claim.give_up(step))
+        self.advance_to(&now);
+        self.update_claim(key, now, |claim, step| claim.give_up(step))
     }
 
     /// Releases a lease, because the application has said that its work has stopped. Returns false
     /// if there is no such claim.
     pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
-        self.move_to(&now);
-        self.touch(key, now, |claim, step| claim.finish(step))
+        self.advance_to(&now);
+        self.update_claim(key, now, |claim, step| claim.finish(step))
     }
 
     /// Stops renewing a lease at the moment `end`.
     pub fn renew_until(&mut self, key: ClaimKey, end: Moment, now: Reading) {
-        self.move_to(&now);
-        self.touch(key, now, |claim, _| claim.renew_until(end));
+        self.advance_to(&now);
+        self.update_claim(key, now, |claim, _| claim.renew_until(end));
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.
     pub fn leave(&mut self, key: ClaimKey, now: Reading) {
-        self.move_to(&now);
-        self.touch(key, now, |claim, step| claim.leave(step));
+        self.advance_to(&now);
+        self.update_claim(key, now, |claim, step| claim.leave(step));
     }
 
-    /// Handles a new stream. Renews all claims at once, because a node pushes only events of claims
-    /// that it has seen on the same stream. `request_memory`: how long the cluster remembers ended
-    /// request ids.
-    pub fn stream_opened(&mut self, request_memory: Duration, now: Reading) {
-        self.move_to(&now);
+    /// Handles a new stream. Renews all claims immediately, because a node pushes only events of
+    /// claims that it has seen on the same stream. `request_memory`: how long the cluster remembers
+    /// ended request ids.
+    pub fn on_stream_opened(&mut self, request_memory: Duration, now: Reading) {
+        self.advance_to(&now);
         self.settings.request_memory = request_memory;
         self.heard_at = self.at;
         self.timeouts_in_a_row = 0;
         self.suspect = false;
         self.unreachable = None;
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.touch(key, now, |claim, step| claim.ask_soon(step));
+            self.update_claim(key, now, |claim, step| claim.renew_soon(step));
         }
     }
 
-    /// Handles a failed attempt to connect. If the node does not let this client in, refuses the
-    /// claims that were never sent. The others go on, because another node can have other rules.
-    pub fn not_connected(&mut self, problem: Problem, now: Reading) {
-        self.move_to(&now);
+    /// Handles a failed connection attempt. If access was denied, fails the claims that were never
+    /// sent. Other claims keep retrying, because another node may have different access rules.
+    pub fn on_connect_failed(&mut self, problem: Problem, now: Reading) {
+        self.advance_to(&now);
         match problem {
             Problem::Access(refusal) => self.refuse_unsent(&refusal.into(), now),
-            // No claim was sent yet, so its outcome is known.
+            // Connecting sends no claim, so the request was definitely not applied.
             Problem::Fault(Fault::OutcomeUnknown { why }) => {
                 self.unreachable = Some(Fault::Unreachable { why });
             }
@@ -171,58 +171,58 @@ impl Claims {
 
     /// Ends the claims that were never sent, with this error.
     pub fn refuse_unsent(&mut self, error: &Error, now: Reading) {
-        self.move_to(&now);
+        self.advance_to(&now);
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.touch(key, now, |claim, step| claim.refuse_unsent(error, step));
+            self.update_claim(key, now, |claim, step| claim.refuse_unsent(error, step));
         }
     }
 
-    /// Handles the loss of the stream. Unanswered messages are repeated on the next stream. A lease
+    /// Handles the loss of the stream. Unanswered messages are resent on the next stream. A lease
     /// with an unanswered renewal becomes uncertain.
-    pub fn stream_lost(&mut self, now: Reading) {
+    pub fn on_stream_lost(&mut self, now: Reading) {
         let numbers = self.end_stream(true, now);
         self.forget(numbers);
     }
 
-    /// Handles the move to another stream. Unanswered messages are repeated there, but late answers
+    /// Handles the move to another stream. Unanswered messages are resent there, but late responses
     /// on the old stream still count. Returns the numbers of the old stream's attempts.
-    pub fn stream_left(&mut self, now: Reading) -> Range<u64> {
+    pub fn on_stream_switched(&mut self, now: Reading) -> Range<u64> {
         self.end_stream(false, now)
     }
 
     fn end_stream(&mut self, in_doubt: bool, now: Reading) -> Range<u64> {
-        self.move_to(&now);
+        self.advance_to(&now);
         let numbers = self.attempts.change_stream();
-        let open = self.attempts.among(numbers.clone());
+        let open = self.attempts.pending_in(numbers.clone());
         for (number, about) in open.map(|(n, it)| (n, it.about.clone())).collect::<Vec<_>>() {
-            self.unanswered(number, about, in_doubt, now);
+            self.on_unanswered(number, about, in_doubt, now);
         }
         numbers
     }
 
     /// Whether one of these attempts is unanswered.
-    pub fn awaits(&self, numbers: Range<u64>) -> bool {
-        self.attempts.among(numbers).next().is_some()
+    pub fn has_pending_attempts(&self, numbers: Range<u64>) -> bool {
+        self.attempts.pending_in(numbers).next().is_some()
     }
 
-    /// Forgets the attempts of a stream that was left, because the stream is closed.
+    /// Forgets the attempts of an old stream that has closed.
     pub fn forget(&mut self, numbers: Range<u64>) {
         self.attempts.forget(numbers);
     }
 
-    /// Renews the waiting claims, because an old stream was closed. Its node withdraws each claim
-    /// whose last request came on that stream, and a late request can be the last one.
-    pub fn old_stream_closed(&mut self, now: Reading) {
+    /// Renews the waiting claims after an old stream has closed. A node withdraws each claim whose
+    /// latest request arrived on the closed stream, and that request may have been a delayed one.
+    pub fn on_old_stream_closed(&mut self, now: Reading) {
         let waiting = self.entries.iter().filter(|(_, entry)| entry.claim.is_waiting());
         for key in Vec::from_iter(waiting.map(|(key, _)| *key)) {
-            self.touch(key, now, |claim, step| claim.ask_soon(step));
+            self.update_claim(key, now, |claim, step| claim.renew_soon(step));
         }
     }
 
-    /// Describes the wait for the oldest of these attempts, which went to `address`. `None` unless
-    /// it has timed out.
-    pub fn slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
-        let (_, oldest) = self.attempts.among(numbers).next()?;
+    /// Describes how long the oldest of these attempts has waited for `address`. `None` unless it
+    /// has timed out.
+    pub fn describe_slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
+        let (_, oldest) = self.attempts.pending_in(numbers).next()?;
         let waited = self.at - oldest.sent_at;
         (waited >= oldest.timeout).then(|| self.timeouts.describe(address, waited))
     }
@@ -234,47 +234,47 @@ impl Claims {
     }
 
     /// Records that the node has sent something, so it is alive.
-    pub fn heard(&mut self, now: Reading) {
-        self.move_to(&now);
+    pub fn record_activity(&mut self, now: Reading) {
+        self.advance_to(&now);
         self.heard_at = self.at;
     }
 
     /// Handles a pushed event about a claim.
-    pub fn pushed(&mut self, request: RequestId, grant: Option<PushedGrant>, now: Reading) {
-        self.heard(now);
+    pub fn on_push(&mut self, request: RequestId, grant: Option<PushedGrant>, now: Reading) {
+        self.record_activity(now);
         if let Some(key) = self.by_request.get(&request) {
-            self.touch(*key, now, |claim, step| claim.pushed(grant, step));
+            self.update_claim(*key, now, |claim, step| claim.on_push(grant, step));
         }
     }
 
-    /// Handles the answer to an attempt. An answer that matches no attempt is ignored.
-    pub fn answered(&mut self, number: u64, answer: Reply, now: Reading) {
-        self.move_to(&now);
-        let Some(answered) = self.attempts.answered(number) else { return };
+    /// Handles the response to an attempt. A response that matches no attempt is ignored.
+    pub fn on_response(&mut self, number: u64, answer: Reply, now: Reading) {
+        self.advance_to(&now);
+        let Some(answered) = self.attempts.complete(number) else { return };
         let is_definite = answer.fault().is_none();
         if is_definite {
-            self.timeouts.answered(self.at - answered.about.sent_at, self.at);
+            self.timeouts.record_round_trip(self.at - answered.about.sent_at, self.at);
         }
-        let of_stream = self.attempts.of_stream();
-        if of_stream.contains(&number) {
+        let current_stream_range = self.attempts.current_stream_range();
+        if current_stream_range.contains(&number) {
             (self.heard_at, self.timeouts_in_a_row) = (self.at, 0);
-            // The current stream works, and carries a repetition of each older attempt.
+            // The current stream works, and all older attempts are retried on it.
             if is_definite {
                 self.suspect = false;
-                self.forget(0..of_stream.start);
+                self.forget(0..current_stream_range.start);
             }
         }
-        self.settle(number, answered, answer, now);
+        self.dispatch_response(number, answered, answer, now);
     }
 
-    /// Handles an attempt that the client itself has answered. That says nothing about the stream.
-    pub fn not_sent(&mut self, number: u64, answer: Reply, now: Reading) {
-        if let Some(answered) = self.attempts.answered(number) {
-            self.settle(number, answered, answer, now);
+    /// Fails an attempt locally. This does not affect the health of the stream.
+    pub fn fail_locally(&mut self, number: u64, answer: Reply, now: Reading) {
+        if let Some(answered) = self.attempts.complete(number) {
+            self.dispatch_response(number, answered, answer, now);
         }
     }
 
-    fn settle(
+    fn dispatch_response(
         &mut self,
         number: u64,
         answered: AnsweredAttempt<Attempt>,
@@ -282,10 +282,10 @@ impl Claims {
         now: Reading,
     ) {
         let Attempt { to_send, about, .. } = answered.about;
-        let (items, retry_after) = per_item(answer, to_send, about.len());
+        let (items, retry_after) = split_per_claim(answer, to_send, about.len());
         for ((key, request), item) in about.into_iter().zip(items) {
             if self.by_request.get(&request) == Some(&key) {
-                self.touch(key, now, |claim, step| {
+                self.update_claim(key, now, |claim, step| {
                     deliver(claim, number, answered.sent, to_send, &item, retry_after, step);
                 });
             }
@@ -296,13 +296,13 @@ impl Claims {
     /// valid, requests that took too long. Report the events to the application before you send
     /// anything.
     pub fn tick(&mut self, now: Reading) {
-        self.move_to(&now);
+        self.advance_to(&now);
         for number in self.attempts.take_timed_out(self.at) {
-            self.timed_out(number, now);
+            self.on_timeout(number, now);
         }
         let due = self.ticks.range(..=(self.at, ClaimKey(u64::MAX))).map(|(_, key)| *key);
         for key in Vec::from_iter(due) {
-            self.touch(key, now, |claim, step| claim.tick(step));
+            self.update_claim(key, now, |claim, step| claim.tick(step));
         }
     }
 
@@ -313,22 +313,22 @@ impl Claims {
     /// Renewals come first, in as few messages as possible. Then come releases, so that other
     /// clients need not wait, and then new claims.
     pub fn take_messages(&mut self, now: Reading, room: usize) -> Vec<(u64, Command)> {
-        self.move_to(&now);
-        let due = self.due();
+        self.advance_to(&now);
+        let due = self.due_messages();
         let mut messages = Vec::new();
         let mut renewals: Vec<ClaimKey> = due
             .iter()
-            .filter(|(_, to_send)| *to_send == ToSend::Renew)
+            .filter(|(_, to_send)| *to_send == MessageKind::Renew)
             .map(|(key, _)| *key)
             .collect();
         self.add_nearly_due(&mut renewals);
         for chunk in renewals.chunks(RENEW_ITEMS_MAX).take(room) {
             messages.push(self.renew(chunk, now));
         }
-        for next in [ToSend::End, ToSend::Acquire] {
+        for next in [MessageKind::End, MessageKind::Acquire] {
             for (key, to_send) in &due {
                 if *to_send == next && messages.len() < room {
-                    messages.extend(self.send_alone(*key, *to_send, now));
+                    messages.extend(self.send_unbatched(*key, *to_send, now));
                 }
             }
         }
@@ -354,7 +354,7 @@ impl Claims {
         std::mem::take(&mut self.events)
     }
 
-    fn due(&self) -> Vec<(ClaimKey, ToSend)> {
+    fn due_messages(&self) -> Vec<(ClaimKey, MessageKind)> {
         self.sends
             .range(..=(self.at, ClaimKey(u64::MAX)))
             .filter_map(|(_, key)| Some((*key, self.entries.get(key)?.claim.to_send()?)))
@@ -372,10 +372,10 @@ impl Claims {
             self.sends.range((std::ops::Bound::Excluded(after), std::ops::Bound::Included(until)));
         renewals.extend(nearly.filter_map(|(send_at, key)| {
             let claim = &self.entries.get(key)?.claim;
-            let rides = claim.to_send() == Some(ToSend::Renew)
-                && claim.may_ride_along()
+            let is_eligible = claim.to_send() == Some(MessageKind::Renew)
+                && claim.may_renew_early()
                 && *send_at - self.at <= claim.ttl() / 12;
-            rides.then_some(*key)
+            is_eligible.then_some(*key)
         }));
     }
 
@@ -383,55 +383,60 @@ impl Claims {
         let about: Vec<_> =
             keys.iter().filter_map(|key| Some((*key, self.entries.get(key)?.request))).collect();
         let ids = about.iter().map(|(_, request)| *request).collect();
-        let number = self.open(ToSend::Renew, about, now);
+        let number = self.open(MessageKind::Renew, about, now);
         for key in keys {
-            self.touch(*key, now, |claim, step| {
-                claim.sending(number, step);
+            self.update_claim(*key, now, |claim, step| {
+                claim.begin_attempt(number, step);
             });
         }
         (number, Command::Renew(ids))
     }
 
-    fn send_alone(
+    fn send_unbatched(
         &mut self,
         key: ClaimKey,
-        to_send: ToSend,
+        to_send: MessageKind,
         now: Reading,
     ) -> Option<(u64, Command)> {
         let request = self.entries.get(&key)?.request;
         let number = self.open(to_send, vec![(key, request)], now);
         let mut command = None;
-        self.touch(key, now, |claim, step| command = claim.sending(number, step));
+        self.update_claim(key, now, |claim, step| command = claim.begin_attempt(number, step));
         command.map(|command| (number, command))
     }
 
     /// Registers an attempt. The timeout of a renewal is shorter if the lease is not valid for much
     /// longer, so that there is time to try another node.
-    fn open(&mut self, to_send: ToSend, about: Vec<(ClaimKey, RequestId)>, now: Reading) -> u64 {
+    fn open(
+        &mut self,
+        to_send: MessageKind,
+        about: Vec<(ClaimKey, RequestId)>,
+        now: Reading,
+    ) -> u64 {
         let left = about
             .iter()
             .filter_map(|(key, _)| self.entries.get(key)?.claim.validity())
             .map(|validity| validity.bound().remaining(&now))
-            // A waiting claim can outlive its validity, and haste would then only flood a slow
+            // Skip expired validities (of waiting claims): short timeouts would only flood a slow
             // cluster.
-            .filter(|left| to_send == ToSend::Renew && !left.is_zero())
+            .filter(|left| to_send == MessageKind::Renew && !left.is_zero())
             .min();
-        let timeout = self.timeouts.within(left.unwrap_or(Duration::MAX));
+        let timeout = self.timeouts.next_timeout(left.unwrap_or(Duration::MAX));
         let sent_at = self.at;
         self.attempts.open(now, sent_at + timeout, Attempt { sent_at, timeout, to_send, about })
     }
 
-    fn timed_out(&mut self, number: u64, now: Reading) {
+    fn on_timeout(&mut self, number: u64, now: Reading) {
         let Some(attempt) = self.attempts.get(number) else { return };
         let silent_since = attempt.sent_at >= self.heard_at;
         let about = attempt.about.clone();
-        self.timeouts.timed_out(attempt.timeout);
+        self.timeouts.record_timeout(attempt.timeout);
         self.timeouts_in_a_row += 1;
         self.suspect |= silent_since || self.timeouts_in_a_row >= TIMEOUTS_IN_A_ROW_MAX;
-        self.unanswered(number, about, true, now);
+        self.on_unanswered(number, about, true, now);
     }
 
-    fn unanswered(
+    fn on_unanswered(
         &mut self,
         number: u64,
         about: Vec<(ClaimKey, RequestId)>,
@@ -440,14 +445,14 @@ impl Claims {
     ) {
         for (key, request) in about {
             if self.by_request.get(&request) == Some(&key) {
-                self.touch(key, now, |claim, step| {
-                    claim.unanswered_attempt(number, in_doubt, step)
+                self.update_claim(key, now, |claim, step| {
+                    claim.on_attempt_unanswered(number, in_doubt, step)
                 });
             }
         }
     }
 
-    fn move_to(&mut self, now: &Reading) {
+    fn advance_to(&mut self, now: &Reading) {
         self.at = self.at.max(now.holder_elapsed_since(&self.started));
     }
 
@@ -459,7 +464,7 @@ impl Claims {
 
     /// Applies `change` to a claim and updates the indexes. Returns false if there is no such
     /// claim.
-    fn touch(
+    fn update_claim(
         &mut self,
         key: ClaimKey,
         now: Reading,
@@ -494,15 +499,19 @@ impl Claims {
     }
 }
 
-/// The part of an answer that belongs to one claim.
+/// The part of a response that belongs to one claim.
 enum Item {
-    Stands(ClaimAnswer),
+    Claim(ClaimAnswer),
     Ended(bool),
     Problem(Problem),
 }
 
-fn per_item(answer: Reply, to_send: ToSend, count: usize) -> (Vec<Item>, Option<Duration>) {
-    let out_of_place = || {
+fn split_per_claim(
+    answer: Reply,
+    to_send: MessageKind,
+    count: usize,
+) -> (Vec<Item>, Option<Duration>) {
+    let mismatch = || {
         let why = "the answer does not fit the request: wrong type or count of results";
         let answer = Problem::from(outcome_unknown(why));
         (0..count).map(|_| Item::Problem(answer.clone())).collect()
@@ -511,14 +520,14 @@ fn per_item(answer: Reply, to_send: ToSend, count: usize) -> (Vec<Item>, Option<
         (_, Reply::Failed { problem, retry_after }) => {
             return ((0..count).map(|_| Item::Problem(problem.clone())).collect(), retry_after);
         }
-        (ToSend::Acquire, Reply::Acquired(claim)) => vec![Item::Stands(claim)],
-        (ToSend::Renew, Reply::Renewed(results)) if results.len() == count => results
+        (MessageKind::Acquire, Reply::Acquired(claim)) => vec![Item::Claim(claim)],
+        (MessageKind::Renew, Reply::Renewed(results)) if results.len() == count => results
             .into_iter()
-            .map(|result| result.map_or_else(Item::Problem, Item::Stands))
+            .map(|result| result.map_or_else(Item::Problem, Item::Claim))
             .collect(),
-        (ToSend::End, Reply::Released { was_held }) => vec![Item::Ended(was_held)],
-        (ToSend::End, Reply::Cancelled { was_live }) => vec![Item::Ended(was_live)],
-        _ => out_of_place(),
+        (MessageKind::End, Reply::Released { was_held }) => vec![Item::Ended(was_held)],
+        (MessageKind::End, Reply::Cancelled { was_live }) => vec![Item::Ended(was_live)],
+        _ => mismatch(),
     };
     (items, None)
 }
@@ -527,20 +536,31 @@ fn deliver(
     claim: &mut Claim,
     number: u64,
     sent: Reading,
-    to_send: ToSend,
+    to_send: MessageKind,
     item: &Item,
     retry_after: Option<Duration>,
     step: &mut Step<'_>,
 ) {
     match (to_send, item) {
-        (ToSend::Acquire, Item::Stands(answer)) => claim.acquired(number, sent, answer, step),
-        (ToSend::Acquire, Item::Problem(no)) => claim.not_acquired(number, no, retry_after, step),
-        (ToSend::Renew, Item::Stands(answer)) => claim.renewed(number, sent, answer, step),
-        (ToSend::Renew, Item::Problem(no)) => claim.not_renewed(number, no, retry_after, step),
-        (ToSend::End, Item::Ended(now)) => claim.end_answered(number, Ok(*now), retry_after, step),
-        (ToSend::End, Item::Problem(no)) => claim.end_answered(number, Err(no), retry_after, step),
-        (ToSend::Acquire | ToSend::Renew, Item::Ended(_)) | (ToSend::End, Item::Stands(_)) => {
-            unreachable!("`per_item` accepts only answers that fit the request")
+        (MessageKind::Acquire, Item::Claim(answer)) => {
+            claim.on_acquired(number, sent, answer, step)
+        }
+        (MessageKind::Acquire, Item::Problem(no)) => {
+            claim.on_acquire_failed(number, no, retry_after, step)
+        }
+        (MessageKind::Renew, Item::Claim(answer)) => claim.on_renewed(number, sent, answer, step),
+        (MessageKind::Renew, Item::Problem(no)) => {
+            claim.on_renew_failed(number, no, retry_after, step)
+        }
+        (MessageKind::End, Item::Ended(now)) => {
+            claim.on_end_response(number, Ok(*now), retry_after, step)
+        }
+        (MessageKind::End, Item::Problem(no)) => {
+            claim.on_end_response(number, Err(no), retry_after, step)
+        }
+        (MessageKind::Acquire | MessageKind::Renew, Item::Ended(_))
+        | (MessageKind::End, Item::Claim(_)) => {
+            unreachable!("`split_per_claim` accepts only answers that fit the request")
         }
     }
 }

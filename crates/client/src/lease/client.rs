@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
-use crate::error::{Error, outcome_unknown, shut_down};
+use crate::error::{Error, outcome_unknown, shutdown_error};
 use crate::lease::claims::ClaimKey;
 use crate::lease::session::{EndRequest, SessionHandle};
 use crate::transport::identity::{Identity, Purpose};
@@ -19,8 +19,8 @@ use crate::transport::retry::Retrier;
 /// A client of one lease cluster. Cheap to clone. Use it inside a tokio runtime.
 ///
 /// The first acquire starts a background task, which renews all leases over one stream. When all
-/// clones and guards are dropped, the task waits for the answers to their releases and then ends.
-/// If no answers arrive, it ends after a ttl plus the request timeout.
+/// clones and guards are dropped, the task waits for the responses to their releases and then
+/// exits. If no responses arrive, it exits after a ttl plus the request timeout.
 ///
 /// Dropping a guard does not wait for its release. To be sure that a lease is released before the
 /// program exits, await [`LeaseGuard::release`](crate::LeaseGuard::release) or [`Client::close`].
@@ -43,6 +43,17 @@ impl Client {
     ///
     /// # Errors
     /// [`BadField`], naming the field of [`ClientConfig`] whose value is not allowed.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example() -> Result<(), Error> {
+    /// let client = Client::new(ClientConfig {
+    ///     endpoints: vec!["node1:7100".into(), "node2:7100".into(), "node3:7100".into()],
+    ///     ..ClientConfig::default()
+    /// })?;
+    /// # Ok(()) }
+    /// ```
     pub fn new(config: ClientConfig) -> Result<Self, BadField> {
         let config = CheckedConfig::try_from(config)?;
         let inner = Inner {
@@ -58,7 +69,8 @@ impl Client {
     /// Creates a client with [`ClientConfig::from_env`].
     ///
     /// # Errors
-    /// [`BadField`], if a variable is missing or wrong.
+    /// [`BadField`] if [`ClientConfig::from_env`] fails, or an address or the cluster id is
+    /// invalid.
     pub fn from_env() -> Result<Self, BadField> {
         Self::new(ClientConfig::from_env()?)
     }
@@ -71,32 +83,33 @@ impl Client {
         answer.await.unwrap_or(false)
     }
 
-    /// Ends all claims of this client and its clones, and waits for the cluster's answers. Leases
-    /// are lost, and their lock-delays apply, because their work may go on. Waiting and later
-    /// acquires fail with [`Error::Closed`]. Reads and watches go on.
+    /// Ends all claims of this client and its clones, and waits for the cluster's responses. Leases
+    /// are lost, and their lock-delays apply, because their work may continue. Waiting and later
+    /// acquires fail with [`Error::Closed`]. Reads and watches keep working.
     ///
-    /// Cancel safe: the client goes on ending the claims in the background.
+    /// Cancel safe: the client keeps ending the claims in the background.
     ///
     /// # Errors
-    /// A fault, if an answer is missing after the request timeout. That claim ends with its ttl at
-    /// the latest.
+    /// [`Error::Fault`] if a release or cancellation is still unconfirmed after the request
+    /// timeout. That claim expires after its ttl at the latest.
     pub async fn close(&self) -> Result<(), Error> {
         self.inner.is_closed.store(true, Ordering::Relaxed);
         self.session().end(EndRequest::Close);
         self.flush().await
     }
 
-    /// Waits until no release or cancellation is under way, such as that of a dropped guard or a
-    /// dropped acquire. Ends nothing. Call it before the program exits.
+    /// Waits for all pending releases and cancellations, such as those from dropped guards. Does
+    /// not affect other claims. Call it before the program exits.
     ///
     /// # Errors
-    /// As for [`close`](Self::close).
+    /// [`Error::Fault`] if a release or cancellation is still unconfirmed after the request
+    /// timeout.
     pub async fn flush(&self) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
         self.session().end(EndRequest::Flush(reply));
         let CheckedConfig { runtime, request_timeout, .. } = self.config();
         match runtime.timeout(*request_timeout, answer).await {
-            Some(answer) => answer.map_err(|_| shut_down()),
+            Some(answer) => answer.map_err(|_| shutdown_error()),
             None => Err(outcome_unknown("the end of a claim was not answered in time").into()),
         }
     }

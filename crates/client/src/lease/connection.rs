@@ -31,10 +31,10 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a node and waits for its welcome message. Each of the two steps may take
-    /// `limit`. The look-up before them has no time limit.
+    /// `limit`. The preceding DNS lookup has no time limit.
     ///
     /// # Errors
-    /// [`Problem::Access`], if the node does not let this client in. Else a fault.
+    /// [`Problem::Access`] if the node denies access. Otherwise a fault.
     pub(crate) async fn dial(
         connector: &dyn Connector,
         runtime: &dyn Runtime,
@@ -86,7 +86,7 @@ impl Connection {
         tokio::select! {
             biased;
             message = incoming.next() => Some(read(message)),
-            // The permit only shows that there is room, and is dropped at once. The room stays
+            // The permit only shows that there is room, and is dropped immediately. The room stays
             // free, because no other task sends.
             _ = outgoing.reserve() => None,
         }

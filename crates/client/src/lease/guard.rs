@@ -9,7 +9,7 @@ use futures_util::future::Shared;
 use leasehold_types::{ClusterId, FencingToken, GrantProof, LeaseKind, RequestId};
 use tokio::sync::{oneshot, watch};
 
-use crate::error::{Error, LostReason, shut_down};
+use crate::error::{Error, LostReason, shutdown_error};
 use crate::grant::Grant;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
@@ -48,14 +48,14 @@ impl LeaseGuard {
     }
 
     /// Gives notice and stops renewing after `max_hold` from now.
-    pub(crate) fn limit_to(&self, max_hold: Option<Duration>) {
+    pub(crate) fn set_max_hold(&self, max_hold: Option<Duration>) {
         let Some(max_hold) = max_hold else { return };
         let end = Moment::new(self.client.config().clock.read(), max_hold);
         self.lease.view.hold_until(end);
         self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
     }
 
-    /// Gives notice now, and goes on renewing.
+    /// Gives notice now, but keeps renewing.
     pub(crate) fn give_notice(&self) {
         self.lease.view.give_notice();
     }
@@ -69,7 +69,7 @@ impl LeaseGuard {
         self.lease.resource.as_str()
     }
 
-    /// Who else may hold the resource.
+    /// The kind of lease: exclusive, shared or slot.
     pub fn kind(&self) -> LeaseKind {
         self.lease.kind
     }
@@ -85,17 +85,20 @@ impl LeaseGuard {
         self.lease.fenced_as.as_str()
     }
 
-    /// The key to this lease. Keep it secret, because every program that knows it can end the
+    /// The request id of this lease. Keep it secret, because any client that knows it can end the
     /// lease.
     pub fn request_id(&self) -> RequestId {
         self.lease.request
     }
 
-    /// Replaces the note of this lease. An empty text removes it. A delayed request never replaces
-    /// the note of a later call.
+    /// Replaces the note of this lease. An empty string removes it. A delayed request never
+    /// replaces the note of a later call.
     ///
     /// # Errors
-    /// If the lease has ended, the refusal says so.
+    /// * [`Error::BadField`] if the note is not a single line of at most 1,024 bytes.
+    /// * [`Error::Refused`] if the lease has ended, or the note exceeds a quota.
+    /// * [`Error::Denied`] if the client does not own the claim, or lacks the `hold` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn set_note(&self, note: &str) -> Result<(), Error> {
         let sequence = self.notes.fetch_add(1, Ordering::Relaxed) + 1;
         self.client.set_note_numbered(self.lease.request, note, sequence).await
@@ -117,13 +120,13 @@ impl LeaseGuard {
         self.lease.cluster_id.as_ref().map_or("", ClusterId::as_str)
     }
 
-    /// The proof of the grant, for stores that check it. `None` if the cluster makes no proofs.
-    /// Renewals can bring a new one.
+    /// The proof of the grant, for stores that check it. `None` if the cluster issues no proofs. A
+    /// renewal can replace the proof.
     pub fn proof(&self) -> Option<GrantProof> {
         self.lease.view.proof()
     }
 
-    /// The token with all that a store needs to check it, to pass it on to another process.
+    /// Returns the token and its metadata, for passing to another process.
     pub fn grant(&self) -> Grant {
         Grant {
             fenced_as: self.fenced_as().to_owned(),
@@ -137,13 +140,25 @@ impl LeaseGuard {
     /// Returns the token if the lease is valid now. Reads the clock on each call.
     ///
     /// # Errors
-    /// Why the lease is lost. A lost lease never becomes valid again.
+    /// The [`LostReason`] if the lease is lost. A lost lease never becomes valid again.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(lease: LeaseGuard) -> Result<(), LostReason> {
+    /// # async fn write_batch(_: u32, _: types::FencingToken) {}
+    /// for batch in 0..100 {
+    ///     let token = lease.check()?;
+    ///     write_batch(batch, token).await; // the storage must refuse stale tokens
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn check(&self) -> Result<FencingToken, LostReason> {
         self.lease.check()
     }
 
     /// Whether the holder has [notice](Self::notice), or has lost the lease. Reads the clock on
-    /// each call. Ask before each step of a long job.
+    /// each call. Call it before each step of a long job.
     pub fn should_stop(&self) -> bool {
         self.state().should_stop()
     }
@@ -153,15 +168,29 @@ impl LeaseGuard {
     /// [`max_hold`](crate::AcquireBuilder::max_hold), belongs to a [shard](crate::Shard) that
     /// should move, or is lost. Cancel safe.
     ///
-    /// [`check`](Self::check) and fenced writes work until the real end, so that the work can save
-    /// its state. Notice is final, even if a renewal then succeeds.
+    /// [`check`](Self::check) and fenced writes work until the lease is lost, so that the work can
+    /// save its state. Notice is final, even if a renewal then succeeds.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(lease: LeaseGuard) -> Result<(), Error> {
+    /// # async fn work() {}
+    /// # async fn save_checkpoint() {}
+    /// tokio::select! {
+    ///     () = work() => {}
+    ///     () = lease.notice() => save_checkpoint().await,
+    /// }
+    /// lease.release().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn notice(&self) {
         self.lease.wait_for(|state| state.should_stop().then_some(())).await;
     }
 
     /// The state of the lease at this moment.
     pub fn state(&self) -> LeaseState {
-        self.lease.view.look()
+        self.lease.view.state()
     }
 
     /// The moment until which the lease is valid. Each successful renewal moves it forward.
@@ -184,43 +213,61 @@ impl LeaseGuard {
         self.lease.lost().await
     }
 
-    /// Releases the lease and waits for the cluster's answer. This call says that the work under
-    /// the lease has stopped, so there is no lock-delay.
+    /// Releases the lease and waits for the cluster's response. Calling it asserts that the work
+    /// under the lease has stopped, so there is no lock-delay.
     ///
-    /// From this call on, this process no longer holds the lease, whatever the answer is. Cancel
+    /// From this call on, this process no longer holds the lease, whatever the response is. Cancel
     /// safe: the release continues in the background.
     ///
     /// # Errors
-    /// * [`Error::Lost`] if the lease had ended in another way. The work may then have run beside
-    ///   that of the next holder, and the lock-delay applies.
-    /// * A fault, if no definite answer came within the ttl plus the request timeout. The lease has
-    ///   then expired, or will expire once the cluster has a leader.
+    /// * [`Error::Lost`] if the lease had already ended. The work may have overlapped with the next
+    ///   holder's work, and the lock-delay applies.
+    /// * [`Error::Fault`] if no definite response arrives within the ttl plus the request timeout.
+    ///   The lease has then expired, or will expire once the cluster has a leader.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(lease: LeaseGuard) -> Result<(), Error> {
+    /// match lease.release().await {
+    ///     Err(Error::Lost(reason)) => eprintln!("the job outlived its lease: {reason}"),
+    ///     result => result?,
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn release(self) -> Result<(), Error> {
         self.end(true).await
     }
 
-    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a request of the work
-    /// may still be under way.
+    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a write to the
+    /// protected storage may still be in flight.
     ///
     /// # Errors
-    /// As for `release`.
+    /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
+    /// confirm the release in time.
     pub async fn abandon(self) -> Result<(), Error> {
         self.end(false).await
     }
 
-    /// [`release`](Self::release) with `work_stopped`, or else [`abandon`](Self::abandon), for a
-    /// guard that several tasks share. The lease ends with this call, and the future only waits for
-    /// the answer. A repeated call has the result of the first.
+    /// Ends the lease through a shared reference. Acts like [`release`](Self::release) if
+    /// `work_stopped` is true, and like [`abandon`](Self::abandon) otherwise. The lease ends
+    /// immediately, and the future only waits for the response. Later calls return the first
+    /// result.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
+    /// confirm the release in time.
     pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         self.send_end(work_stopped && !self.has_hold_at_least)
     }
 
-    /// With `frees`, neither the lock-delay nor `hold_at_least` applies.
+    /// Sends the release. If `frees` is true, neither the lock-delay nor `hold_at_least` applies.
     pub(crate) fn send_end(&self, frees: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         let begin = || {
             let (reply, answer) = oneshot::channel();
-            match self.lease.view.lose(LostReason::Released) {
-                // The background task ends a lost lease by itself. The receiver is alive.
+            match self.lease.view.mark_lost(LostReason::Released) {
+                // The background task ends a lost lease by itself. Sending cannot fail, because the
+                // receiver still exists.
                 Some(reason) => _ = reply.send(Err(Error::Lost(reason))),
                 None => {
                     let (key, reply) = (self.lease.key, Some(reply));
@@ -234,7 +281,7 @@ impl LeaseGuard {
             answer.shared()
         };
         let answer = self.release.get_or_init(begin).clone();
-        async move { answer.await.unwrap_or_else(|_| Err(shut_down())) }
+        async move { answer.await.unwrap_or_else(|_| Err(shutdown_error())) }
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
@@ -242,7 +289,7 @@ impl LeaseGuard {
     /// pass the token to another process and exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
-        self.lease.view.lose(LostReason::Released);
+        self.lease.view.mark_lost(LostReason::Released);
         self.client.session().end(EndRequest::Leave(self.lease.key));
         bound
     }

@@ -17,7 +17,7 @@ use crate::lease::view::SharedView;
 
 /// How often the client reads the clock while it has claims. Timers are not enough, because they do
 /// not count the time during which the machine is suspended.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// State shared by a guard and its fenced stores.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct HeldLease {
     pub(crate) resource: ResourceName,
     pub(crate) kind: LeaseKind,
     pub(crate) slot: Option<u32>,
-    /// The name of the slot, or else of the resource.
+    /// The slot's name for a slot lease, otherwise the resource's name.
     pub(crate) fenced_as: ResourceName,
     pub(crate) request: RequestId,
     pub(crate) token: FencingToken,
@@ -39,28 +39,28 @@ pub(crate) struct HeldLease {
 
 impl HeldLease {
     pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
-        self.view.look().remaining().map(|_| self.token)
+        self.view.state().remaining().map(|_| self.token)
     }
 
     pub(crate) async fn lost(&self) -> LostReason {
         self.wait_for(|state| state.remaining().err()).await
     }
 
-    /// Waits until `find` returns a value for the state. Also reads the clock by itself, because
-    /// the background task can have ended with its runtime.
+    /// Waits until `find` returns a value for the state. Also polls the clock, because the
+    /// background task's runtime may have shut down.
     pub(crate) async fn wait_for<T>(&self, find: impl Fn(LeaseState) -> Option<T>) -> T {
         let mut changes = self.view.changes();
         loop {
-            let state = self.view.look();
+            let state = self.view.state();
             if let Some(found) = find(state) {
                 return found;
             }
-            let remaining = state.remaining().unwrap_or(LOOK_EVERY);
+            let remaining = state.remaining().unwrap_or(CLOCK_POLL_INTERVAL);
             tokio::select! {
                 biased;
                 // The sender lives in `self`, so this cannot fail.
                 _ = changes.changed() => {}
-                () = self.runtime.sleep(remaining.min(LOOK_EVERY)) => {}
+                () = self.runtime.sleep(remaining.min(CLOCK_POLL_INTERVAL)) => {}
             }
         }
     }
@@ -70,7 +70,7 @@ impl HeldLease {
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
     pub(crate) sequences: Arc<AtomicU64>,
-    /// The queue of each writer. The writers end when this list is dropped.
+    /// The queue of each writer. The writers exit when this list is dropped.
     pub(crate) open: Mutex<Vec<(Vec<Address>, mpsc::Sender<QueuedWrite>)>>,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Writers {
 #[derive(Debug)]
 pub(crate) struct QueuedWrite {
     pub(crate) request: pb::WriteRequest,
-    /// The size of its keys and values.
+    /// The total size of the write's keys and values.
     pub(crate) bytes: usize,
     pub(crate) reply: oneshot::Sender<Result<pb::WriteResponse, Error>>,
 }
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_loss_is_noticed_after_a_suspension_even_if_nobody_else_looks() {
+    async fn a_loss_is_detected_after_a_suspension_without_the_background_task() {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), HOUR, HOUR);
         let view = Arc::new(SharedView::new(clock.clone(), validity, Duration::ZERO));

@@ -1,4 +1,4 @@
-//! Messages between the client and the cluster, as checked types without the wire format.
+//! Messages between the client and the cluster, as validated types independent of the wire format.
 
 use leasehold_api::Problem;
 use leasehold_types::{
@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A request to the cluster. Each attempt carries one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Claims a resource, or repeats an unanswered claim.
+    /// Claims a resource, or retries an unanswered claim.
     Acquire(Acquire),
     /// Renews claims, by their request ids.
     Renew(Vec<RequestId>),
@@ -19,31 +19,31 @@ pub enum Command {
         resource: ResourceName,
         /// The fencing token of the lease.
         token: FencingToken,
-        /// Whether no work goes on under the lease.
+        /// Whether all work under the lease has stopped.
         work_stopped: bool,
     },
     /// Ends a claim, waiting or held, by its request id.
     Cancel {
         /// The claim's request id.
         request: RequestId,
-        /// Whether no work goes on under the lease.
+        /// Whether all work under the lease has stopped.
         work_stopped: bool,
     },
 }
 
-/// The answer to one attempt.
+/// The response to one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Answer to [`Command::Acquire`].
+    /// Response to [`Command::Acquire`].
     Acquired(ClaimAnswer),
-    /// Answer to [`Command::Renew`], with one result for each claim.
+    /// Response to [`Command::Renew`], with one result for each claim.
     Renewed(Vec<Result<ClaimAnswer, Problem>>),
-    /// Answer to [`Command::Release`].
+    /// Response to [`Command::Release`].
     Released {
         /// False when the lease had ended before.
         was_held: bool,
     },
-    /// Answer to [`Command::Cancel`].
+    /// Response to [`Command::Cancel`].
     Cancelled {
         /// False if the claim had already ended, or if the cluster does not know its request id.
         was_live: bool,
@@ -58,7 +58,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The fault, if this is no definite answer.
+    /// Returns the fault, if the request failed with one.
     pub const fn fault(&self) -> Option<&Fault> {
         match self {
             Self::Failed { problem: Problem::Fault(fault), .. } => Some(fault),

@@ -25,7 +25,7 @@ pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;
 pub(crate) struct Owners {
     clock: Arc<dyn Clock>,
     runtime: Arc<dyn Runtime>,
-    /// The cluster of the last session, which has granted the new leases.
+    /// The cluster id of the latest session. New leases are tagged with it.
     pub(crate) cluster_id: Option<ClusterId>,
     /// See [`Identity::leases`](crate::transport::identity::Identity::leases).
     hold: Weak<()>,
@@ -38,7 +38,7 @@ struct Owner {
     kind: LeaseKind,
     notice: Duration,
     role: Role,
-    /// Keeps the client with its cluster, from the grant until the claim is over.
+    /// Prevents the client from switching clusters while this lease exists.
     _hold: Option<Arc<()>>,
     release: Option<ReleaseReply>,
 }
@@ -69,11 +69,11 @@ impl Owners {
     /// Whether the application has a valid lease on this resource.
     pub(crate) fn holds(&self, resource: &str) -> bool {
         let mut owners = self.owners.values().filter(|it| it.resource.as_str() == resource);
-        owners.any(|it| matches!(&it.role, Role::Holding(view) if view.look().may_act()))
+        owners.any(|it| matches!(&it.role, Role::Holding(view) if view.state().may_act()))
     }
 
-    /// Registers a guard that waits for the result of a release. Answers at once if the claim is
-    /// already over.
+    /// Registers a guard that waits for the result of a release. Replies immediately if the claim
+    /// is already over.
     pub(crate) fn await_release(&mut self, key: ClaimKey, reply: Option<ReleaseReply>) {
         match (self.owners.get_mut(&key), reply) {
             (Some(owner), Some(reply)) => owner.release = Some(reply),
@@ -122,10 +122,10 @@ impl Owners {
                 }
             }
             ClaimEvent::Failed(error) => owner.fail(error),
-            ClaimEvent::Proven(validity) => return owner.prove(validity),
+            ClaimEvent::Proven(validity) => return owner.update_validity(validity),
             ClaimEvent::Lost(reason) => {
                 if let Role::Holding(view) = &owner.role {
-                    view.lose(reason);
+                    view.mark_lost(reason);
                 }
             }
             ClaimEvent::Over(outcome) => {
@@ -146,13 +146,12 @@ impl Owner {
         }
     }
 
-    fn prove(&self, validity: Validity) -> bool {
+    fn update_validity(&self, validity: Validity) -> bool {
         match &self.role {
-            // After a release, the guard's own message says how the claim ends: with or without its
-            // lock-delay, or not at all.
+            // The guard has already queued an `EndRequest`, which decides how the claim ends.
             Role::Holding(view) => {
-                view.prove(validity)
-                    || view.look() == LeaseState::Lost { reason: LostReason::Released }
+                view.update_validity(validity)
+                    || view.state() == LeaseState::Lost { reason: LostReason::Released }
             }
             Role::Waiting(_) | Role::Done => true,
         }
@@ -209,13 +208,13 @@ mod tests {
     #[test]
     fn a_renewal_between_a_release_and_its_message_does_not_give_up_the_claim() {
         let (clock, mut owners, guard) = granted();
-        guard.view.lose(LostReason::Released);
+        guard.view.mark_lost(LostReason::Released);
         assert!(owners.report(KEY, ClaimEvent::Proven(Validity::proven(clock.read(), TTL, TTL))));
         assert_eq!(guard.check(), Err(LostReason::Released));
     }
 
     #[test]
-    fn a_claim_whose_guard_saw_the_bound_pass_is_to_be_given_up_though_the_session_proved_more() {
+    fn a_claim_is_given_up_if_its_guard_saw_it_expire_before_the_renewal() {
         let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock() = later;

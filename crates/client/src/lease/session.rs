@@ -9,7 +9,7 @@
 //!
 //! A timeout closes no stream, because the node may only be slow. The session dials another node,
 //! and uses its stream until the new one is open. Even then it listens on the old stream for late
-//! answers.
+//! responses.
 
 use std::future::{Future, ready};
 use std::ops::Range;
@@ -30,34 +30,34 @@ use crate::error::{Error, outcome_unknown};
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
-use crate::lease::held::{HeldLease, LOOK_EVERY};
+use crate::lease::held::{CLOCK_POLL_INTERVAL, HeldLease};
 use crate::lease::message::{Command, Reply};
 use crate::lease::owners::{Owners, ReleaseReply};
 use crate::lease::validity::Moment;
 use crate::lease::wire::{NodeMessage, Welcome};
 use crate::random::number_below;
-use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
-use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_looked_up, known_addresses};
+use crate::transport::backoff::{Backoff, MAX_DELAY};
+use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_resolved, known_addresses};
 use crate::transport::endpoints::Endpoints;
 use crate::transport::identity::Identity;
 
 /// Capacity of the queue of new acquires.
 const REQUESTS_MAX: usize = 1_024;
-/// Up to this many events that have arrived are handled before anything is sent. Otherwise,
-/// thousands of pushed events would cause as many renewals, and the node refuses more than 64 at a
-/// time.
-const EVENTS_TOGETHER: usize = 256;
+/// Maximum number of ready events to handle before sending. Without batching, each pushed event
+/// would cause its own renewal, and a node refuses more than 64 concurrent renewals.
+const EVENT_BATCH_MAX: usize = 256;
 /// The assumed time for which the cluster remembers ended request ids, until a node reports the
 /// actual time.
 const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
 /// How long to sleep without claims, when nothing depends on the time.
 const IDLE: Duration = Duration::from_secs(3_600);
-/// The client leaves a node after this many consecutive answers with a fault.
+/// The client switches nodes after this many consecutive faults.
 const FAULTS_IN_A_ROW_MAX: u32 = 3;
-/// A holder pauses between two dials for at most this part of its ttl. It needs many attempts
-/// before its lease ends, because a full node can evict a new connection before its first renewal.
+/// Caps a holder's reconnect backoff at `ttl / DIALS_PER_TTL`. A holder needs many attempts,
+/// because a node at its connection limit can evict a new connection before its first renewal.
 const DIALS_PER_TTL: u32 = 50;
-/// Limit on the old streams. The oldest ones stay, because a slow cluster answers them first.
+/// Maximum number of old streams. The oldest are kept, because a slow cluster responds on them
+/// first.
 const OLD_STREAMS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub(crate) enum EndRequest {
     Holds(String, oneshot::Sender<bool>),
     /// Give up all claims and refuse new ones.
     Close,
-    /// Report when no claim is ending.
+    /// Reply once no release or cancellation is pending.
     Flush(oneshot::Sender<()>),
 }
 
@@ -113,10 +113,10 @@ impl SessionHandle {
 
 type DialResult = (Address, Result<(Connection, Welcome), Problem>);
 type LateDial = BoxFuture<'static, DialResult>;
-/// Ends at the connect timeout at the latest, and then also returns the unfinished attempt.
+/// A connection attempt. On timeout, it also yields the unfinished dial, which may still succeed.
 type Dial = BoxFuture<'static, (DialResult, Option<LateDial>)>;
 
-/// A stream that the session has left, with the numbers of its attempts.
+/// A stream that the session has replaced, with the numbers of its attempts.
 type OldStream = (Connection, Range<u64>);
 
 struct Session {
@@ -127,7 +127,7 @@ struct Session {
     claims: Claims,
     owners: Owners,
     is_closed: bool,
-    /// The calls of `flush` that wait.
+    /// Pending `flush` calls.
     flushes: Vec<oneshot::Sender<()>>,
     started: Reading,
     endpoints: Endpoints,
@@ -137,12 +137,12 @@ struct Session {
     is_leaving: bool,
     /// Earlier streams with unanswered attempts, oldest first.
     old_streams: Vec<OldStream>,
-    /// Whether the log has named the current slowness.
+    /// Whether the current slowdown has been logged.
     is_slowness_logged: bool,
     /// A connection attempt in progress: for a first stream, or for a stream that replaces the
     /// current one.
     dial: Option<Dial>,
-    /// Attempts that go on after their timeout, because the node or the look-up may only be slow.
+    /// Dials that continue past their timeout, because the node or DNS may just be slow.
     late_dials: FuturesUnordered<LateDial>,
     redial: Backoff,
     /// Pause before the next connection attempt, if there is no stream.
@@ -196,7 +196,7 @@ impl Session {
             is_slowness_logged: false,
             dial: None,
             late_dials: FuturesUnordered::new(),
-            redial: Backoff::up_to(PAUSE_LONGEST),
+            redial: Backoff::up_to(MAX_DELAY),
             redial_pause: Duration::ZERO,
             leader_elsewhere: None,
             faults_in_a_row: 0,
@@ -209,11 +209,10 @@ impl Session {
         while !self.is_done() {
             let (runtime, pause) = (Arc::clone(&self.config.runtime), self.wake_in());
             let event = self.next_event(async move { runtime.sleep(pause).await }).await;
-            // One reading for all events that are ready. Validity counts from the reading in
-            // `step`.
+            // Read the clock once for all ready events. Validity counts from the reading in `step`.
             let now = self.config.clock.read();
             self.on_event(event, now);
-            for _ in 1..EVENTS_TOGETHER {
+            for _ in 1..EVENT_BATCH_MAX {
                 match self.next_event(ready(())).await {
                     Event::Woken => break,
                     event => self.on_event(event, now),
@@ -250,20 +249,20 @@ impl Session {
         }
     }
 
-    /// How long the task may sleep. While there are claims, at most [`LOOK_EVERY`], because timers
-    /// do not count the time during which the machine is suspended.
+    /// How long the task may sleep. While there are claims, at most [`CLOCK_POLL_INTERVAL`],
+    /// because timers do not count the time during which the machine is suspended.
     fn wake_in(&self) -> Duration {
         let can_send = self.connection.as_ref().is_some_and(|connection| connection.room() > 0);
         match self.claims.wake_in(can_send) {
-            Some(next) => next.min(LOOK_EVERY),
+            Some(next) => next.min(CLOCK_POLL_INTERVAL),
             None if self.claims.is_empty() => IDLE,
-            None => LOOK_EVERY,
+            None => CLOCK_POLL_INTERVAL,
         }
     }
 
     fn on_event(&mut self, event: Event, now: Reading) {
         match event {
-            Event::Requested(Some(request)) => self.requested(request, now),
+            Event::Requested(Some(request)) => self.on_request(request, now),
             Event::Requested(None) => self.requests = None,
             Event::Ending(Some(EndRequest::Release { key, work_stopped, reply })) => {
                 self.owners.await_release(key, reply);
@@ -285,28 +284,28 @@ impl Session {
             Event::Ending(Some(EndRequest::Flush(reply))) => self.flushes.push(reply),
             Event::Ending(None) => self.endings = None,
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
-                self.answered(attempt, answer, now)
+                self.on_response(attempt, answer, now)
             }
             Event::NodeMessage(Ok(NodeMessage::Pushed(request, grant))) => {
-                self.claims.pushed(request, grant, now)
+                self.claims.on_push(request, grant, now)
             }
             Event::NodeMessage(Ok(NodeMessage::Welcome(welcome))) => {
-                self.claims.heard(now);
+                self.claims.record_activity(now);
                 self.faults_in_a_row = 0;
-                self.welcomed(&welcome, now);
+                self.on_welcome(&welcome, now);
             }
             Event::NodeMessage(Err(fault)) => self.stream_failed(&fault, now),
             Event::LateMessage(_, Ok(NodeMessage::Answered(attempt, answer))) => {
-                self.claims.answered(attempt, answer, now)
+                self.claims.on_response(attempt, answer, now)
             }
-            // The current stream brings the same events.
+            // The current stream delivers the same events.
             Event::LateMessage(_, Ok(_)) => {}
             Event::LateMessage(at, Err(_)) => {
                 self.claims.forget(self.old_streams.remove(at).1);
-                self.claims.old_stream_closed(now);
+                self.claims.on_old_stream_closed(now);
             }
-            Event::DialResult(dialled) => self.dialled(*dialled, now),
-            Event::Woken => self.follow(now),
+            Event::DialResult(dialled) => self.on_dial_result(*dialled, now),
+            Event::Woken => self.follow_leader(now),
         }
     }
 
@@ -317,22 +316,24 @@ impl Session {
         if self.claims.is_stream_suspect() {
             self.leave(&outcome_unknown("the node does not answer"), now);
         }
-        self.close_other_cluster(now);
+        self.close_streams_to_old_cluster(now);
         self.report(now);
         if !self.flushes.is_empty() && !self.claims.is_any_ending() {
             // Sending fails only if the application has stopped waiting.
             self.flushes.drain(..).for_each(|reply| _ = reply.send(()));
         }
-        let is_done = |(_, numbers): &mut OldStream| !self.claims.awaits(numbers.clone());
+        let is_done =
+            |(_, numbers): &mut OldStream| !self.claims.has_pending_attempts(numbers.clone());
         if self.old_streams.extract_if(.., is_done).count() > 0 {
-            self.claims.old_stream_closed(now);
+            self.claims.on_old_stream_closed(now);
         }
         let needs_stream = self.connection.is_none() || self.is_leaving;
         if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
             let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
             self.endpoints.set_configured(addresses);
             let address = self.endpoints.pick(self.at(&now));
-            // The first session needs a survey of all endpoints, which need not wait for the dial.
+            // The first session needs the cluster id of every endpoint, so survey them while
+            // dialling.
             if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
                 self.survey_in_background();
             }
@@ -347,7 +348,7 @@ impl Session {
                 match (&command, &conflict) {
                     (Command::Acquire(_), Some(fault)) => {
                         let problem = fault.clone().into();
-                        self.claims.not_sent(
+                        self.claims.fail_locally(
                             attempt,
                             Reply::Failed { problem, retry_after: None },
                             before,
@@ -357,7 +358,7 @@ impl Session {
                     _ => connection.send(attempt, command),
                 }
             }
-            // Only a survey shows that a conflict is over.
+            // Survey the endpoints again to detect when the cluster id conflict is resolved.
             if is_stopped {
                 self.survey_in_background();
             }
@@ -369,10 +370,9 @@ impl Session {
         self.config.runtime.spawn(async move { identity.survey().await }.boxed());
     }
 
-    /// Closes all streams if the client has followed a new cluster, which a read or a dial can
-    /// cause.
-    fn close_other_cluster(&mut self, now: Reading) {
-        if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own(id)) {
+    /// Closes all streams if the client has switched to a new cluster during a read or a dial.
+    fn close_streams_to_old_cluster(&mut self, now: Reading) {
+        if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own_cluster(id)) {
             self.stream_failed(&Fault::NoLeader { leader_address: None }, now);
             self.old_streams.drain(..).for_each(|(_, numbers)| self.claims.forget(numbers));
         }
@@ -385,7 +385,7 @@ impl Session {
                 return;
             }
             for (key, mut event) in events {
-                self.name_slowness(&mut event);
+                self.annotate_slowness(&mut event);
                 if !self.owners.report(key, event) {
                     self.claims.give_up(key, now);
                 }
@@ -394,10 +394,11 @@ impl Session {
     }
 
     /// Adds the slow node and the measured times to an error, or logs them when a lease ends.
-    fn name_slowness(&mut self, event: &mut ClaimEvent) {
+    fn annotate_slowness(&mut self, event: &mut ClaimEvent) {
         let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
         let mut streams = old.chain(self.connection.iter().map(|current| (current, 0..u64::MAX)));
-        let mut find = || streams.find_map(|(it, its)| self.claims.slowness(&it.address, its));
+        let mut find =
+            || streams.find_map(|(it, its)| self.claims.describe_slowness(&it.address, its));
         match event {
             ClaimEvent::Failed(Error::Fault(Fault::OutcomeUnknown { why }))
             | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) => {
@@ -406,14 +407,14 @@ impl Session {
             // The application can give up a lease just before its validity runs out.
             ClaimEvent::Lost(_) if !self.is_slowness_logged => {
                 let Some(slowness) = find() else { return };
-                tracing::error!("a lease ends without an answer to its renewal: {slowness}");
+                tracing::error!("a lease ended while its renewal was unanswered: {slowness}");
                 self.is_slowness_logged = true;
             }
             _ => {}
         }
     }
 
-    fn requested(&mut self, request: Request, now: Reading) {
+    fn on_request(&mut self, request: Request, now: Reading) {
         let Request { key, acquire, notice, reply } = request;
         if self.is_closed {
             // Fails only if the application has stopped waiting.
@@ -435,9 +436,9 @@ impl Session {
         }
     }
 
-    fn answered(&mut self, attempt: u64, answer: Reply, now: Reading) {
+    fn on_response(&mut self, attempt: u64, answer: Reply, now: Reading) {
         let fault = answer.fault().cloned();
-        self.claims.answered(attempt, answer, now);
+        self.claims.on_response(attempt, answer, now);
         match fault {
             None => {
                 (self.faults_in_a_row, self.is_slowness_logged) = (0, false);
@@ -445,20 +446,20 @@ impl Session {
                 if std::mem::take(&mut self.is_leaving) {
                     self.dial = None;
                     self.late_dials.clear();
-                    self.follow(now);
+                    self.follow_leader(now);
                 }
             }
-            Some(fault) => self.answered_with(&fault, now),
+            Some(fault) => self.on_fault(&fault, now),
         }
     }
 
-    /// Moves to the leader if it is known, and leaves a node whose faults continue.
-    fn answered_with(&mut self, fault: &Fault, now: Reading) {
+    /// Switches to the leader if it is known, and away from a node that keeps failing.
+    fn on_fault(&mut self, fault: &Fault, now: Reading) {
         match fault {
             // The node is only busy, so the client stays with it. Each claim retries after a
             // backoff.
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
-            // All nodes give this answer.
+            // Every node returns this fault, so switching would not help.
             Fault::OldMember => return,
             Fault::ShuttingDown
             | Fault::NodeRemoved { .. }
@@ -468,7 +469,7 @@ impl Session {
             }
             Fault::NoLeader { leader_address: Some(leader) } => {
                 self.leader_elsewhere = Some(leader.clone());
-                self.follow(now);
+                self.follow_leader(now);
             }
             // `NoLeader` without an address can be older than the node's last message about the
             // leader.
@@ -480,9 +481,9 @@ impl Session {
         }
     }
 
-    fn dialled(&mut self, (address, outcome): DialResult, now: Reading) {
+    fn on_dial_result(&mut self, (address, outcome): DialResult, now: Reading) {
         match outcome {
-            Ok((connection, welcome)) => self.opened(&address, connection, &welcome, now),
+            Ok((connection, welcome)) => self.on_connected(&address, connection, &welcome, now),
             Err(problem) => {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
                 if let Problem::Fault(fault) = &problem {
@@ -490,64 +491,65 @@ impl Session {
                 }
                 match problem {
                     Problem::Fault(fault @ Fault::OtherCluster { .. }) => {
-                        // Waiting cannot mend a configuration that was wrong from the start.
+                        // The endpoints never agreed on a cluster. This is a configuration error,
+                        // so fail fast.
                         if !self.identity.is_confirmed() {
                             self.claims.refuse_unsent(&fault.into(), now);
                         }
                     }
-                    problem => self.claims.not_connected(problem, now),
+                    problem => self.claims.on_connect_failed(problem, now),
                 }
                 self.endpoints.failed(&address, self.at(&now));
-                self.plan_redial();
+                self.schedule_redial();
             }
         }
     }
 
-    fn opened(
+    fn on_connected(
         &mut self,
         address: &Address,
         connection: Connection,
         welcome: &Welcome,
         now: Reading,
     ) {
-        // Leases that the previous stream has granted belong to its cluster.
+        // Leases granted on the previous stream must get that stream's cluster id.
         self.report(now);
-        self.close_other_cluster(now);
+        self.close_streams_to_old_cluster(now);
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
         if let Some(old) = self.connection.replace(connection) {
             if self.old_streams.len() == OLD_STREAMS_MAX {
                 self.claims.forget(self.old_streams.remove(OLD_STREAMS_MAX - 1).1);
             }
-            self.old_streams.push((old, self.claims.stream_left(now)));
+            self.old_streams.push((old, self.claims.on_stream_switched(now)));
         }
         (self.is_leaving, self.dial) = (false, None);
-        // A node without a leader may be cut off, so a slower node can still be the better one.
+        // A node without a leader may be partitioned, so keep the pending dials in that case.
         if welcome.leader_id.is_some() {
             self.late_dials.clear();
         }
         let leads = welcome.leader_id == Some(welcome.node_id);
         tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
-        self.endpoints.opened(address, leads);
+        self.endpoints.on_connected(address, leads);
         self.faults_in_a_row = 0;
-        self.claims.stream_opened(welcome.request_memory, now);
-        self.welcomed(welcome, now);
+        self.claims.on_stream_opened(welcome.request_memory, now);
+        self.on_welcome(welcome, now);
     }
 
-    fn welcomed(&mut self, welcome: &Welcome, now: Reading) {
+    fn on_welcome(&mut self, welcome: &Welcome, now: Reading) {
         let elsewhere = welcome.leader_id.is_some_and(|leader| leader != welcome.node_id);
         self.leader_elsewhere = welcome.leader_address.clone().filter(|_| elsewhere);
-        // This starts the look-ups of their names, so that a failover need not wait for them.
-        self.endpoints.learn(&known_addresses(&*self.config.connector, &welcome.members));
-        self.follow(now);
+        // Resolve the members' names now, so that a failover need not wait for DNS.
+        self.endpoints.record_members(&known_addresses(&*self.config.connector, &welcome.members));
+        self.follow_leader(now);
     }
 
     /// Connects to the leader if it is another node. Until that succeeds, the current node forwards
     /// requests.
-    fn follow(&mut self, now: Reading) {
+    fn follow_leader(&mut self, now: Reading) {
         let at = self.at(&now);
         if let (Some(leader), Some(connection), None) =
             (&self.leader_elsewhere, &self.connection, &self.dial)
-            && self.endpoints.moves_to(leader, &connection.address, at)
+            && self.endpoints.accept_redirect(leader, &connection.address, at)
         {
             self.dial_after(Duration::ZERO, leader.clone());
         }
@@ -556,23 +558,23 @@ impl Session {
     fn stream_failed(&mut self, fault: &Fault, now: Reading) {
         self.leave(fault, now);
         if self.connection.take().is_some() {
-            self.claims.stream_lost(now);
+            self.claims.on_stream_lost(now);
         }
     }
 
-    /// Begins to look for another node. A definite answer from the current node ends the search.
+    /// Begins to look for another node. A definite response from the current node ends the search.
     fn leave(&mut self, fault: &Fault, now: Reading) {
         let Some(connection) = self.connection.as_ref().filter(|_| !self.is_leaving) else {
             return;
         };
-        tracing::debug!(address = %connection.address, %fault, "the client looks for another node");
+        tracing::debug!(address = %connection.address, %fault, "switching to another node");
         self.endpoints.failed(&connection.address, self.at(&now));
         self.is_leaving = true;
         self.faults_in_a_row = 0;
-        self.plan_redial();
+        self.schedule_redial();
     }
 
-    fn plan_redial(&mut self) {
+    fn schedule_redial(&mut self) {
         if let Some(ttl) = self.claims.shortest_ttl_held() {
             self.redial.shorten_to(ttl / DIALS_PER_TTL);
         }
@@ -582,9 +584,10 @@ impl Session {
     fn dial_after(&mut self, pause: Duration, address: Address) {
         let CheckedConfig { connector, runtime, connect_timeout, endpoints, .. } =
             self.config.clone();
-        // An address that a node has named is often unreachable from here, and must not keep the
-        // client from its endpoints.
-        let is_endpoint = endpoints.iter().any(|endpoint| endpoint.has_name_of(&address));
+        // Advertised addresses are often unreachable from the client, so they get a shorter
+        // timeout.
+        let is_endpoint =
+            endpoints.iter().any(|endpoint| endpoint.has_same_host_and_port(&address));
         let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
         let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());
         let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
@@ -603,7 +606,7 @@ impl Session {
                 return (admit(address, outcome).await, None);
             }
             let late = Err(Fault::Unreachable { why: no_answer(&address) }.into());
-            let goes_on = !has_enough || is_looked_up(&*connector, &address);
+            let goes_on = !has_enough || is_resolved(&*connector, &address);
             let outcome = (address.clone(), late);
             (outcome, goes_on.then(|| async move { admit(address, dial.await).await }.boxed()))
         }));

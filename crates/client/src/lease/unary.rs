@@ -1,5 +1,5 @@
-//! Single requests to the lease cluster, for command lines and tools. Each is
-//! repeated, with the same ids, until the outcome is known or the request timeout passes.
+//! Unary calls to the lease cluster, for the CLI and other tools. Each is retried with the same ids
+//! until the outcome is known or the request timeout expires.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub struct CancelResult {
     pub revision: Revision,
 }
 
-/// The state of one resource when it was read.
+/// A snapshot of one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ResourceStatus {
@@ -50,7 +50,8 @@ pub struct ResourceStatus {
     pub lease: Option<ClaimAnswer>,
     /// The note of `lease`.
     pub note: Note,
-    /// The owner of `lease`, or else of the lock-delay that ends first.
+    /// The principal that owns `lease`. Without a lease, the owner of the lock-delay that ends
+    /// first.
     pub principal: PrincipalName,
     /// Time since the grant, not counting the time in which the cluster had no leader. `None` if
     /// the resource is free.
@@ -59,39 +60,39 @@ pub struct ResourceStatus {
     pub queue_length: u64,
     /// Number of leases.
     pub holders: u64,
-    /// The leases after the oldest one, at most 100. Empty in a list.
+    /// The leases after the oldest one, at most 100. Empty in a [`Listing`].
     pub other_leases: Vec<LeaseStatus>,
-    /// The first claims in the queue, at most 100. Empty in a list.
+    /// The first claims in the queue, at most 100. Empty in a [`Listing`].
     pub queue: Vec<WaitingStatus>,
     /// Number of lock-delays that close the resource or one of its slots.
     pub in_lock_delay: u64,
     /// The time until the first of these lock-delays ends.
     pub lock_delay_ends_in: Option<Duration>,
-    /// The lock-delays that end first, at most 100. Empty in a list.
+    /// The lock-delays that end first, at most 100. Empty in a [`Listing`].
     pub lock_delays: Vec<LeaseInLockDelay>,
-    /// The slots of each holder, if the resource has slots. `None` in a list.
+    /// The slots of each holder, if the resource has slots. `None` in a [`Listing`].
     pub slot_map: Option<SlotMap>,
 }
 
-/// A lease when it was read.
+/// A snapshot of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseStatus {
     /// The lease, with the time that it had left.
     pub lease: ClaimAnswer,
-    /// The holder's text for other clients.
+    /// The holder's note.
     pub note: Note,
-    /// The owner.
+    /// The principal that owns the claim.
     pub principal: PrincipalName,
 }
 
-/// A waiting claim when it was read.
+/// A snapshot of a queued claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitingStatus {
     /// The claim, with its place in the queue.
     pub claim: ClaimAnswer,
-    /// The owner.
+    /// The principal that owns the claim.
     pub principal: PrincipalName,
     /// The lease time since the claim joined the queue.
     pub waited_for: Duration,
@@ -106,8 +107,8 @@ pub struct Listing {
     /// The revision of the cluster's state when the first page was read. A watch from this revision
     /// misses no event.
     pub revision: Revision,
-    /// The cluster's next token at that revision. The listing has every resource that is held with
-    /// a smaller token until the last page was read.
+    /// The cluster's next token at that revision. The listing covers every lease with a smaller
+    /// token, unless the lease ended before the last page was read.
     pub next_token: u64,
 }
 
@@ -116,8 +117,10 @@ impl Client {
     /// for each item, first for the tokens, then for the request ids, in order.
     ///
     /// # Errors
-    /// Only if the whole request failed. The result of a single claim that has ended
-    /// is a [`Refusal`].
+    /// A claim that cannot be renewed yields a [`Refusal`] in the list. The whole call fails with:
+    /// * [`Error::BadField`] if there are no items, or more than 5,000.
+    /// * [`Error::Denied`] if the bearer token is invalid.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn renew(
         &self,
         tokens: &[FencingToken],
@@ -135,15 +138,19 @@ impl Client {
             let why = format!("the server sent {} results for {asked} items", answer.results.len());
             return Err(outcome_unknown(why).into());
         }
-        answer.results.into_iter().map(renewed_item).collect()
+        answer.results.into_iter().map(parse_renew_result).collect()
     }
 
     /// Releases a lease by its token. This never ends a newer lease on the same resource. The
     /// lock-delay of the lease applies.
     ///
     /// # Errors
-    /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it
-    /// belongs to another resource.
+    /// * [`Error::BadField`] if `resource` is not a valid name.
+    /// * [`Error::Refused`] if the token was never issued ([`Refusal::TokenNotFound`]), or belongs
+    ///   to another resource ([`Refusal::WrongResource`]), another principal
+    ///   ([`Refusal::NotOwner`]) or a shared lease ([`Refusal::SharedToken`]).
+    /// * [`Error::Denied`] if the bearer token is invalid.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn release(
         &self,
         resource: &str,
@@ -153,6 +160,9 @@ impl Client {
     }
 
     /// Like [`release`](Self::release). With `work_stopped` there is no lock-delay.
+    ///
+    /// # Errors
+    /// The same as for [`release`](Self::release). A lease that has already ended is not an error.
     pub async fn release_with(
         &self,
         resource: &str,
@@ -169,11 +179,19 @@ impl Client {
 
     /// Ends a claim, waiting or held, by its request id. If the cluster does not know the id yet,
     /// it refuses an Acquire that arrives later with this id.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `request` is [`RequestId::HIDDEN`].
+    /// * [`Error::Denied`] if the bearer token is invalid.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn cancel(&self, request: RequestId) -> Result<CancelResult, Error> {
         self.cancel_with(request, false).await
     }
 
     /// Like [`cancel`](Self::cancel). With `work_stopped` there is no lock-delay.
+    ///
+    /// # Errors
+    /// The same as for [`cancel`](Self::cancel). A claim that has already ended is not an error.
     pub async fn cancel_with(
         &self,
         request: RequestId,
@@ -194,7 +212,11 @@ impl Client {
     /// [`LeaseGuard::set_note`](crate::LeaseGuard::set_note) prevents that.
     ///
     /// # Errors
-    /// [`Refusal::Ended`] if the claim has ended.
+    /// * [`Error::BadField`] if the note is not a single line of at most 1,024 bytes.
+    /// * [`Error::Refused`] if the claim has ended ([`Refusal::Ended`]), or the note exceeds a
+    ///   quota ([`Refusal::TooManyNotes`]).
+    /// * [`Error::Denied`] if the client does not own the claim, or lacks the `hold` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn set_note(&self, request: RequestId, note: &str) -> Result<(), Error> {
         self.set_note_numbered(request, note, 0).await
     }
@@ -215,6 +237,11 @@ impl Client {
 
     /// Reads one resource, linearizably. With the name of a slot, such as `orders#3`, it reads
     /// only that slot.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `resource` is not a valid name. A free resource is not an error.
+    /// * [`Error::Denied`] if the client lacks the `inspect` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn get(&self, resource: &str) -> Result<ResourceStatus, Error> {
         Ok(self.get_with_revision(resource).await?.0)
     }
@@ -233,13 +260,22 @@ impl Client {
     }
 
     /// Lists the resources that have live claims and whose names start with `prefix`. Reads all
-    /// pages: each is linearizable, but two can be from different moments.
+    /// pages: each is linearizable, but pages can have different revisions.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `prefix` is invalid.
+    /// * [`Error::Denied`] if the client lacks the `inspect` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn list(&self, prefix: &str) -> Result<Listing, Error> {
         self.list_of(prefix, "").await
     }
 
-    /// Like [`list`](Self::list), but with one item for each claim of this principal, unless it is
-    /// empty. The claim is in `lease`, `queue` or `lock_delays`. Needs the right `force`.
+    /// Lists the claims of `principal`, one item per claim. The claim is in `lease`, `queue` or
+    /// `lock_delays`. With an empty `principal`, this is the same as [`list`](Self::list).
+    ///
+    /// # Errors
+    /// As for `list`. Filtering by principal also fails with [`Error::Denied`] if the client lacks
+    /// the `force` permission.
     pub async fn list_of(&self, prefix: &str, principal: &str) -> Result<Listing, Error> {
         let mut resources = Vec::new();
         let mut first = None;
@@ -265,8 +301,9 @@ impl Client {
     /// The id of the cluster that this client uses. Waits until one of its nodes answers.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the
-    /// configured one.
+    /// * [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the
+    ///   configured one.
+    /// * Another [`Error::Fault`] if no initialised node responds within the request timeout.
     pub async fn cluster_id(&self) -> Result<ClusterId, Error> {
         let call = self.call(Purpose::Read, |channel| async move {
             let answer = ClusterServiceClient::new(channel).status(pb::StatusRequest {}).await?;
@@ -277,7 +314,7 @@ impl Client {
     }
 }
 
-fn renewed_item(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Refusal>, Error> {
+fn parse_renew_result(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Refusal>, Error> {
     match renewed(raw).map_err(unreadable)? {
         Ok(claim) => Ok(Ok(claim)),
         Err(Problem::Refusal(refusal)) => Ok(Err(refusal)),

@@ -1,6 +1,6 @@
-//! Computes how long a lease is valid, from the answer to an Acquire or a renewal.
+//! Computes how long a lease is valid, from the response to an Acquire or a renewal.
 //!
-//! The result may be too short, but never too long. An answer contains `valid_for`: the claim's
+//! The result may be too short, but never too long. A response contains `valid_for`: the claim's
 //! deadline minus the time at which the request was applied. Both are in lease time, the cluster's
 //! own clock. A request is applied after it was sent. So with perfect clocks the claim lives for at
 //! least `valid_for` from *just before the request was sent*.
@@ -15,7 +15,7 @@
 //! requires that the clock is read before the request is sent, and that
 //! [`Reading::holder_elapsed_since`] never counts too little time.
 //!
-//! Deliberately absent: IO, timers, and any way to extend the validity from a push.
+//! This module has no IO or timers. A pushed event can never extend the validity.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::error::LostReason;
 const RATE_ERROR: u128 = 1;
 const RATE_PARTS: u128 = 1_000;
 /// Rounding error of lease time: 1 ms at the deadline and 1 ms when the request is applied.
-const GRAIN: Duration = Duration::from_millis(2);
+const GRANULARITY: Duration = Duration::from_millis(2);
 
 /// A point in time, stored as a clock reading and a duration after it. All processes of this
 /// machine can use it, until the next reboot.
@@ -39,7 +39,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The moment `after` later than `from`.
+    /// Creates the moment `from + after`.
     pub const fn new(from: Reading, after: Duration) -> Self {
         Self { from, after }
     }
@@ -56,12 +56,12 @@ impl Moment {
 }
 
 /// The moment until which a claim is valid. `sent` is the clock reading from just before the
-/// request was sent, and `valid_for` comes from its answer. Includes a margin of 0.2 % for clock
+/// request was sent, and `valid_for` comes from its response. Includes a margin of 0.2 % for clock
 /// rates and 2 ms for rounding.
 pub fn proven_until(sent: Reading, valid_for: Duration) -> Moment {
     let scaled = valid_for.as_nanos() * (RATE_PARTS - RATE_ERROR) / (RATE_PARTS + RATE_ERROR);
     let nanoseconds = u64::try_from(scaled).unwrap_or(u64::MAX);
-    Moment::new(sent, Duration::from_nanos(nanoseconds).saturating_sub(GRAIN))
+    Moment::new(sent, Duration::from_nanos(nanoseconds).saturating_sub(GRANULARITY))
 }
 
 /// The state of a lease.
@@ -84,7 +84,7 @@ pub enum LeaseState {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
     },
-    /// The lease is over for good. Stop acting.
+    /// The lease is permanently lost. Stop all work under it.
     Lost {
         /// Why the lease is lost.
         reason: LostReason,
@@ -105,7 +105,7 @@ impl LeaseState {
     /// The time left if no further renewal succeeds.
     ///
     /// # Errors
-    /// Why the lease is lost.
+    /// The [`LostReason`] if the state is [`Lost`](Self::Lost).
     pub const fn remaining(&self) -> Result<Duration, LostReason> {
         match *self {
             Self::Held { remaining }
@@ -115,7 +115,7 @@ impl LeaseState {
         }
     }
 
-    /// Whether `other` is another variant.
+    /// Whether `self` and `other` are different enum variants.
     pub(crate) fn differs_in_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) != std::mem::discriminant(other)
     }
@@ -132,13 +132,13 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Computes the validity from an answer. `sent` is the clock reading from just before the
+    /// Computes the validity from a response. `sent` is the clock reading from just before the
     /// request was sent.
     pub fn proven(sent: Reading, valid_for: Duration, ttl: Duration) -> Self {
         let bound = proven_until(sent, valid_for);
         // Renew when two thirds of the ttl are left. After a successful renewal, that is a third of
-        // the ttl from now. It is sooner if the answer contains an older deadline, which an earlier
-        // request has set.
+        // the ttl from now. It is sooner if the response contains an older deadline, which an
+        // earlier request has set.
         let renew_after = bound.after.saturating_sub(ttl * 2 / 3);
         Self {
             bound,
@@ -149,7 +149,7 @@ impl Validity {
         }
     }
 
-    /// Adds the proof of the grant that was in the answer.
+    /// Adds the proof of the grant that was in the response.
     #[must_use]
     pub fn with_proof(self, proof: Option<GrantProof>) -> Self {
         Self { proof, ..self }
@@ -161,9 +161,9 @@ impl Validity {
     }
 
     /// Replaces this validity with `newer` if `newer` ends later. Returns whether it was replaced.
-    /// The proof of the grant stays in both cases, because an answer from before the grant has none
-    /// and can still promise the later end.
-    pub fn improve(&mut self, newer: Self, now: &Reading) -> bool {
+    /// The grant's proof is kept either way, because a response from before the grant has no proof
+    /// but can have the later deadline.
+    pub fn extend_to(&mut self, newer: Self, now: &Reading) -> bool {
         let better = newer.bound.remaining(now) > self.bound.remaining(now);
         let proof = self.proof.or(newer.proof);
         if better {
@@ -173,14 +173,14 @@ impl Validity {
         better
     }
 
-    /// Records that a renewal went unanswered. The next answer that extends the validity clears
+    /// Records that a renewal went unanswered. The next response that extends the validity clears
     /// this.
-    pub fn doubt(&mut self) {
+    pub fn mark_uncertain(&mut self) {
         self.doubted = true;
     }
 
     /// Whether a renewal went unanswered since the last successful one.
-    pub const fn is_doubted(&self) -> bool {
+    pub const fn is_uncertain(&self) -> bool {
         self.doubted
     }
 

@@ -2,8 +2,8 @@
 //! writes it, the guard reads it.
 //!
 //! Each read compares the validity with the clock. The first read after the validity has run out
-//! marks the lease as lost for good. So nobody sees `Lost` and later `Held`, and no timer has to
-//! fire in time. Notice is final in the same way.
+//! marks the lease as permanently lost. So no reader sees `Lost` and later `Held`, and no timer has
+//! to fire in time. Notice is final in the same way.
 //!
 //! One lock protects the view together with the state that was last announced. It is held only for
 //! a short computation.
@@ -30,9 +30,9 @@ pub(crate) struct SharedView {
 #[derive(Debug)]
 struct View {
     validity: Validity,
-    /// The holder gets notice when this much of the validity is left.
+    /// How long before expiry the holder gets notice.
     notice: Duration,
-    /// When `max_hold` is over.
+    /// When `max_hold` expires.
     hold_ends: Option<Moment>,
     /// The state at the last read.
     state: LeaseState,
@@ -63,26 +63,26 @@ impl SharedView {
     }
 
     /// The state of the lease at this moment.
-    pub(crate) fn look(&self) -> LeaseState {
-        self.settle(&mut self.view.lock())
+    pub(crate) fn state(&self) -> LeaseState {
+        self.refresh_state(&mut self.view.lock())
     }
 
     /// Sets a new validity. Returns false if the lease is already lost, because the old validity
     /// ran out first.
-    pub(crate) fn prove(&self, validity: Validity) -> bool {
+    pub(crate) fn update_validity(&self, validity: Validity) -> bool {
         let mut view = self.view.lock();
         // A late renewal must not undo a loss or a notice, even if nobody has read the state.
-        if self.settle(&mut view).may_act() {
+        if self.refresh_state(&mut view).may_act() {
             view.validity = validity;
         }
-        self.settle(&mut view).may_act()
+        self.refresh_state(&mut view).may_act()
     }
 
     /// Marks the lease as lost. If it was lost before, it keeps its first reason, which is
     /// returned.
-    pub(crate) fn lose(&self, reason: LostReason) -> Option<LostReason> {
+    pub(crate) fn mark_lost(&self, reason: LostReason) -> Option<LostReason> {
         let mut view = self.view.lock();
-        let earlier = self.settle(&mut view).remaining().err();
+        let earlier = self.refresh_state(&mut view).remaining().err();
         self.announce(&mut view, LeaseState::Lost { reason: earlier.unwrap_or(reason) });
         earlier
     }
@@ -90,7 +90,7 @@ impl SharedView {
     pub(crate) fn give_notice(&self) {
         let mut view = self.view.lock();
         view.notice = Duration::MAX;
-        self.settle(&mut view);
+        self.refresh_state(&mut view);
     }
 
     /// Gives notice at this moment at the latest.
@@ -112,7 +112,7 @@ impl SharedView {
         self.changes.subscribe()
     }
 
-    fn settle(&self, view: &mut View) -> LeaseState {
+    fn refresh_state(&self, view: &mut View) -> LeaseState {
         self.announce(view, view.state(&self.clock.read()));
         view.state
     }
@@ -154,54 +154,54 @@ mod tests {
     }
 
     #[test]
-    fn whoever_looks_after_the_bound_makes_the_loss_final() {
+    fn a_read_after_expiry_makes_the_loss_final() {
         let (clock, view) = shared_view();
         clock.advance(TTL);
-        assert_eq!(view.look(), LeaseState::Lost { reason: LostReason::BoundPassed });
-        assert!(!view.prove(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(!view.look().may_act());
+        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::BoundPassed });
+        assert!(!view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(!view.state().may_act());
     }
 
     #[test]
-    fn a_proof_that_comes_after_the_bound_is_too_late_even_if_nobody_looked() {
+    fn a_late_renewal_does_not_revive_a_lease_even_if_its_state_was_never_read() {
         let (clock, view) = shared_view();
         clock.advance(TTL);
-        assert!(!view.prove(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(!view.look().may_act());
+        assert!(!view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(!view.state().may_act());
     }
 
     #[test]
-    fn a_renewal_does_not_undo_notice_even_if_nobody_looked() {
+    fn a_renewal_does_not_undo_notice_even_if_the_state_was_never_read() {
         let (clock, view) = shared_view();
         clock.advance(TTL * 89 / 100);
-        assert!(!view.look().should_stop());
+        assert!(!view.state().should_stop());
         clock.advance(TTL / 100);
-        assert!(view.prove(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(matches!(view.look(), LeaseState::Stopping { remaining } if remaining > TTL / 2));
+        assert!(view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(matches!(view.state(), LeaseState::Stopping { remaining } if remaining > TTL / 2));
     }
 
     #[test]
-    fn the_first_reason_stays() {
+    fn a_lost_lease_keeps_its_first_reason() {
         let (clock, view) = shared_view();
-        view.lose(LostReason::Released);
+        view.mark_lost(LostReason::Released);
         clock.advance(TTL);
-        view.lose(LostReason::NotHolder);
-        assert_eq!(view.look(), LeaseState::Lost { reason: LostReason::Released });
+        view.mark_lost(LostReason::NotHolder);
+        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::Released });
     }
 
     #[test]
     fn each_change_of_kind_is_announced_once() {
         let (clock, view) = shared_view();
         let mut changes = view.changes();
-        view.look();
+        view.state();
         assert!(!changes.has_changed().expect("open"));
         clock.advance(TTL / 2);
-        view.look();
-        view.look();
+        view.state();
+        view.state();
         assert!(matches!(*changes.borrow_and_update(), LeaseState::Uncertain { .. }));
-        assert!(view.prove(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
         assert!(matches!(*changes.borrow_and_update(), LeaseState::Held { .. }));
-        view.look();
+        view.state();
         assert!(!changes.has_changed().expect("open"));
     }
 }

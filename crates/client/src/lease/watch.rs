@@ -16,7 +16,7 @@ use tonic::Streaming;
 use crate::config::CheckedConfig;
 use crate::error::{Error, outcome_unknown, unreadable};
 use crate::lease::client::Client;
-use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
+use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::identity::Purpose;
 
 /// A node that sends nothing for this long is stuck, because it reports its progress every 5 s.
@@ -26,23 +26,23 @@ const SILENCE_MAX: Duration = Duration::from_secs(12);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchEvent {
-    /// The revision of the event. No other event has the same one.
+    /// The event's unique revision.
     pub revision: Revision,
     /// What happened.
     pub kind: WatchEventKind,
     /// The resource of the claim.
     pub resource: ResourceName,
-    /// The holder's name, for people.
+    /// The human-readable holder name.
     pub holder: Holder,
-    /// The number of the claim. All events of a claim have the same one.
+    /// The claim's public number, which is the same in all its events.
     pub claim: u64,
-    /// Who else may hold the resource.
+    /// The kind of claim: exclusive, shared or slot.
     pub lease_kind: LeaseKind,
     /// The number of the slot, if the claim holds or held one.
     pub slot: Option<u32>,
     /// The note, if the claim was granted or its note was set.
     pub note: Note,
-    /// When it happened, as the unix time in milliseconds by the clock of a node. For people only.
+    /// A node's wall-clock time of the event, in Unix milliseconds. For display only.
     pub time_ms: u64,
     /// For a release: whether an operator has forced it.
     pub is_forced: bool,
@@ -64,7 +64,7 @@ pub enum WatchEventKind {
         /// The ttl that the cluster applies.
         ttl: Duration,
     },
-    /// The claim has another note.
+    /// The claim's note has changed.
     NoteSet {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
@@ -86,7 +86,7 @@ pub enum WatchEventKind {
 ///
 /// If the connection breaks, the watch continues on any node after the last delivered event. It
 /// retries without limit. It ends with an error if the cluster no longer keeps the next events, or
-/// if another cluster answers in its place, as after a restore.
+/// if another cluster replaces it, as after a restore.
 pub struct Watch {
     events: Pin<Box<dyn Stream<Item = Result<WatchEvent, Error>> + Send>>,
     started_after: Revision,
@@ -105,6 +105,13 @@ impl Watch {
     }
 
     /// The next event; `None` after an error ended the watch. Cancel safe.
+    ///
+    /// # Errors
+    /// * [`Error::Watch`] if the cluster no longer retains the next events. Call [`Client::list`],
+    ///   and watch again from its revision.
+    /// * [`Error::Denied`] if the client's access was revoked.
+    /// * [`Error::Fault`] if another cluster has replaced this one, or an event is malformed. An
+    ///   outage is not an error: the watch reconnects.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         self.events.next().await
     }
@@ -124,6 +131,25 @@ impl Stream for Watch {
 impl Client {
     /// Watches the claims on resources whose names start with `prefix`. Delivers the events after
     /// revision `after`, or from now on if it is `None`. Returns when a node has started the watch.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `prefix` is invalid.
+    /// * [`Error::Watch`] if the revision `after` is no longer retained, or is in the future.
+    /// * [`Error::Denied`] if the client lacks the `inspect` permission.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// // Start at the revision of the listing, so that no event is missed.
+    /// let listing = client.list("jobs/").await?;
+    /// let mut watch = client.watch("jobs/", Some(listing.revision)).await?;
+    /// while let Some(event) = watch.next().await.transpose()? {
+    ///     println!("{}: {:?}", event.resource, event.kind);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn watch(&self, prefix: &str, after: Option<Revision>) -> Result<Watch, Error> {
         self.start_watch(prefix, false, after).await
     }
@@ -207,12 +233,12 @@ impl Cursor {
         }
     }
 
-    /// Replaces the stream that has ended with `error`. Waits for the end of an outage.
+    /// Reconnects after the stream failed with `error`, and keeps retrying during an outage.
     async fn resume(&mut self, mut error: Error) -> Result<(), Error> {
         let CheckedConfig { runtime, random, .. } = self.client.config().clone();
-        let (mut backoff, mut is_logged) = (Backoff::up_to(PAUSE_LONGEST), false);
+        let (mut backoff, mut is_logged) = (Backoff::up_to(MAX_DELAY), false);
         while error.is_outage() {
-            tracing::debug!(%error, "a watch lost its connection and connects again");
+            tracing::debug!(%error, "a watch lost its connection and is reconnecting");
             runtime.sleep(backoff.pause(&*random)).await;
             error = match Self::open(&self.client, &self.request, self.after).await {
                 Ok(cursor) => {
@@ -225,7 +251,7 @@ impl Cursor {
             if error.is_outage() && !std::mem::replace(&mut is_logged, true) {
                 tracing::error!(
                     fault = %error,
-                    "a watch reaches no node, so its last event may be outdated; it keeps trying"
+                    "a watch cannot reach any node, so its last event may be stale; retrying"
                 );
             }
         }

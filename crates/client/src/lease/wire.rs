@@ -1,4 +1,4 @@
-//! Conversions between checked types and the messages of the Session stream.
+//! Conversions between validated types and the messages of the Session stream.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use leasehold_api::{
     std_from_duration,
 };
 use leasehold_types::{
-    Acquire, Address, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseTtl, NodeId,
-    RequestId, Terms,
+    Acquire, Address, BadField, ClaimAnswer, ClaimOptions, ClusterId, FencingToken, GrantProof,
+    LeaseTtl, NodeId, RequestId,
 };
 
 use crate::lease::message::{Command, PushedGrant, Reply};
@@ -22,7 +22,7 @@ pub(crate) enum NodeMessage {
     Welcome(Welcome),
 }
 
-/// What a node reports about itself and its cluster. Addresses are those for clients.
+/// What a node reports about itself and its cluster. All addresses are client addresses.
 #[derive(Debug)]
 pub(crate) struct Welcome {
     pub(crate) cluster_id: ClusterId,
@@ -55,7 +55,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
 }
 
 fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
-    let Terms { kind, lock_delay, hold_at_least, note } = &acquire.terms;
+    let ClaimOptions { kind, lock_delay, hold_at_least, note } = &acquire.terms;
     let (kind, slots) = kind_to_wire(*kind);
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
@@ -81,8 +81,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
     let answer = match response.message.ok_or_else(nothing)? {
         Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(*raw)?)),
         Message::Pushed(event) => {
-            // An event without an id is about a claim that this stream has not presented, or no
-            // longer follows.
+            // The node omits the request id if it does not track the claim for this stream.
             let request = match event.request_id.is_empty() {
                 true => RequestId::HIDDEN,
                 false => RequestId::from_slice(&event.request_id)?,
@@ -92,7 +91,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
                     token: FencingToken::from_wire(event.token)?,
                     slot: event.slot,
                     ttl: LeaseTtl::from_duration(std_from_duration("ttl", ttl)?)?,
-                    proof: GrantProof::if_given(proof)?,
+                    proof: GrantProof::from_optional(proof)?,
                 }),
                 _ => None,
             };

@@ -1,7 +1,6 @@
 //! Acquires several resources: all or none.
 //!
-//! All clients take their resources in byte order of the names, so two of them never wait for each
-//! other.
+//! All clients acquire their resources in byte order of the names, which prevents deadlocks.
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -17,11 +16,15 @@ use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 
 impl Client {
-    /// Requests leases on all `resources`. The wait limit counts for all of them together. If one
+    /// Requests leases on all `resources`. The wait limit applies to all of them together. If one
     /// is not granted, the others are released.
     ///
     /// The leases are not granted atomically: the client holds the first ones while it waits for
     /// the next.
+    ///
+    /// # Errors
+    /// Awaiting the builder fails with [`Error::BadField`] if `resources` is empty, or with the
+    /// error of the first [`acquire`](Self::acquire) that fails.
     pub fn acquire_all(
         &self,
         resources: impl IntoIterator<Item = impl AsRef<str>>,
@@ -46,7 +49,7 @@ impl LeaseSet {
     /// Checks that all leases are valid now.
     ///
     /// # Errors
-    /// Why one of them is lost.
+    /// The [`LostReason`] of the first lease that is lost.
     pub fn check(&self) -> Result<(), LostReason> {
         self.iter().try_for_each(|lease| lease.check().map(drop))
     }
@@ -69,7 +72,8 @@ impl LeaseSet {
     /// Releases all leases, as [`LeaseGuard::release`] does.
     ///
     /// # Errors
-    /// The first loss, or else the first fault. The other leases are still released.
+    /// [`Error::Lost`] if a lease had already ended. Otherwise [`Error::Fault`] if a release was
+    /// not confirmed in time. The other leases are still released.
     pub async fn release(self) -> Result<(), Error> {
         self.end(true).await
     }
@@ -77,7 +81,7 @@ impl LeaseSet {
     /// Ends all leases, as [`LeaseGuard::abandon`] does.
     ///
     /// # Errors
-    /// As for `release`.
+    /// [`Error::Lost`] or [`Error::Fault`], as for [`release`](Self::release).
     pub async fn abandon(self) -> Result<(), Error> {
         self.end(false).await
     }
@@ -106,7 +110,7 @@ impl Deref for LeaseSet {
     }
 }
 
-/// Leases that the application has not got yet. They need no lock-delay, because no work has begun.
+/// Leases not yet returned to the application. They need no lock-delay, because no work has begun.
 #[derive(Default)]
 struct UnusedLeases(Vec<LeaseGuard>);
 
@@ -135,15 +139,15 @@ impl AcquireBuilder<BTreeSet<String>> {
             let claimed = self.claim_each(began, &mut leases).await;
             let stopping = leases.0.iter().find(|lease| lease.should_stop());
             if claimed.is_ok() && stopping.is_none() {
-                leases.0.iter().for_each(|lease| lease.limit_to(self.max_hold));
+                leases.0.iter().for_each(|lease| lease.set_max_hold(self.max_hold));
                 return Ok(leases.into_set());
             }
-            // Without an answer, the releases go on in the background.
+            // Without a response, the releases continue in the background.
             let releases = join_all(leases.0.iter().map(|lease| lease.send_end(true)));
             config.runtime.timeout(config.request_timeout, releases).await;
             claimed?;
-            // A lease got notice during the wait for another. The client starts again, because the
-            // order must hold.
+            // A lease got notice while the client waited for another. Start over to preserve the
+            // lock order.
             if let Some(lease) = stopping.filter(|_| config.runtime.now() - began >= self.wait) {
                 return Err(self.wait_over(lease.resource()).await);
             }

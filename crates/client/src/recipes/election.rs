@@ -14,27 +14,63 @@ use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::watch::{Watch, WatchEvent, WatchEventKind};
 
-/// How long an observer pauses before it reads the election anew.
+/// How long an observer pauses before it reads the election again.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Takes part in the election `name`. Set the options, then `.await` the leadership.
+    ///
+    /// # Errors
+    /// A campaign keeps waiting during outages. Awaiting it fails with:
+    /// * [`Error::BadField`] if the name or an option is invalid.
+    /// * [`Error::Refused`] if the cluster refuses the claim, for example because the queue is
+    ///   full.
+    /// * [`Error::Denied`] if the client lacks the `hold` permission.
+    /// * [`Error::Fault`] if an endpoint belongs to another cluster.
+    /// * [`Error::Closed`] after [`close`](Self::close).
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// # async fn schedule_next(_: types::FencingToken) {}
+    /// let leadership = client.campaign("scheduler").note("10.0.0.5:8080").await?;
+    /// while !leadership.should_stop() {
+    ///     schedule_next(leadership.token()).await;
+    /// }
+    /// leadership.resign().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn campaign(&self, name: &str) -> Campaign {
         Campaign(self.acquire(name).wait(Duration::MAX))
     }
 
-    /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this
-    /// resource. With the name of a slot, such as `orders#3`, it follows the owners of that slot.
+    /// Watches the leader of the election `name`, and its note. Needs the `inspect` permission.
+    /// With the name of a slot, such as `orders#3`, it follows the owners of that slot.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let mut observer = client.observe("scheduler");
+    /// if let Some(leader) = observer.next().await? {
+    ///     println!("the leader is {} at {}", leader.holder, leader.note);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn observe(&self, name: &str) -> Observer {
         Observer { client: self.clone(), name: name.to_owned(), watch: None, reported: None }
     }
 }
 
-/// A candidacy. It waits until this client leads, also while the cluster cannot be reached.
+/// A request for leadership. Awaiting it waits until this client is the leader, even during
+/// outages.
 ///
-/// Candidates lead in the order in which they came. After each 24 h a candidate joins the end of
-/// the queue again, because no claim waits longer. Cancel safe: dropping the future withdraws the
-/// candidate.
+/// Candidates become leader in FIFO order. After each 24 h a candidate joins the end of the queue
+/// again, because no claim waits longer. Cancel safe: dropping the future withdraws the candidate.
+///
+/// # Errors
+/// See [`Client::campaign`].
 #[derive(Debug)]
 #[must_use = "the campaign sends no request until you `.await` it"]
 pub struct Campaign(AcquireBuilder);
@@ -80,14 +116,18 @@ impl IntoFuture for Campaign {
     }
 }
 
-/// The lease of a leader. It can be lost, so ask [`should_stop`](LeaseGuard::should_stop)
-/// before each step. Dropping it lets the next candidate lead.
+/// The lease of a leader. It can be lost, so call [`should_stop`](LeaseGuard::should_stop) before
+/// each step. Dropping it lets the next candidate lead.
 #[derive(Debug)]
 #[must_use = "dropping the leadership ends it"]
 pub struct Leadership(LeaseGuard);
 
 impl Leadership {
     /// Lets the next candidate lead. See [`LeaseGuard::release`].
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
+    /// confirm the release in time.
     pub async fn resign(self) -> Result<(), Error> {
         self.0.release().await
     }
@@ -107,9 +147,9 @@ impl Deref for Leadership {
 pub struct Leader {
     /// The token of its lease. A later leader has a larger one.
     pub token: FencingToken,
-    /// Its name, for people to read.
+    /// The leader's human-readable name.
     pub holder: Holder,
-    /// Its text for observers.
+    /// The leader's note, such as its address.
     pub note: Note,
 }
 
@@ -129,14 +169,15 @@ impl Observer {
     /// for a change: another leader, another note, or no leader. `None` can also come between two
     /// leaders. Cancel safe.
     ///
-    /// Leaders come in the order of their tokens. After a long outage, the observer skips to the
-    /// current one.
+    /// Leaders are reported in token order. After a long outage, the observer skips to the current
+    /// one.
     ///
     /// # Errors
-    /// * A fault, if the observer could not follow for the request timeout. The last leader may
-    ///   then be out of date. After an [outage](Error::is_outage), call again: the next success is
-    ///   the current leader, even if it has not changed.
-    /// * A refusal, if the name is not valid, or this client may not inspect it.
+    /// * [`Error::Fault`] if the observer was disconnected for the whole request timeout, so the
+    ///   last result may be stale. After an [outage](Error::is_outage), call again: the next
+    ///   successful call returns the current leader, even if it has not changed.
+    /// * [`Error::BadField`] if the name is invalid.
+    /// * [`Error::Denied`] if the client lacks the `inspect` permission.
     pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
             match self.next_state().await {
@@ -148,7 +189,7 @@ impl Observer {
                         self.reported = None;
                         return Err(error);
                     }
-                    tracing::debug!(%error, "an observer reads the election anew");
+                    tracing::debug!(%error, "an observer is rereading the election");
                     self.client.config().runtime.sleep(PAUSE).await;
                 }
             }
@@ -170,7 +211,7 @@ impl Observer {
                 }
                 WatchEventKind::Released { token: Some(_) }
                 | WatchEventKind::Expired { token: Some(_) } => return Ok(None),
-                // The event of a candidate that waits.
+                // Ignore events of queued candidates.
                 _ => {}
             }
         }

@@ -1,13 +1,13 @@
 //! Sends a batch of writes on a WriteStream, and finds out the outcome of each.
 //!
-//! Each attempt sends all writes whose outcome is open, in the order of their sequences, without
-//! waiting for answers. The store keeps the order of a stream, and ignores a sequence that is not
+//! Each attempt sends all writes whose outcome is unknown, in the order of their sequences, without
+//! waiting for responses. The store keeps the order of a stream, and ignores a sequence that is not
 //! above the high-water mark. So however the streams of several attempts interleave, even at
 //! several stores of one database, each write is applied at most once, and never after a later one.
 //!
-//! The store remembers only the last answer for each resource. So if the answers to several applied
-//! writes are lost, a retry gets the last answer again, and the earlier writes are refused as
-//! stale. Their outcome stays unknown.
+//! The store remembers only the last response for each resource. So if the responses to several
+//! applied writes are lost, a retry gets the last response again, and the earlier writes are
+//! refused as stale. Their outcome stays unknown.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,25 +20,25 @@ use parking_lot::Mutex;
 use crate::error::{Error, outcome_unknown};
 use crate::transport::channels::Link;
 use crate::transport::retry::Retrier;
-use crate::transport::write_stream::{WriteAnswer, WriteStream};
+use crate::transport::write_stream::{WriteOutcome, WriteStream};
 
-/// How long an attempt waits for late answers to the other attempts, if only those can show whether
-/// a write was applied.
-const LATE_ANSWERS: Duration = Duration::from_millis(200);
+/// How long an attempt waits for late responses to the other attempts, if only those can show
+/// whether a write was applied.
+const LATE_RESPONSE_WAIT: Duration = Duration::from_millis(200);
 
-/// Repeats the writes until each has a definite answer, the request timeout passes, or `keep_on`
-/// returns false. Returns one answer for each write.
+/// Retries the writes until each has a definite response, the request timeout passes, or
+/// `should_retry` returns false. Returns one response for each write.
 pub(super) async fn write_batch(
     retrier: &Retrier,
     requests: Vec<pb::WriteRequest>,
-    keep_on: impl Fn(&Fault) -> bool,
-) -> Vec<WriteAnswer> {
+    should_retry: impl Fn(&Fault) -> bool,
+) -> Vec<WriteOutcome> {
     let new = |request| Write { request, attempts_in_doubt: 0, answer: None };
     let writes = Mutex::new(requests.into_iter().map(new).collect::<Vec<_>>());
     let runtime = &*retrier.config.runtime;
     let shared = OnceLock::<Arc<WriteStream>>::new();
-    // A store answers the writes of a stream in order, so one locked resource can hold up all. A
-    // retry therefore takes a stream of its own, and later writes avoid the slow one.
+    // A store answers the writes of a stream in order, so one locked resource can block all of
+    // them. A retry therefore opens a new stream, and later writes avoid the slow one.
     let stream_to = |link: Link| match shared.get() {
         None => shared.get_or_init(|| link.write_stream(runtime)).clone(),
         Some(slow) => {
@@ -47,7 +47,7 @@ pub(super) async fn write_batch(
         }
     };
     let ended =
-        retrier.call(None, |link| attempt(&writes, stream_to(link), runtime), keep_on).await;
+        retrier.call(None, |link| attempt(&writes, stream_to(link), runtime), should_retry).await;
     let outcome = |write: Write| match (write.is_settled(), write.answer) {
         (false, Some(Err(refusal))) => {
             let why = format!("an earlier attempt got no answer; the retry was refused: {refusal}");
@@ -59,7 +59,7 @@ pub(super) async fn write_batch(
     writes.into_inner().into_iter().map(outcome).collect()
 }
 
-/// Fails if a write meets a fault: with one that leaves the outcome unknown, if there is one.
+/// Sends all unsettled writes once. If several fail, prefers a fault with an unknown outcome.
 async fn attempt(
     writes: &Mutex<Vec<Write>>,
     stream: Arc<WriteStream>,
@@ -79,7 +79,7 @@ async fn attempt(
         return Err(fault.into());
     }
     if !writes.lock().iter().all(Write::is_settled) {
-        runtime.sleep(LATE_ANSWERS).await;
+        runtime.sleep(LATE_RESPONSE_WAIT).await;
     }
     Ok(())
 }
@@ -88,19 +88,19 @@ struct Write {
     request: pb::WriteRequest,
     /// Number of attempts that may have applied this write.
     attempts_in_doubt: u32,
-    /// The best answer so far that is not a fault.
-    answer: Option<WriteAnswer>,
+    /// The best response so far that is not a fault.
+    answer: Option<WriteOutcome>,
 }
 
 impl Write {
-    /// Records the answer to one attempt. Returns it if it is a fault.
-    fn record(&mut self, answer: WriteAnswer) -> Option<Fault> {
+    /// Records the response to one attempt. Returns it if it is a fault.
+    fn record(&mut self, answer: WriteOutcome) -> Option<Fault> {
         match answer {
             Err(Error::Fault(fault)) => {
                 self.attempts_in_doubt -= u32::from(fault.surely_not_applied());
                 return Some(fault);
             }
-            answer if holds_for_all_attempts(&answer) => self.answer = Some(answer),
+            answer if consumed_sequence(&answer) => self.answer = Some(answer),
             refusal => {
                 self.attempts_in_doubt -= 1;
                 self.answer.get_or_insert(refusal);
@@ -110,14 +110,14 @@ impl Write {
     }
 
     fn is_settled(&self) -> bool {
-        let is_final = |answer| holds_for_all_attempts(answer) || self.attempts_in_doubt == 0;
+        let is_final = |answer| consumed_sequence(answer) || self.attempts_in_doubt == 0;
         self.answer.as_ref().is_some_and(is_final)
     }
 }
 
-/// Whether this answer has used up the sequence, so that the store repeats it. Any other refusal
-/// says only that one attempt was not applied.
-fn holds_for_all_attempts(answer: &WriteAnswer) -> bool {
+/// Whether the write consumed its sequence number, so that every retry gets the same response. Any
+/// other refusal applies to only one attempt.
+fn consumed_sequence(answer: &WriteOutcome) -> bool {
     use StoreRefusal::{ValueTooLarge, VersionMismatch};
     matches!(answer, Ok(_) | Err(Error::Store(VersionMismatch { .. } | ValueTooLarge { .. })))
 }

@@ -1,5 +1,5 @@
-//! A client of the fenced store, with the fencing token as an explicit argument, for command lines
-//! and tests.
+//! A client of the fenced store, with the fencing token as an explicit argument, for the CLI and
+//! tests.
 //!
 //! To write under a lease, use [`StoreClient::fenced`]. It adds the sequence numbers and keeps the
 //! writes in order.
@@ -24,11 +24,11 @@ use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus, WriteResult}
 use crate::transport::channels::Link;
 use crate::transport::pages::{PAGE_SIZE, next_page};
 use crate::transport::retry::Retrier;
-use crate::transport::write_stream::WriteAnswer;
+use crate::transport::write_stream::WriteOutcome;
 
-/// Maximum size of an answer. The store ends a page after the entry that exceeds
-/// [`PAGE_BYTES_MAX`], so an answer can be larger by one entry, plus overhead.
-const ANSWER_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
+/// Maximum size of a response. The store ends a page after the entry that exceeds
+/// [`PAGE_BYTES_MAX`], so a response can be larger by one entry, plus overhead.
+const RESPONSE_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
 
 /// A client of one store, or of several with the same database. Cheap to clone. Connects when first
 /// used, inside a tokio runtime.
@@ -43,7 +43,7 @@ pub struct StoreClient {
 #[derive(Debug)]
 struct Inner {
     retrier: Retrier,
-    /// Of the database that all stores must have. Empty until they were asked.
+    /// The id of the database that all stores must share. Fetched on first use.
     database_id: OnceLock<u64>,
 }
 
@@ -53,24 +53,28 @@ impl StoreClient {
     /// # Errors
     /// [`BadField`], if `endpoint` is not a valid address.
     pub fn new(endpoint: &str) -> Result<Self, BadField> {
-        Self::with(StoreConfig { endpoints: vec![endpoint.to_owned()], ..StoreConfig::default() })
+        Self::with_config(StoreConfig {
+            endpoints: vec![endpoint.to_owned()],
+            ..StoreConfig::default()
+        })
     }
 
     /// Creates a client with [`StoreConfig::store_from_env`].
     ///
     /// # Errors
-    /// [`BadField`], if a variable is missing or wrong.
+    /// [`BadField`] if [`StoreConfig::store_from_env`] fails, or an address or the cluster id is
+    /// invalid.
     pub fn from_env() -> Result<Self, BadField> {
-        Self::with(StoreConfig::store_from_env()?)
+        Self::with_config(StoreConfig::store_from_env()?)
     }
 
     /// Checks the configuration and creates a client, which connects when it is first used.
     ///
     /// # Errors
     /// [`BadField`], naming the field of [`StoreConfig`] whose value is not allowed.
-    pub fn with(config: StoreConfig) -> Result<Self, BadField> {
+    pub fn with_config(config: StoreConfig) -> Result<Self, BadField> {
         let mut config = CheckedConfig::try_from(config)?;
-        // So that clients spread over the stores.
+        // Start at a random store to spread the load.
         if config.endpoints.len() > 1 {
             let at = usize::from(config.random.draw()[0]) % config.endpoints.len();
             config.endpoints.rotate_left(at);
@@ -80,14 +84,13 @@ impl StoreClient {
         Ok(Self { inner: Arc::new(inner), cluster_id, proof: None })
     }
 
-    /// The same client, which presents this proof with each token. Stores that have the cluster's
-    /// keys need it.
+    /// Returns a clone that sends this proof with each token. Stores that verify grants require it.
     #[must_use]
     pub fn with_proof(&self, proof: Option<GrantProof>) -> Self {
         Self { proof, ..self.clone() }
     }
 
-    /// The same client, for the tokens of this cluster. `None` keeps the configured one.
+    /// Sets the cluster id that is sent with tokens. `None` keeps the configured id.
     pub(crate) fn with_cluster(self, cluster_id: Option<ClusterId>) -> Self {
         Self { cluster_id: cluster_id.or(self.cluster_id), ..self }
     }
@@ -96,7 +99,7 @@ impl StoreClient {
         &self.inner.retrier
     }
 
-    /// The database that each request names, if there are several stores, or else 0. Two databases
+    /// The database id to send with each request, or 0 if there is only one store. Two databases
     /// would have two high-water marks, and an old token that one refuses could be accepted by the
     /// other. So the first request asks all stores that can be reached.
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
@@ -108,11 +111,12 @@ impl StoreClient {
         }
         let request = pb::StatusRequest { only_database_id: true };
         let status = |link| async move { Ok(service(link).status(request).await?.into_inner()) };
-        let mut found = retrier.ask_each(status).await;
+        let mut found = retrier.broadcast(status).await;
         if found.is_empty() {
-            // The stores may only be slow. This call measures how long the second round must wait.
+            // The stores may just be slow. This call measures the round trip, which sets the next
+            // timeout.
             found.push(retrier.call(None, status, |_| true).await?);
-            found.extend(retrier.ask_each(status).await);
+            found.extend(retrier.broadcast(status).await);
         }
         let id = found[0].database_id;
         if found.iter().any(|other| other.database_id != id) {
@@ -123,9 +127,15 @@ impl StoreClient {
 
     /// Applies mutations atomically, under an explicit token and sequence number.
     ///
-    /// An unanswered write with a sequence of 1 or more is sent again, because the store recognizes
-    /// the number and does not apply the write twice. With sequence 0 the store cannot recognize a
-    /// repeated write. So the write is sent again only if it was surely not applied.
+    /// With a sequence of 1 or more, an unanswered write is retried, because the store deduplicates
+    /// it. With sequence 0, a write is retried only if it was definitely not applied.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `resource` or a mutation is invalid.
+    /// * [`Error::Store`] if the store refuses the write, for example because the token or sequence
+    ///   is stale, or an expected version does not match.
+    /// * [`Error::Denied`] if the client lacks the `write` permission or a required proof.
+    /// * [`Error::Fault`] if there is no definite response. The write may have been applied.
     pub async fn write_with(
         &self,
         resource: &str,
@@ -135,16 +145,16 @@ impl StoreClient {
     ) -> Result<WriteResult, Error> {
         let request = write_request(resource, token, sequence, mutations);
         CheckedWrite::try_from(request.clone())?;
-        let keep_on = |fault: &Fault| sequence > 0 || fault.surely_not_applied();
-        self.write_all(vec![request], keep_on).await.remove(0).map(WriteResult::from)
+        let should_retry = |fault: &Fault| sequence > 0 || fault.surely_not_applied();
+        self.write_all(vec![request], should_retry).await.remove(0).map(WriteResult::from)
     }
 
-    /// Sends checked writes in their order, see [`write_batch`].
+    /// Sends validated writes in order. See [`write_batch`].
     pub(super) async fn write_all(
         &self,
         mut requests: Vec<pb::WriteRequest>,
-        keep_on: impl Fn(&Fault) -> bool,
-    ) -> Vec<WriteAnswer> {
+        should_retry: impl Fn(&Fault) -> bool,
+    ) -> Vec<WriteOutcome> {
         let database_id = match self.database_id().await {
             Ok(id) => id,
             Err(error) => return vec![Err(error); requests.len()],
@@ -153,11 +163,18 @@ impl StoreClient {
             (request.cluster_id, request.proof) = self.grant();
             request.database_id = database_id;
         }
-        write_batch(self.retrier(), requests, keep_on).await
+        write_batch(self.retrier(), requests, should_retry).await
     }
 
     /// Reads one key. This needs no lease. If `token` is given, the store first raises the
     /// resource's mark to it, or refuses the read if the token is stale.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `resource` or `key` is invalid.
+    /// * [`Error::Store`] if the token is stale, or the store is not bound to this cluster.
+    /// * [`Error::Denied`] if the client lacks the `read` permission. A read with a token needs
+    ///   `write`, and a valid proof if the store checks proofs.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn get(
         &self,
         resource: &str,
@@ -179,6 +196,13 @@ impl StoreClient {
 
     /// Reads all keys that start with `prefix`. A token has the same effect as in
     /// [`get`](Self::get).
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `resource` or `prefix` is invalid.
+    /// * [`Error::Store`] if the token is stale, or the store is not bound to this cluster.
+    /// * [`Error::Denied`] if the client lacks the `read` permission. A read with a token needs
+    ///   `write`, and a valid proof if the store checks proofs.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn list(
         &self,
         resource: &str,
@@ -207,6 +231,10 @@ impl StoreClient {
     }
 
     /// Reads the status of the store.
+    ///
+    /// # Errors
+    /// * [`Error::Denied`] if the store denies access to this client.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn status(&self) -> Result<StoreStatus, Error> {
         let request = pb::StatusRequest::default();
         Ok(self.read(request, |mut to, it| async move { to.status(it).await }).await?.into())
@@ -243,7 +271,7 @@ pub(super) fn write_request(
     pb::WriteRequest { resource, token, sequence, mutations, ..Default::default() }
 }
 
-/// Allows answers above the gRPC library's default limit of 4 MiB.
+/// Allows responses above the gRPC library's default limit of 4 MiB.
 fn service(link: Link) -> StoreServiceClient<Channel> {
-    StoreServiceClient::new(link.channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    StoreServiceClient::new(link.channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }

@@ -4,8 +4,8 @@
 //! The store accepts a write only if its (token, sequence) is above the resource's high-water mark.
 //! This module assigns the sequence numbers. Each lease has one writer task per store. The task
 //! numbers all writes that are waiting, and sends them as one pipelined batch. It numbers the next
-//! batch only when it has settled or given up this one. So a retry never meets a later write of its
-//! own lease, unless that was in the same batch.
+//! batch only when it has settled or given up this one. So a retry is never overtaken by a later
+//! write of the same lease, unless both were in the same batch.
 //!
 //! The writer also checks the lease before each batch, but only to fail early: the process can be
 //! paused right after the check.
@@ -21,23 +21,24 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::{Error, LostReason, shut_down};
+use crate::error::{Error, LostReason, shutdown_error};
 use crate::grant::Grant;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::held::{HeldLease, QueuedWrite};
 use crate::lease::view::SharedView;
 use crate::store::client::{StoreClient, write_request};
 use crate::store::types::{Entry, Mutation, WriteResult};
-use crate::transport::write_stream::WriteAnswer;
+use crate::transport::write_stream::WriteOutcome;
 
-/// Capacity of a writer's queue, and the largest batch. A store reads no more writes ahead.
+/// Capacity of a writer's queue, and the maximum batch length. Matches the store's read-ahead
+/// limit.
 const QUEUE_MAX: usize = 256;
-/// A batch takes no further write from this size on, because all its writes share one timeout.
+/// A batch is closed once it reaches this size, because all its writes share one timeout.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
 ///
-/// The keys are those of [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows
+/// Keys are scoped to [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows
 /// only reads.
 #[derive(Clone, Debug)]
 pub struct FencedStore {
@@ -58,16 +59,16 @@ impl StoreClient {
         FencedStore { store, grant: guard.grant(), own: Some((lease, writer)) }
     }
 
-    /// Like [`fenced`](Self::fenced), with a token that was passed on, as under `leasehold lock`.
+    /// Like [`fenced`](Self::fenced), with a token from another process, as under `leasehold lock`.
     /// Only the store can refuse the token, once it has seen a larger one.
     ///
     /// The writes have no sequence number, because several processes can have the token. So an
-    /// unanswered write is not repeated, and can still be applied after a later one.
+    /// unanswered write is not retried, and can still be applied after a later one.
     ///
     /// # Errors
     /// [`BadField`], if the cluster id is not valid.
     pub fn fenced_by(&self, grant: &Grant) -> Result<FencedStore, BadField> {
-        let store = self.clone().with_cluster(ClusterId::if_told(&grant.cluster_id)?);
+        let store = self.clone().with_cluster(ClusterId::parse_optional(&grant.cluster_id)?);
         Ok(FencedStore { store, grant: grant.clone(), own: None })
     }
 }
@@ -78,18 +79,34 @@ impl FencedStore {
         self.grant.token
     }
 
-    /// Sets a value. See [`write`](Self::write).
+    /// Sets a value.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write). A stale token yields [`Error::Store`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(store: StoreClient, lease: LeaseGuard) -> Result<(), Error> {
+    /// store.fenced(&lease).put("status", "running").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::put(key, value)]).await
     }
 
-    /// Removes a key. See [`write`](Self::write).
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write). A missing key is not an error.
     pub async fn delete(&self, key: &str) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::delete(key)]).await
     }
 
-    /// Adds bytes to the end of a value. If the request is repeated, the bytes are still added only
-    /// once. See [`write`](Self::write).
+    /// Appends bytes to a value. A retry never appends them twice.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write). A value that would grow too large yields [`Error::Store`].
     pub async fn append(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::append(key, value)]).await
     }
@@ -97,24 +114,26 @@ impl FencedStore {
     /// Applies mutations atomically, after all earlier writes of this lease to this store. An empty
     /// list changes no data, but makes the store refuse smaller tokens from now on.
     ///
-    /// Concurrent writes are pipelined. If the connection breaks under several of them, the outcome
-    /// of all but the last can stay unknown. Await each write to avoid that.
+    /// Concurrent writes are pipelined. If the connection breaks while several are in flight, the
+    /// outcome of all but the last can stay unknown. Await each write to avoid that.
     ///
     /// If the future is dropped, the write may or may not be applied, but never after a later
     /// write.
     ///
     /// # Errors
-    /// * [`Error::Lost`] and [`Error::BadField`]: the write was not applied.
-    /// * [`Error::Store`]: the store has refused it, for example because it has seen the token of a
-    ///   newer lease.
-    /// * [`Error::Fault`]: the outcome is unknown. After the store has accepted a later write,
-    ///   this one cannot be applied any more.
+    /// * [`Error::Lost`] if the lease is lost. The write was not applied.
+    /// * [`Error::BadField`] if a mutation is invalid, or the lease is shared.
+    /// * [`Error::Store`] if the store refuses the write, for example because it has seen a newer
+    ///   token, or an expected version does not match.
+    /// * [`Error::Denied`] if the client lacks the `write` permission or a required proof.
+    /// * [`Error::Fault`] if there is no definite response. The write may still be applied, until
+    ///   the store accepts a later one.
     pub async fn write(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
         // Checked before the write is queued, so that an invalid write does not use up a sequence
         // number.
         let (request, bytes) = self.checked_write(mutations)?;
         let Some((_, writer)) = &self.own else {
-            let store = self.proving_store();
+            let store = self.store_with_proof();
             return Ok(store
                 .write_all(vec![request], Fault::surely_not_applied)
                 .await
@@ -122,41 +141,42 @@ impl FencedStore {
                 .into());
         };
         let (reply, answer) = oneshot::channel();
-        writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shut_down())?;
-        Ok(answer.await.map_err(|_| shut_down())??.into())
+        writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shutdown_error())?;
+        Ok(answer.await.map_err(|_| shutdown_error())??.into())
     }
 
-    /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
-    /// `run` names one run of the job, for example by its date. The record is the key
-    /// `once/` followed by `run`.
+    /// Runs `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
+    /// `run` names one run of the job, for example by its date. The record is the key `once/`
+    /// followed by `run`.
     ///
     /// Work that fails is not recorded. If this process dies between the work and the record, the
     /// next holder does the work again. `work` is not stopped when the lease is lost, so let it
     /// [check](LeaseGuard::check) the lease.
     ///
     /// # Errors
-    /// The error of `work`, or a [`Error`].
+    /// The error of `work`, or an [`Error`] from [reading](Self::get) or [writing](Self::write) the
+    /// record. If writing fails, the work has run but may not be recorded.
     pub async fn once<T, E: From<Error>>(
         &self,
         run: &str,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<T>, E> {
         let key = format!("once/{run}");
-        // The record has no sequence, because child processes of the work may have used any.
-        // Repeating it does no harm.
+        // The record has no sequence number, because child processes may have used any number. The
+        // write is idempotent.
         let (record, _) = self.checked_write(vec![Mutation::put(&key, "done")])?;
         if self.get(&key).await?.is_some() {
             return Ok(None);
         }
         self.check()?;
         let result = work.await?;
-        // Also after a loss of the lease, because the store accepts the record until the next
-        // holder has looked for it.
-        self.proving_store().write_all(vec![record], |_| true).await.remove(0)?;
+        // Write the record even if the lease is lost. The store accepts it until the next holder's
+        // first read.
+        self.store_with_proof().write_all(vec![record], |_| true).await.remove(0)?;
         Ok(Some(result))
     }
 
-    fn proving_store(&self) -> StoreClient {
+    fn store_with_proof(&self) -> StoreClient {
         let proof = self.own.as_ref().map_or(self.grant.proof, |(lease, _)| lease.view.proof());
         self.store.with_proof(proof)
     }
@@ -167,19 +187,37 @@ impl FencedStore {
 
     /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
     /// earlier holder can change the value after the read, which makes read-modify-write safe.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease is lost. Otherwise as for [`StoreClient::get`]: a stale token
+    /// yields [`Error::Store`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use leasehold_client::*;
+    /// # async fn example(store: StoreClient, lease: LeaseGuard) -> Result<(), Error> {
+    /// if let Some(entry) = store.fenced(&lease).get("checkpoint").await? {
+    ///     println!("resuming from {:?}, written with token {}", entry.value, entry.token);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         let token = self.check()?;
-        Ok(self.proving_store().get(&self.grant.fenced_as, key, Some(token)).await?.entry)
+        Ok(self.store_with_proof().get(&self.grant.fenced_as, key, Some(token)).await?.entry)
     }
 
     /// Reads all keys that start with `prefix`. The store first raises the mark, as in
     /// [`get`](Self::get).
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease is lost. Otherwise as for [`StoreClient::list`]: a stale token
+    /// yields [`Error::Store`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, Error> {
         let token = self.check()?;
-        self.proving_store().list(&self.grant.fenced_as, prefix, Some(token)).await
+        self.store_with_proof().list(&self.grant.fenced_as, prefix, Some(token)).await
     }
 
-    /// A valid write without a sequence, and the size of its keys and values.
+    /// Builds and validates a write without a sequence number. Also returns its payload size.
     fn checked_write(&self, mutations: Vec<Mutation>) -> Result<(pb::WriteRequest, usize), Error> {
         if self.grant.is_shared {
             let allowed = "an exclusive lease or a slot, because a shared lease allows only reads";
@@ -210,7 +248,7 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
     sender
 }
 
-/// Sends the writes of one lease to one store. The task ends when its queue is closed, that is,
+/// Sends the writes of one lease to one store. The task exits when its queue is closed, that is,
 /// when the guard and all [`FencedStore`]s are dropped. So it must not hold a reference to the
 /// lease, which owns the queue.
 struct Writer {
@@ -243,7 +281,7 @@ impl Writer {
         }
     }
 
-    async fn write(&self, mut requests: Vec<pb::WriteRequest>) -> Vec<WriteAnswer> {
+    async fn write(&self, mut requests: Vec<pb::WriteRequest>) -> Vec<WriteOutcome> {
         if let Some(reason) = self.lost() {
             return vec![Err(Error::Lost(reason)); requests.len()];
         }
@@ -264,6 +302,6 @@ impl Writer {
     }
 
     fn lost(&self) -> Option<LostReason> {
-        self.view.look().remaining().err()
+        self.view.state().remaining().err()
     }
 }

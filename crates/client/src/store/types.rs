@@ -71,7 +71,7 @@ pub struct Entry {
     pub token: u64,
 }
 
-/// The answer to a read of one key.
+/// The response to a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReadResult {
@@ -86,7 +86,7 @@ pub struct ReadResult {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct StoreStatus {
-    /// The version of the program.
+    /// The store's software version.
     pub version: String,
     /// The lease cluster whose tokens the store accepts. Empty if the store is unbound.
     pub cluster_id: String,
@@ -104,7 +104,7 @@ pub struct StoreStatus {
     pub highest_token: u64,
     /// Writes and reads refused as stale since the store was started.
     pub stale_refused: u64,
-    /// A hash of the access file. Empty if the store checks no rights.
+    /// A hash of the access file. Empty if the store has no access rules.
     pub access_digest: String,
     /// Whether the store accepts connections without TLS.
     pub accepts_plain_text: bool,

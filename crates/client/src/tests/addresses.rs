@@ -1,4 +1,4 @@
-//! Tests with a name that has several addresses, with a balancer, and with slow connections.
+//! Tests with a name that has several addresses, with a load balancer, and with slow connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,17 +19,17 @@ use crate::{Client, ClientConfig, Error, StoreClient, StoreConfig};
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(9);
 
-/// The name `localhost` with one address for each list of servers. Each address is a round-robin
-/// balancer.
+/// A connector that resolves `localhost` to several addresses. Each address is a round-robin load
+/// balancer for a list of servers.
 #[derive(Debug)]
-struct Name {
+struct MultiAddressHost {
     endpoint: String,
     pinned: Vec<Address>,
     /// The connections that have gone to the first server of the first address.
     to_first: Arc<AtomicUsize>,
 }
 
-impl Name {
+impl MultiAddressHost {
     /// Each new connection is silent for `delay`.
     async fn start(addresses: &[&[&str]], delay: Duration) -> Arc<Self> {
         let (mut pinned, to_first) = (Vec::new(), Arc::<AtomicUsize>::default());
@@ -68,7 +68,7 @@ impl Name {
     }
 }
 
-impl Connector for Name {
+impl Connector for MultiAddressHost {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
         TcpConnector.connect(endpoint)
     }
@@ -91,12 +91,12 @@ async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hangs = listener.local_addr().unwrap().to_string();
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.say_leader_is_at(&hangs);
+    cluster.advertise_leader(&hangs);
     let good = &*cluster.endpoint(2);
     for (at, bad) in [&*hangs, "127.0.0.1:1"].into_iter().enumerate() {
         let shapes: [&[&[&str]]; 2] = [&[&[bad], &[good], &[good]], &[&[bad, good]]];
         for shape in shapes {
-            let name = Name::start(shape, Duration::ZERO).await;
+            let name = MultiAddressHost::start(shape, Duration::ZERO).await;
             within(name.client(&clock).get("r")).await.unwrap();
             let resource = format!("r{at}-{}", shape.len());
             drop(within(name.client(&clock).acquire(&resource).ttl(TTL)).await.unwrap());
@@ -108,7 +108,7 @@ async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_
 #[tokio::test]
 async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    let name = Name::start(&[&[&cluster.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
+    let name = MultiAddressHost::start(&[&[&cluster.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
     drop(within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap());
     within(name.client(&clock).get("r")).await.unwrap();
 }
@@ -116,9 +116,12 @@ async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
 #[tokio::test]
 async fn two_clusters_behind_one_name_are_an_error_even_if_they_are_slow() {
     let (mine, clock) = FakeCluster::start(1).await;
-    let other = FakeCluster::of("another", 1, &clock).await;
-    let name =
-        Name::start(&[&[&mine.endpoint(1)], &[&other.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
+    let other = FakeCluster::start_with_id("another", 1, &clock).await;
+    let name = MultiAddressHost::start(
+        &[&[&mine.endpoint(1)], &[&other.endpoint(1)]],
+        CONNECT_TIMEOUT * 3,
+    )
+    .await;
     let read = within(name.client(&clock).get("r")).await.unwrap_err().to_string();
     let claim = within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap_err().to_string();
     for error in [read, claim] {
@@ -129,11 +132,12 @@ async fn two_clusters_behind_one_name_are_an_error_even_if_they_are_slow() {
 #[tokio::test]
 async fn two_databases_behind_one_name_are_an_error_even_if_they_are_slow() {
     let ((first, one), (second, other)) = (FakeStore::start().await, FakeStore::start().await);
-    first.has_database(7);
-    second.has_database(8);
-    let name = Name::start(&[&[&one], &[&other]], ms(1_200)).await;
+    first.set_database_id(7);
+    second.set_database_id(8);
+    let name = MultiAddressHost::start(&[&[&one], &[&other]], ms(1_200)).await;
     let endpoints = vec![name.endpoint.clone()];
-    let store = StoreClient::with(StoreConfig { endpoints, connector: name, ..Default::default() });
+    let store =
+        StoreClient::with_config(StoreConfig { endpoints, connector: name, ..Default::default() });
     let written =
         within(store.unwrap().write_with("r", FencingToken::new(5).unwrap(), 1, vec![])).await;
     assert_eq!(written, Err(Error::Store(StoreRefusal::WrongDatabase)));

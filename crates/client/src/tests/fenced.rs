@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::fake_store::{FakeStore, Fate};
+use super::support::fake_store::{FakeStore, WriteFault};
 use super::support::{ManualClock, client, ms, until, within};
 use crate::{Error, LeaseGuard, LostReason, Mutation, StoreClient, StoreConfig};
 use leasehold_types::{FencingToken, StoreRefusal};
 
 const TTL: Duration = Duration::from_secs(9);
 
-struct Scene {
+struct Fixture {
     store: FakeStore,
     address: String,
     client: StoreClient,
@@ -24,17 +24,17 @@ struct Scene {
     _cluster: FakeCluster,
 }
 
-async fn scene() -> Scene {
+async fn fixture() -> Fixture {
     let (cluster, clock) = FakeCluster::start(1).await;
     let guard = client(cluster.endpoints(), &clock).acquire("r").ttl(TTL).await.unwrap();
     let (store, address) = FakeStore::start().await;
     let client = StoreClient::new(&address).unwrap();
-    Scene { store, address, client, guard, clock, _cluster: cluster }
+    Fixture { store, address, client, guard, clock, _cluster: cluster }
 }
 
 #[tokio::test]
 async fn writes_carry_token_cluster_and_a_sequence_that_counts_from_one() {
-    let Scene { store, client, guard, .. } = scene().await;
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     let written = within(fenced.put("k", "a")).await.unwrap();
     assert_eq!((written.mark.token, written.mark.sequence), (1, 1));
@@ -48,22 +48,22 @@ async fn writes_carry_token_cluster_and_a_sequence_that_counts_from_one() {
 }
 
 #[tokio::test]
-async fn a_write_of_unknown_outcome_is_repeated_under_the_same_number_and_applied_once() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn a_write_of_unknown_outcome_is_retried_under_the_same_number_and_applied_once() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::AppliedAnswerLost, Fate::AppliedAnswerLost]);
+    store.inject_faults([WriteFault::AppliedAnswerLost, WriteFault::AppliedAnswerLost]);
     within(fenced.append("k", "a")).await.unwrap();
-    store.meets([Fate::LostUnknown, Fate::NotApplied]);
+    store.inject_faults([WriteFault::NotAppliedOutcomeUnknown, WriteFault::NotApplied]);
     within(fenced.append("k", "b")).await.unwrap();
     assert_eq!(store.sequences(), [1, 1, 1, 2, 2, 2]);
     assert_eq!(store.value(), "ab");
 }
 
 #[tokio::test]
-async fn a_write_with_a_grant_is_repeated_only_if_it_was_surely_not_applied() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn a_write_with_a_grant_is_retried_only_if_it_was_definitely_not_applied() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced_by(&guard.grant()).unwrap();
-    store.meets([Fate::NotApplied, Fate::AppliedAnswerLost]);
+    store.inject_faults([WriteFault::NotApplied, WriteFault::AppliedAnswerLost]);
     assert!(matches!(within(fenced.append("k", "a")).await, Err(Error::Fault(_))));
     assert_eq!(store.sequences(), [0, 0]);
     assert!(store.log().iter().all(|write| write.token == 1 && write.cluster_id == CLUSTER_ID));
@@ -71,7 +71,7 @@ async fn a_write_with_a_grant_is_repeated_only_if_it_was_surely_not_applied() {
 
 #[tokio::test]
 async fn the_work_can_save_its_state_between_notice_and_the_end() {
-    let Scene { client, guard, clock, _cluster, .. } = scene().await;
+    let Fixture { client, guard, clock, _cluster, .. } = fixture().await;
     clock.advance(TTL * 95 / 100);
     within(guard.notice()).await;
     within(client.fenced(&guard).put("k", "saved")).await.unwrap();
@@ -80,19 +80,19 @@ async fn the_work_can_save_its_state_between_notice_and_the_end() {
 }
 
 #[tokio::test]
-async fn a_write_that_is_never_answered_is_repeated_too() {
-    let Scene { store, client, guard, .. } = scene().await;
-    store.meets([Fate::AppliedThenSilence]);
+async fn a_write_that_is_never_answered_is_retried_too() {
+    let Fixture { store, client, guard, .. } = fixture().await;
+    store.inject_faults([WriteFault::AppliedThenSilence]);
     client.fenced(&guard).append("k", "a").await.unwrap();
     assert_eq!((store.sequences(), store.value()), (vec![1, 1], "a".into()));
 }
 
 #[tokio::test]
 async fn writes_of_all_handles_of_one_lease_share_one_order() {
-    let Scene { store, client, address, guard, .. } = scene().await;
+    let Fixture { store, client, address, guard, .. } = fixture().await;
     let again = StoreClient::new(&address).unwrap();
     let handles = [client.fenced(&guard), client.fenced(&guard), again.fenced(&guard)];
-    store.meets([Fate::AppliedAnswerLost]);
+    store.inject_faults([WriteFault::AppliedAnswerLost]);
     let mut writers = Vec::new();
     for at in 0..30 {
         let handle = handles[at % 3].clone();
@@ -107,10 +107,10 @@ async fn writes_of_all_handles_of_one_lease_share_one_order() {
 }
 
 #[tokio::test]
-async fn concurrent_writes_are_sent_without_waiting_for_answers() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn concurrent_writes_are_sent_without_waiting_for_responses() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::AnsweredWithNext; 2]);
+    store.inject_faults([WriteFault::AnsweredWithNext; 2]);
     let answers = within(join_all(["a", "b", "c"].map(|it| fenced.append("k", it)))).await;
     let sequences: Vec<_> = answers.into_iter().map(|it| it.unwrap().mark.sequence).collect();
     assert_eq!((sequences, store.value()), (vec![1, 2, 3], "abc".into()));
@@ -118,10 +118,10 @@ async fn concurrent_writes_are_sent_without_waiting_for_answers() {
 }
 
 #[tokio::test]
-async fn writes_whose_answers_are_lost_with_their_stream_are_not_reported_as_refused() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn writes_whose_responses_are_lost_with_their_stream_are_not_reported_as_refused() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::AnsweredWithNext, Fate::AppliedThenStreamBreaks]);
+    store.inject_faults([WriteFault::AnsweredWithNext, WriteFault::AppliedThenStreamBreaks]);
     let answers = within(join_all(["a", "b", "c"].map(|it| fenced.append("k", it)))).await;
     assert!(matches!(&answers[0], Err(Error::Fault(fault)) if !fault.surely_not_applied()));
     assert!(answers[1].is_ok() && answers[2].is_ok(), "{answers:?}");
@@ -130,22 +130,22 @@ async fn writes_whose_answers_are_lost_with_their_stream_are_not_reported_as_ref
 
 #[tokio::test]
 async fn a_replaced_bearer_token_is_presented_on_a_new_stream() {
-    let Scene { store, client, guard, .. } = scene().await;
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     within(fenced.append("k", "a")).await.unwrap();
-    store.meets([Fate::NotAuthenticated]);
+    store.inject_faults([WriteFault::NotAuthenticated]);
     within(fenced.append("k", "b")).await.unwrap();
     assert!(store.streams() > 1);
-    store.meets([Fate::NotAuthenticated; 2]);
+    store.inject_faults([WriteFault::NotAuthenticated; 2]);
     assert!(matches!(within(fenced.append("k", "c")).await, Err(Error::Denied(_))));
     assert_eq!(store.value(), "ab");
 }
 
 #[tokio::test]
 async fn story_8_a_dropped_write_is_settled_before_the_next_one_gets_a_number() {
-    let Scene { store, client, guard, .. } = scene().await;
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::AppliedThenSilence]);
+    store.inject_faults([WriteFault::AppliedThenSilence]);
     let dropped = tokio::spawn({
         let fenced = fenced.clone();
         async move { within(fenced.append("k", "a")).await }
@@ -163,8 +163,8 @@ async fn story_8_a_dropped_write_is_settled_before_the_next_one_gets_a_number() 
 }
 
 #[tokio::test]
-async fn a_stale_token_is_an_error_of_its_own_with_the_mark() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn a_stale_token_error_includes_the_high_water_mark() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     store.raise_mark(7);
     let stale =
@@ -176,20 +176,20 @@ async fn a_stale_token_is_an_error_of_its_own_with_the_mark() {
 }
 
 #[tokio::test]
-async fn a_write_that_is_found_stale_after_an_attempt_without_an_answer_stays_unknown() {
-    let Scene { store, client, guard, .. } = scene().await;
-    store.meets([Fate::AppliedAnswerLostThenOvertaken]);
+async fn a_write_that_is_found_stale_after_an_attempt_without_a_response_stays_unknown() {
+    let Fixture { store, client, guard, .. } = fixture().await;
+    store.inject_faults([WriteFault::AppliedAnswerLostThenOvertaken]);
     match within(client.fenced(&guard).append("k", "a")).await {
         Err(Error::Fault(fault)) => assert!(!fault.surely_not_applied()),
-        other => panic!("it was applied, and the client is told {other:?}"),
+        other => panic!("the write was applied, but the client returned {other:?}"),
     }
     assert_eq!((store.sequences(), store.value()), (vec![1, 1], "a".into()));
 }
 
 #[tokio::test]
-async fn a_write_that_is_found_stale_after_attempts_that_were_surely_not_applied_is_refused() {
-    let Scene { store, client, guard, .. } = scene().await;
-    store.meets([Fate::NotApplied, Fate::NotApplied]);
+async fn a_write_that_is_found_stale_after_attempts_that_were_definitely_not_applied_is_refused() {
+    let Fixture { store, client, guard, .. } = fixture().await;
+    store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     store.raise_mark(7);
     let stale =
         Error::Store(StoreRefusal::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
@@ -197,28 +197,27 @@ async fn a_write_that_is_found_stale_after_attempts_that_were_surely_not_applied
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }
 
-/// Five writes that meet random faults, with a lease, with numbers of their own, or all at
-/// once. Returns how many
-/// of them were definitely written or not.
-async fn series(seed: u64) -> usize {
-    const FATES: [Fate; 9] = [
-        Fate::AnsweredWithNext,
-        Fate::AppliedThenStreamBreaks,
-        Fate::AppliedAnswerLost,
-        Fate::AppliedAnswerLost,
-        Fate::LostUnknown,
-        Fate::LostUnknown,
-        Fate::NotApplied,
-        Fate::AppliedAnswerLostThenOvertaken,
-        Fate::NotAppliedThenOvertaken,
+/// Runs five writes with random faults: under a lease, with explicit sequence numbers, or
+/// concurrently. Returns how many had a definite outcome.
+async fn run_faulty_writes(seed: u64) -> usize {
+    const FAULTS: [WriteFault; 9] = [
+        WriteFault::AnsweredWithNext,
+        WriteFault::AppliedThenStreamBreaks,
+        WriteFault::AppliedAnswerLost,
+        WriteFault::AppliedAnswerLost,
+        WriteFault::NotAppliedOutcomeUnknown,
+        WriteFault::NotAppliedOutcomeUnknown,
+        WriteFault::NotApplied,
+        WriteFault::AppliedAnswerLostThenOvertaken,
+        WriteFault::NotAppliedThenOvertaken,
     ];
-    let Scene { store, address, guard, .. } = scene().await;
+    let Fixture { store, address, guard, .. } = fixture().await;
     let mut random = fastrand::Rng::with_seed(seed);
-    store.meets((0..random.usize(..20)).map(|_| FATES[random.usize(..FATES.len())]));
-    // So short that some writes are given up.
+    store.inject_faults((0..random.usize(..20)).map(|_| FAULTS[random.usize(..FAULTS.len())]));
+    // Short enough that some writes time out.
     let config =
         StoreConfig { endpoints: vec![address], request_timeout: ms(60), ..StoreConfig::default() };
-    let client = StoreClient::with(config).unwrap();
+    let client = StoreClient::with_config(config).unwrap();
     let fenced = client.fenced(&guard);
     let (mut written, mut refused) = (String::new(), Vec::new());
     let (letters, mut answers) = (["a", "b", "c", "d", "e"], Vec::new());
@@ -248,15 +247,15 @@ async fn series(seed: u64) -> usize {
 }
 
 #[tokio::test]
-async fn whatever_faults_writes_meet_the_client_says_what_is_true() {
-    let series = stream::iter(0..200).map(series).buffer_unordered(20);
-    let definite: usize = series.collect::<Vec<_>>().await.into_iter().sum();
+async fn reported_write_outcomes_are_correct_under_random_faults() {
+    let runs = stream::iter(0..200).map(run_faulty_writes).buffer_unordered(20);
+    let definite: usize = runs.collect::<Vec<_>>().await.into_iter().sum();
     assert!((1..1_000).contains(&definite), "{definite} of 1000 answers were definite");
 }
 
 #[tokio::test]
 async fn after_the_lease_is_lost_nothing_is_sent() {
-    let Scene { store, client, guard, clock, .. } = scene().await;
+    let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
     let lost = Error::Lost(LostReason::BoundPassed);
@@ -267,8 +266,8 @@ async fn after_the_lease_is_lost_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_dropped_guard_ends_writing_at_once() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn a_dropped_guard_ends_writing_immediately() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     drop(guard);
     assert_eq!(within(fenced.put("k", "a")).await, Err(Error::Lost(LostReason::Released)));
@@ -276,10 +275,10 @@ async fn a_dropped_guard_ends_writing_at_once() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_surely_not_applied_when_the_lease_was_lost_says_lost() {
-    let Scene { store, client, guard, clock, .. } = scene().await;
+async fn a_write_that_was_not_applied_reports_the_lost_lease() {
+    let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::NotApplied; 1_000]);
+    store.inject_faults([WriteFault::NotApplied; 1_000]);
     let writer = tokio::spawn(async move { within(fenced.put("k", "a")).await });
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
@@ -288,9 +287,9 @@ async fn a_write_that_was_surely_not_applied_when_the_lease_was_lost_says_lost()
 
 #[tokio::test]
 async fn a_write_of_unknown_outcome_when_the_lease_was_lost_stays_unknown() {
-    let Scene { store, client, guard, clock, .. } = scene().await;
+    let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
-    store.meets([Fate::LostUnknown; 1_000]);
+    store.inject_faults([WriteFault::NotAppliedOutcomeUnknown; 1_000]);
     let writer = tokio::spawn(async move { within(fenced.put("k", "a")).await });
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
@@ -301,8 +300,8 @@ async fn a_write_of_unknown_outcome_when_the_lease_was_lost_stays_unknown() {
 }
 
 #[tokio::test]
-async fn a_bad_field_costs_no_number() {
-    let Scene { store, client, guard, .. } = scene().await;
+async fn an_invalid_write_does_not_consume_a_sequence_number() {
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     match within(fenced.put("", "a")).await {
         Err(Error::BadField(bad)) => assert_eq!(bad.field, "mutations[0].key"),
@@ -314,7 +313,7 @@ async fn a_bad_field_costs_no_number() {
 
 #[tokio::test]
 async fn a_read_under_a_lease_raises_the_mark_first() {
-    let Scene { store, client, guard, .. } = scene().await;
+    let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     within(fenced.get("k")).await.unwrap();
     assert_eq!(within(fenced.list("")).await.unwrap().len(), 3, "all pages");
@@ -323,15 +322,15 @@ async fn a_read_under_a_lease_raises_the_mark_first() {
 }
 
 #[tokio::test]
-async fn a_writer_without_a_sequence_repeats_only_what_was_surely_not_applied() {
+async fn a_write_without_a_sequence_is_retried_only_if_it_was_not_applied() {
     let (store, address) = FakeStore::start().await;
     let client = StoreClient::new(&address).unwrap();
     let token = FencingToken::new(5).unwrap();
     let append = || vec![Mutation::append("k", "a")];
-    store.meets([Fate::NotApplied, Fate::NotApplied]);
+    store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     client.write_with("r", token, 0, append()).await.unwrap();
     assert_eq!(store.log().len(), 3);
-    store.meets([Fate::AppliedAnswerLost]);
+    store.inject_faults([WriteFault::AppliedAnswerLost]);
     let unknown = client.write_with("r", token, 0, append()).await;
     assert!(matches!(unknown, Err(Error::Fault(_))), "{unknown:?}");
     assert_eq!((store.log().len(), store.value()), (4, "aa".into()));
@@ -344,24 +343,27 @@ async fn a_store_that_cannot_be_reached_is_a_fault_within_the_time_allowed() {
         request_timeout: ms(200),
         ..StoreConfig::default()
     };
-    let client = StoreClient::with(config).unwrap();
+    let client = StoreClient::with_config(config).unwrap();
     assert!(matches!(client.status().await, Err(Error::Fault(_))));
 }
 
 #[tokio::test]
 async fn several_stores_are_used_only_if_they_have_the_same_database() {
     let ((first, one), (second, other)) = (FakeStore::start().await, FakeStore::start().await);
-    first.has_database(7);
-    second.has_database(7);
+    first.set_database_id(7);
+    second.set_database_id(7);
     let endpoints = vec!["127.0.0.1:1".to_owned(), one, other];
     let client = || {
-        StoreClient::with(StoreConfig { endpoints: endpoints.clone(), ..StoreConfig::default() })
+        StoreClient::with_config(StoreConfig {
+            endpoints: endpoints.clone(),
+            ..StoreConfig::default()
+        })
     };
     let token = FencingToken::new(5).unwrap();
     within(client().unwrap().write_with("r", token, 1, vec![])).await.unwrap();
     let written = [first.log(), second.log()].concat();
     assert_eq!(written.iter().map(|write| write.database_id).collect::<Vec<_>>(), [7]);
-    second.has_database(8);
+    second.set_database_id(8);
     let refused = within(client().unwrap().write_with("r", token, 2, vec![])).await;
     assert_eq!(refused, Err(Error::Store(StoreRefusal::WrongDatabase)));
     assert_eq!(first.log().len() + second.log().len(), 1, "nothing was sent");
@@ -369,7 +371,7 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
 
 #[test]
 fn every_bad_field_of_a_store_configuration_is_named() {
-    let field = |config| StoreClient::with(config).unwrap_err().field.into_owned();
+    let field = |config| StoreClient::with_config(config).unwrap_err().field.into_owned();
     let good = || StoreConfig { endpoints: vec!["a:1".into()], ..StoreConfig::default() };
     assert_eq!(field(StoreConfig { endpoints: vec!["a".into()], ..good() }), "endpoints[0]");
     assert_eq!(field(StoreConfig { cluster_id: "x".repeat(257), ..good() }), "cluster_id");

@@ -1,10 +1,9 @@
-//! Tests of the client with a simulated clock, and with a cluster and a store that the tests play
-//! themselves.
+//! Tests of the client with a simulated clock, a fake cluster and a fake store.
 
 mod addresses;
 mod claims;
 mod fenced;
-mod promise;
+mod safety;
 mod session;
 mod support;
 mod unary;

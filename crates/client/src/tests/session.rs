@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(9);
 const STEP: Duration = Duration::from_millis(20);
 
 /// An Acquire of another client, for [`FakeCluster::apply`].
-fn foreign(resource: &str, id: u8, wait_ms: u64) -> Command {
+fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
     Command::Acquire(Acquire {
         resource: ResourceName::new(resource).unwrap(),
         holder: Holder::new("somebody else").unwrap(),
@@ -31,15 +31,15 @@ fn foreign(resource: &str, id: u8, wait_ms: u64) -> Command {
     })
 }
 
-fn yes(so: bool) -> Option<()> {
-    so.then_some(())
+fn some_if(condition: bool) -> Option<()> {
+    condition.then_some(())
 }
 
 /// Advances the clock until a renewal is due, and waits until the cluster has received it.
 async fn renew(cluster: &FakeCluster, clock: &ManualClock) {
     let before = cluster.renewals().len();
     clock.advance(TTL / 3);
-    until("a renewal", || yes(cluster.renewals().len() > before)).await;
+    until("a renewal", || some_if(cluster.renewals().len() > before)).await;
 }
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn a_lease_is_acquired_renewed_and_released() {
     assert_eq!(guard.cluster_id(), CLUSTER_ID);
     let bound = guard.bound();
     renew(&cluster, &clock).await;
-    until("the bound moves on", || yes(guard.bound() != bound)).await;
+    until("the validity is extended", || some_if(guard.bound() != bound)).await;
     assert_eq!(guard.check().unwrap().get(), 1);
     within(guard.release()).await.unwrap();
     assert!(cluster.is_free("r"));
@@ -62,7 +62,7 @@ async fn dropping_a_guard_releases() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     drop(within(client.acquire("r").ttl(TTL)).await.unwrap());
-    until("the release", || yes(cluster.is_free("r"))).await;
+    until("the release", || some_if(cluster.is_free("r"))).await;
     assert!(matches!(cluster.ends()[..], [Command::Release { .. }]));
 }
 
@@ -72,7 +72,7 @@ async fn closing_ends_every_claim_and_only_leases_keep_their_lock_delay() {
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     let waiter = tokio::spawn(client.acquire("r").shared().wait(Duration::MAX).into_future());
-    until("the wait", || yes(cluster.acquires().len() == 2)).await;
+    until("the wait", || some_if(cluster.acquires().len() == 2)).await;
     within(client.close()).await.unwrap();
     assert!(matches!(
         cluster.ends()[..],
@@ -126,14 +126,15 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
                 }
                 "unused" => {
                     let taken = format!("{name}, taken");
-                    cluster.apply(&foreign(&taken, u8::try_from(before).unwrap(), 0));
+                    cluster.apply(&rival_acquire(&taken, u8::try_from(before).unwrap(), 0));
                     let asked = cluster.acquires().len();
                     let both = client.acquire_all([&name, &taken]).ttl(TTL).wait(TTL);
+                    let is_waiting = || some_if(cluster.acquires().len() == asked + 2);
                     tokio::select! {
                         answer = both.into_future() => panic!("{answer:?}"),
-                        () = until("the wait", || yes(cluster.acquires().len() == asked + 2)) => {}
+                        () = until("the wait", is_waiting) => {}
                     }
-                    until("two ends", || yes(cluster.ends().len() == before + 2)).await;
+                    until("two ends", || some_if(cluster.ends().len() == before + 2)).await;
                 }
                 _ => {
                     let lease = one().await;
@@ -149,7 +150,7 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
                     }
                 }
             }
-            until("the end", || yes(cluster.ends().len() > before)).await;
+            until("the end", || some_if(cluster.ends().len() > before)).await;
             for end in &cluster.ends()[before..] {
                 let (Command::Release { work_stopped, .. } | Command::Cancel { work_stopped, .. }) =
                     end
@@ -184,64 +185,65 @@ async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered(
 }
 
 #[tokio::test]
-async fn a_release_that_fails_is_repeated() {
+async fn a_release_that_fails_is_retried() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     cluster.lead(0);
     let release = tokio::spawn(guard.release());
-    until_as_time_passes("refused releases", &clock, STEP, || yes(cluster.ends().len() > 2)).await;
+    until_as_time_passes("refused releases", &clock, STEP, || some_if(cluster.ends().len() > 2))
+        .await;
     cluster.lead(1);
-    until_as_time_passes("the release", &clock, STEP, || yes(release.is_finished())).await;
+    until_as_time_passes("the release", &clock, STEP, || some_if(release.is_finished())).await;
     within(release).await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn dropping_a_pending_acquire_cancels_it() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.apply(&foreign("r", 9, 0));
+    cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL).into_future());
     let id = until("the acquire", || cluster.acquires().first().copied()).await;
     pending.abort();
     until("the cancel", || {
-        yes(cluster.ends() == [Command::Cancel { request: id, work_stopped: true }])
+        some_if(cluster.ends() == [Command::Cancel { request: id, work_stopped: true }])
     })
     .await;
 }
 
 #[tokio::test]
-async fn story_1_a_lost_answer_is_repeated_with_its_id_and_the_bound_counts_from_the_first() {
+async fn story_1_a_retry_after_a_lost_response_keeps_the_id_and_the_original_deadline() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
-    cluster.harm(1, |faults| faults.answers_to_lose = 1);
+    cluster.inject_fault(1, |faults| faults.answers_to_lose = 1);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until("the first attempt", || yes(cluster.acquires().len() == 1)).await;
+    until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
     let granted = clock.read();
-    until_as_time_passes("an answer", &clock, STEP, || yes(pending.is_finished())).await;
+    until_as_time_passes("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
     let guard = within(pending).await.unwrap().unwrap();
     let ids = cluster.acquires();
     assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     assert_eq!(cluster.grants("r"), 1);
     let most = TTL.saturating_sub(clock.read().holder_elapsed_since(&granted));
-    assert!(guard.bound().remaining(&clock.read()) <= most, "not from the repetition");
+    assert!(guard.bound().remaining(&clock.read()) <= most, "not counted from the retry");
 }
 
 #[tokio::test]
-async fn story_4_a_claim_whose_node_broke_is_the_same_claim_through_another() {
+async fn story_4_a_claim_keeps_its_request_id_when_retried_on_another_node() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.say_leader_is_at("leader.invalid:1");
+    cluster.advertise_leader("leader.invalid:1");
     let client = client(cluster.endpoints(), &clock);
     for node in [1, 2] {
-        cluster.harm(node, |faults| faults.answers_to_lose = 1);
+        cluster.inject_fault(node, |faults| faults.answers_to_lose = 1);
     }
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until("the first attempt", || yes(cluster.acquires().len() == 1)).await;
+    until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
     let first = cluster.log()[0].node;
-    cluster.harm(first, |faults| faults.down = true);
-    cluster.harm(3 - first, |faults| faults.answers_to_lose = 0);
+    cluster.inject_fault(first, |faults| faults.down = true);
+    cluster.inject_fault(3 - first, |faults| faults.answers_to_lose = 0);
     cluster.break_streams(first);
-    until_as_time_passes("the grant", &clock, ms(5), || yes(pending.is_finished())).await;
+    until_as_time_passes("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
     let guard = within(pending).await.unwrap().unwrap();
     let ids = cluster.acquires();
     assert!(ids.iter().all(|id| *id == ids[0]));
@@ -250,24 +252,23 @@ async fn story_4_a_claim_whose_node_broke_is_the_same_claim_through_another() {
 }
 
 #[tokio::test]
-async fn story_5_a_no_comes_after_a_cancel_and_the_attempt_that_wakes_up_later_is_granted_nothing()
-{
+async fn story_5_a_delayed_attempt_is_not_granted_after_a_refusal() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
-    cluster.harm(1, |faults| faults.acquires_to_hold_back = 1);
+    cluster.inject_fault(1, |faults| faults.acquires_to_hold_back = 1);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until("the first attempt", || yes(cluster.acquires().len() == 1)).await;
-    cluster.apply(&foreign("r", 9, 0));
-    until_as_time_passes("an answer", &clock, STEP, || yes(pending.is_finished())).await;
+    until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
+    cluster.apply(&rival_acquire("r", 9, 0));
+    until_as_time_passes("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
     let no = within(pending).await.unwrap().unwrap_err();
     assert!(matches!(no, Error::Refused(Refusal::Held { .. })), "{no}");
     assert_eq!(
         cluster.ends(),
         [Command::Cancel { request: cluster.acquires()[0], work_stopped: true }],
-        "before it was said"
+        "cancelled before the refusal was reported"
     );
     cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
-    let answers = cluster.wake_held_back();
+    let answers = cluster.apply_held_back();
     assert!(matches!(answers[..], [Reply::Failed { .. }]), "{answers:?}");
     assert!(cluster.is_free("r"));
 }
@@ -275,23 +276,23 @@ async fn story_5_a_no_comes_after_a_cancel_and_the_attempt_that_wakes_up_later_i
 #[tokio::test]
 async fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.harm(1, |faults| faults.no_pushes = true);
-    cluster.apply(&foreign("r", 9, 0));
+    cluster.inject_fault(1, |faults| faults.no_pushes = true);
+    cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL * 10).into_future());
-    until("the claim waits", || yes(cluster.acquires().len() == 1)).await;
+    until("the claim waits", || some_if(cluster.acquires().len() == 1)).await;
     cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
-    until_as_time_passes("the grant", &clock, STEP, || yes(pending.is_finished())).await;
+    until_as_time_passes("the grant", &clock, STEP, || some_if(pending.is_finished())).await;
     assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
 
 #[tokio::test]
 async fn a_grant_that_is_pushed_without_its_proof_is_renewed_before_it_is_a_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.apply(&foreign("r", 9, 0));
+    cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL).into_future());
-    until("the claim waits", || yes(cluster.acquires().len() == 1)).await;
+    until("the claim waits", || some_if(cluster.acquires().len() == 1)).await;
     // The client leaves a minimum gap between two messages of one claim. Without this advance, it
     // would not send the renewal.
     clock.advance(ms(50));
@@ -303,8 +304,7 @@ async fn a_grant_that_is_pushed_without_its_proof_is_renewed_before_it_is_a_leas
 }
 
 #[tokio::test]
-async fn silence_makes_a_lease_uncertain_and_then_lost_at_the_bound_and_it_is_released_afterwards()
-{
+async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwards() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -324,12 +324,12 @@ async fn silence_makes_a_lease_uncertain_and_then_lost_at_the_bound_and_it_is_re
         })
     };
     for node in [1, 2] {
-        cluster.harm(node, |faults| faults.mute = true);
+        cluster.inject_fault(node, |faults| faults.mute = true);
     }
     until_as_time_passes("the loss", &clock, STEP, || {
         let state = guard.state();
         assert_eq!(state.may_act(), !bound.has_come(&clock.read()), "at the bound, not later");
-        yes(!state.may_act())
+        some_if(!state.may_act())
     })
     .await;
     assert_eq!(within(guard.lost()).await, LostReason::BoundPassed);
@@ -343,10 +343,10 @@ async fn silence_makes_a_lease_uncertain_and_then_lost_at_the_bound_and_it_is_re
         "{seen:?}"
     );
     for node in [1, 2] {
-        cluster.harm(node, |faults| faults.mute = false);
+        cluster.inject_fault(node, |faults| faults.mute = false);
     }
-    until_as_time_passes("the release of the ghost", &clock, STEP, || {
-        yes(matches!(cluster.ends().last(), Some(Command::Release { .. })))
+    until_as_time_passes("the release of the lost lease", &clock, STEP, || {
+        some_if(matches!(cluster.ends().last(), Some(Command::Release { .. })))
     })
     .await;
     assert_eq!(guard.check(), Err(LostReason::BoundPassed), "once lost, always lost");
@@ -363,7 +363,7 @@ async fn suspension_is_noticed_at_the_next_check_without_any_timer() {
 }
 
 #[tokio::test]
-async fn lost_resolves_when_the_clock_has_passed_the_bound() {
+async fn lost_resolves_when_the_lease_expires() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -379,7 +379,7 @@ async fn lost_resolves_when_the_clock_has_passed_the_bound() {
 }
 
 #[tokio::test]
-async fn a_lease_that_somebody_ended_by_force_is_lost_with_that_reason() {
+async fn a_lease_ended_by_another_client_is_lost_with_that_reason() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -408,12 +408,14 @@ async fn a_client_goes_to_the_leader_and_follows_it() {
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     // The client limits how often it moves to another leader, and measures this by the test's
     // clock.
-    until_as_time_passes("the stream to node 1", &clock, ms(1), || yes(cluster.streams(1) == 1))
-        .await;
+    until_as_time_passes("the stream to node 1", &clock, ms(1), || {
+        some_if(cluster.streams(1) == 1)
+    })
+    .await;
     clock.advance(ms(500));
     cluster.lead(3);
-    until("the stream to node 3", || yes(cluster.streams(3) == 1)).await;
-    until("the old stream closes", || yes(cluster.streams(1) == 0)).await;
+    until("the stream to node 3", || some_if(cluster.streams(3) == 1)).await;
+    until("the old stream closes", || some_if(cluster.streams(1) == 0)).await;
     renew(&cluster, &clock).await;
     assert_eq!(cluster.log().last().unwrap().node, 3);
     assert!(guard.check().is_ok());
@@ -423,17 +425,17 @@ async fn a_client_goes_to_the_leader_and_follows_it() {
 async fn a_node_that_does_not_forward_names_the_leader_and_the_client_goes_there() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(vec![cluster.endpoint(2)], &clock);
-    cluster.harm(2, |faults| faults.does_not_forward = true);
+    cluster.inject_fault(2, |faults| faults.does_not_forward = true);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("the grant", &clock, ms(5), || yes(pending.is_finished())).await;
+    until_as_time_passes("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
     drop(within(pending).await.unwrap().unwrap());
     assert_eq!(cluster.log().last().unwrap().node, 1);
 }
 
 #[tokio::test]
-async fn where_the_leaders_address_cannot_be_reached_any_node_forwards() {
+async fn a_follower_forwards_if_the_leader_is_unreachable() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.say_leader_is_at("127.0.0.1:1");
+    cluster.advertise_leader("127.0.0.1:1");
     let client = client(vec![cluster.endpoint(2)], &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     renew(&cluster, &clock).await;
@@ -442,54 +444,54 @@ async fn where_the_leaders_address_cannot_be_reached_any_node_forwards() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_silent_is_left_for_another_node_before_the_lease_is_lost() {
+async fn the_client_abandons_a_silent_node_before_the_lease_is_lost() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    // This is no valid address, so the client does not move to the leader.
-    cluster.say_leader_is_at("nowhere");
+    // This address is invalid, so the client does not move to the leader.
+    cluster.advertise_leader("nowhere");
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     let silent = cluster.log()[0].node;
-    cluster.harm(silent, |faults| faults.mute = true);
+    cluster.inject_fault(silent, |faults| faults.mute = true);
     until_as_time_passes("a renewal elsewhere", &clock, STEP, || {
-        yes(cluster.log().iter().any(|logged| logged.node != silent))
+        some_if(cluster.log().iter().any(|logged| logged.node != silent))
     })
     .await;
-    until("it is held again", || yes(matches!(guard.state(), LeaseState::Held { .. }))).await;
+    until("it is held again", || some_if(matches!(guard.state(), LeaseState::Held { .. }))).await;
     assert_eq!(cluster.grants("r"), 1);
 }
 
 #[tokio::test]
-async fn a_late_answer_on_a_stream_that_was_left_counts_from_its_own_attempt() {
+async fn a_late_response_on_a_stream_that_was_left_counts_from_its_own_attempt() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.say_leader_is_at("nowhere");
+    cluster.advertise_leader("nowhere");
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     let (bound, slow) = (guard.bound(), cluster.log()[0].node);
-    cluster.harm(slow, |faults| faults.slow = true);
-    cluster.harm(3 - slow, |faults| faults.mute = true);
+    cluster.inject_fault(slow, |faults| faults.slow = true);
+    cluster.inject_fault(3 - slow, |faults| faults.mute = true);
     renew(&cluster, &clock).await;
     let sent = clock.read();
-    let has_moved = || yes(cluster.log().last().unwrap().node != slow);
+    let has_moved = || some_if(cluster.log().last().unwrap().node != slow);
     until_as_time_passes("a renewal elsewhere", &clock, ms(2), has_moved).await;
     // The slow node answers nothing but the first renewal.
-    cluster.harm(slow, |faults| (faults.slow, faults.mute) = (false, true));
-    until("the bound moves on", || yes(guard.bound() != bound)).await;
+    cluster.inject_fault(slow, |faults| (faults.slow, faults.mute) = (false, true));
+    until("the validity is extended", || some_if(guard.bound() != bound)).await;
     assert_eq!(guard.bound(), crate::internal::proven_until(sent, TTL));
 }
 
 #[tokio::test]
 async fn a_waiting_claim_is_renewed_after_its_old_stream_was_closed() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.apply(&foreign("r", 9, 0));
-    cluster.say_leader_is_at("nowhere");
-    (1..=2).for_each(|node| cluster.harm(node, |faults| faults.mute = true));
+    cluster.apply(&rival_acquire("r", 9, 0));
+    cluster.advertise_leader("nowhere");
+    (1..=2).for_each(|node| cluster.inject_fault(node, |faults| faults.mute = true));
     let acquire = client(cluster.endpoints(), &clock).acquire("r").wait(Duration::MAX);
     let _waiter = tokio::spawn(acquire.into_future());
     let first = until("the acquire", || cluster.log().first().map(|it| it.node)).await;
-    cluster.harm(3 - first, |faults| faults.mute = false);
-    until_as_time_passes("the move", &clock, ms(2), || yes(cluster.streams(first) == 0)).await;
+    cluster.inject_fault(3 - first, |faults| faults.mute = false);
+    until_as_time_passes("the move", &clock, ms(2), || some_if(cluster.streams(first) == 0)).await;
     clock.advance(STEP);
-    until("the renewal", || yes(!cluster.renewals().is_empty())).await;
+    until("the renewal", || some_if(!cluster.renewals().is_empty())).await;
 }
 
 #[tokio::test]
@@ -497,47 +499,49 @@ async fn a_slow_node_is_used_while_no_other_stream_opens() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    cluster.harm(1, |faults| (faults.slow, faults.down) = (true, true));
+    cluster.inject_fault(1, |faults| (faults.slow, faults.down) = (true, true));
     renew(&cluster, &clock).await;
     clock.advance(ms(300));
-    until("the timeout", || yes(matches!(guard.state(), LeaseState::Uncertain { .. }))).await;
-    cluster.harm(1, |faults| faults.slow = false);
+    until("the timeout", || some_if(matches!(guard.state(), LeaseState::Uncertain { .. }))).await;
+    cluster.inject_fault(1, |faults| faults.slow = false);
     within(guard.release()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_leader_that_is_cut_off_from_the_others_is_left_though_it_answers() {
+async fn the_client_abandons_a_partitioned_leader_that_still_responds() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    until_as_time_passes("the stream to node 1", &clock, ms(1), || yes(cluster.streams(1) == 1))
-        .await;
-    cluster.harm(1, |faults| faults.cut_off = true);
-    until_as_time_passes("a renewal elsewhere", &clock, STEP, || {
-        yes(cluster.log().last().is_some_and(|logged| logged.node == 2))
+    until_as_time_passes("the stream to node 1", &clock, ms(1), || {
+        some_if(cluster.streams(1) == 1)
     })
     .await;
-    until("it is held again", || yes(matches!(guard.state(), LeaseState::Held { .. }))).await;
+    cluster.inject_fault(1, |faults| faults.cut_off = true);
+    until_as_time_passes("a renewal elsewhere", &clock, STEP, || {
+        some_if(cluster.log().last().is_some_and(|logged| logged.node == 2))
+    })
+    .await;
+    until("it is held again", || some_if(matches!(guard.state(), LeaseState::Held { .. }))).await;
     assert_eq!(cluster.grants("r"), 1);
 }
 
 #[tokio::test]
-async fn a_broken_stream_is_made_again_and_the_lease_goes_on() {
+async fn a_lease_survives_a_reconnect() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     for _ in 0..3 {
         cluster.break_streams(1);
-        until("a new stream", || yes(cluster.streams(1) == 1)).await;
+        until("a new stream", || some_if(cluster.streams(1) == 1)).await;
         renew(&cluster, &clock).await;
     }
     assert!(guard.check().is_ok());
 }
 
 #[tokio::test]
-async fn answers_that_come_twice_change_nothing() {
+async fn duplicate_responses_change_nothing() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.harm(1, |faults| faults.twice = true);
+    cluster.inject_fault(1, |faults| faults.twice = true);
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     for _ in 0..3 {
@@ -548,9 +552,9 @@ async fn answers_that_come_twice_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_taken_resource_is_refused_with_who_holds_it() {
+async fn a_held_refusal_includes_the_holder() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.apply(&foreign("r", 9, 0));
+    cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     match within(client.acquire("r").ttl(TTL)).await.unwrap_err() {
         Error::Refused(Refusal::Held { resource, by: Some(by) }) => {
@@ -562,12 +566,12 @@ async fn a_taken_resource_is_refused_with_who_holds_it() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
+async fn an_unresponsive_cluster_causes_a_fault_and_not_a_refusal() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.harm(1, |faults| faults.mute = true);
+    cluster.inject_fault(1, |faults| faults.mute = true);
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("the timeout ends", &clock, STEP, || yes(pending.is_finished())).await;
+    until_as_time_passes("the timeout ends", &clock, STEP, || some_if(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
         Error::Fault(Fault::OutcomeUnknown { why }) => {
             assert!(why.contains(&format!("{} has not answered for", cluster.endpoint(1))), "{why}")
@@ -579,29 +583,31 @@ async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
 #[tokio::test]
 async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.harm(1, |faults| faults.answers_to_lose = u32::MAX);
+    cluster.inject_fault(1, |faults| faults.answers_to_lose = u32::MAX);
     let client = client(cluster.endpoints(), &clock);
     let campaign = tokio::spawn(client.campaign("r").ttl(TTL).into_future());
-    until("the first request", || yes(!cluster.acquires().is_empty())).await;
-    cluster.harm(1, |faults| faults.answers_to_lose = 0);
+    until("the first request", || some_if(!cluster.acquires().is_empty())).await;
+    cluster.inject_fault(1, |faults| faults.answers_to_lose = 0);
     clock.advance(2 * ms(WaitLimit::MAX.as_ms()));
-    until_as_time_passes("the end of the campaign", &clock, STEP, || yes(campaign.is_finished()))
-        .await;
+    until_as_time_passes("the end of the campaign", &clock, STEP, || {
+        some_if(campaign.is_finished())
+    })
+    .await;
     drop(within(campaign).await.unwrap().unwrap());
 }
 
 #[tokio::test]
 async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
     let (mine, clock) = FakeCluster::start(1).await;
-    let other = FakeCluster::of("another", 1, &clock).await;
-    other.harm(1, |faults| faults.down = true);
+    let other = FakeCluster::start_with_id("another", 1, &clock).await;
+    other.inject_fault(1, |faults| faults.down = true);
     let client = client(vec![mine.endpoint(1), other.endpoint(1)], &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    other.harm(1, |faults| faults.down = false);
-    mine.harm(1, |faults| faults.down = true);
+    other.inject_fault(1, |faults| faults.down = false);
+    mine.inject_fault(1, |faults| faults.down = true);
     mine.break_streams(1);
     until("the client has met the other cluster", || client.identity().conflict()).await;
-    mine.harm(1, |faults| faults.down = false);
+    mine.inject_fault(1, |faults| faults.down = false);
 
     let stopped = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
     // Lets time pass only while the lease is fresh, so that a slow machine cannot make it expire.
@@ -610,16 +616,16 @@ async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
             clock.advance(STEP);
         }
         clock.advance(ms(1));
-        yes(stopped.is_finished())
+        some_if(stopped.is_finished())
     })
     .await;
     let error = stopped.await.unwrap().unwrap_err().to_string();
     assert!(error.contains(&format!("cluster another, not to {CLUSTER_ID}")), "{error}");
     assert_eq!((guard.check(), mine.acquires().len()), (Ok(guard.token()), 1));
 
-    other.harm(1, |faults| faults.down = true);
+    other.inject_fault(1, |faults| faults.down = true);
     let pending = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
-    until_as_time_passes("the conflict is over", &clock, ms(1), || yes(pending.is_finished()))
+    until_as_time_passes("the conflict is over", &clock, ms(1), || some_if(pending.is_finished()))
         .await;
     assert_eq!(pending.await.unwrap().unwrap().cluster_id(), CLUSTER_ID);
     assert!(other.log().is_empty(), "{:?}", other.log());
@@ -628,19 +634,19 @@ async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
 #[tokio::test]
 async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
     let (lost, clock) = FakeCluster::start(1).await;
-    let new = FakeCluster::of("initialised anew", 1, &clock).await;
-    new.harm(1, |faults| faults.down = true);
+    let new = FakeCluster::start_with_id("reinitialised", 1, &clock).await;
+    new.inject_fault(1, |faults| faults.down = true);
     let client = client(vec![lost.endpoint(1), new.endpoint(1)], &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     within(guard.release()).await.unwrap();
-    lost.harm(1, |faults| faults.down = true);
+    lost.inject_fault(1, |faults| faults.down = true);
     lost.break_streams(1);
-    new.harm(1, |faults| faults.down = false);
+    new.inject_fault(1, |faults| faults.down = false);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until("the client has met the new cluster", || client.identity().conflict()).await;
-    until_as_time_passes("the claim fails", &clock, STEP, || yes(pending.is_finished())).await;
+    until_as_time_passes("the claim fails", &clock, STEP, || some_if(pending.is_finished())).await;
     let error = pending.await.unwrap().unwrap_err().to_string();
-    assert!(error.contains(&format!("cluster initialised anew, not to {CLUSTER_ID}")), "{error}");
+    assert!(error.contains(&format!("cluster reinitialised, not to {CLUSTER_ID}")), "{error}");
     assert!(new.log().is_empty(), "{:?}", new.log());
 }
 
@@ -653,8 +659,8 @@ async fn a_guard_outlives_its_client() {
     renew(&cluster, &clock).await;
     assert!(guard.check().is_ok());
     drop(guard);
-    until("the release", || yes(cluster.is_free("r"))).await;
-    until("the task ends and its stream closes", || yes(cluster.streams(1) == 0)).await;
+    until("the release", || some_if(cluster.is_free("r"))).await;
+    until("the task ends and its stream closes", || some_if(cluster.streams(1) == 0)).await;
 }
 
 #[tokio::test]
@@ -664,7 +670,7 @@ async fn a_lease_that_is_left_is_neither_released_nor_renewed() {
     let bound = within(client.acquire("r").ttl(TTL)).await.unwrap().leave();
     assert!(!bound.has_come(&clock.read()));
     drop(client);
-    until("the task ends and its stream closes", || yes(cluster.streams(1) == 0)).await;
+    until("the task ends and its stream closes", || some_if(cluster.streams(1) == 0)).await;
     assert_eq!(cluster.holder("r"), Some(1));
     assert_eq!((cluster.ends(), cluster.renewals()), (vec![], vec![]));
 }
@@ -675,9 +681,10 @@ async fn waiters_of_two_clients_are_served_in_turn() {
     let (one, two) = (client(cluster.endpoints(), &clock), client(cluster.endpoints(), &clock));
     let guard = one.acquire("r").ttl(TTL).await.unwrap();
     let pending = tokio::spawn(two.acquire("r").ttl(TTL).wait(TTL).into_future());
-    until("the second waits", || yes(cluster.acquires().len() == 2)).await;
+    until("the second waits", || some_if(cluster.acquires().len() == 2)).await;
     drop(guard);
-    until_as_time_passes("the second holds", &clock, ms(5), || yes(pending.is_finished())).await;
+    until_as_time_passes("the second holds", &clock, ms(5), || some_if(pending.is_finished()))
+        .await;
     assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
 

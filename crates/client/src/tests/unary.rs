@@ -1,4 +1,4 @@
-//! Single requests to the fake cluster: answers, retries and faults.
+//! Unary calls to the fake cluster: responses, retries and faults.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use leasehold_types::{
 
 const ID: RequestId = RequestId::from_bytes([1; 16]);
 
-fn claim_by(id: RequestId) -> Command {
+fn acquire_with_id(id: RequestId) -> Command {
     Command::Acquire(Acquire {
         resource: ResourceName::new("r").unwrap(),
         holder: Holder::new("h").unwrap(),
@@ -34,7 +34,7 @@ fn token(token: u64) -> FencingToken {
 #[tokio::test]
 async fn a_renewal_is_answered_item_by_item() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.apply(&claim_by(ID));
+    cluster.apply(&acquire_with_id(ID));
     let unknown = RequestId::from_bytes([2; 16]);
     let answers = client(cluster.endpoints(), &clock).renew(&[], &[ID, unknown]).await.unwrap();
     assert_eq!(answers[0].as_ref().unwrap().request, ID);
@@ -52,43 +52,43 @@ async fn an_empty_renewal_names_the_field() {
 async fn a_release_and_a_cancel_say_what_they_ended() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
-    cluster.apply(&claim_by(ID));
+    cluster.apply(&acquire_with_id(ID));
     assert!(client.release("r", token(1)).await.unwrap().was_held);
     assert!(!client.release("r", token(1)).await.unwrap().was_held);
     let other = RequestId::from_bytes([2; 16]);
-    cluster.apply(&claim_by(other));
+    cluster.apply(&acquire_with_id(other));
     assert!(client.cancel(other).await.unwrap().was_live);
     assert!(!client.cancel(other).await.unwrap().was_live);
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again() {
+async fn a_call_is_retried_after_a_lost_response() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.apply(&claim_by(ID));
-    cluster.harm(1, |faults| faults.answers_to_lose = 1);
+    cluster.apply(&acquire_with_id(ID));
+    cluster.inject_fault(1, |faults| faults.answers_to_lose = 1);
     let released = client(cluster.endpoints(), &clock).release("r", token(1)).await.unwrap();
-    assert!(!released.was_held, "the first attempt did it");
+    assert!(!released.was_held, "the first attempt released the lease");
     let nodes: Vec<_> = cluster.log().iter().map(|logged| logged.node).collect();
     assert_eq!(nodes, [1, 2], "and the next node was asked");
 }
 
 #[tokio::test]
-async fn a_late_answer_counts_after_its_attempt_has_timed_out() {
+async fn a_late_response_counts_after_its_attempt_has_timed_out() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.apply(&claim_by(ID));
-    cluster.harm(1, |faults| faults.slow = true);
-    cluster.harm(2, |faults| faults.mute = true);
+    cluster.apply(&acquire_with_id(ID));
+    cluster.inject_fault(1, |faults| faults.slow = true);
+    cluster.inject_fault(2, |faults| faults.mute = true);
     let client = client(cluster.endpoints(), &clock);
     let release = tokio::spawn(async move { client.release("r", token(1)).await });
     until("a second attempt", || (cluster.log().len() >= 2).then_some(())).await;
-    cluster.harm(1, |faults| faults.slow = false);
+    cluster.inject_fault(1, |faults| faults.slow = false);
     assert!(within(release).await.unwrap().unwrap().was_held, "the first attempt's answer");
 }
 
 #[tokio::test]
 async fn a_node_that_does_not_forward_names_the_leader() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.harm(2, |faults| faults.does_not_forward = true);
+    cluster.inject_fault(2, |faults| faults.does_not_forward = true);
     let client = client(vec![cluster.endpoint(2)], &clock);
     client.release("r", token(1)).await.unwrap();
     let nodes: Vec<_> = cluster.log().iter().map(|logged| logged.node).collect();
@@ -96,16 +96,16 @@ async fn a_node_that_does_not_forward_names_the_leader() {
 }
 
 #[tokio::test]
-async fn a_named_leader_that_is_gone_is_not_asked_for_ever() {
+async fn a_redirect_to_a_dead_leader_is_not_followed_forever() {
     let (cluster, clock) = FakeCluster::start(2).await;
-    cluster.harm(2, |faults| faults.does_not_forward = true);
-    cluster.say_leader_is_at("127.0.0.1:1");
+    cluster.inject_fault(2, |faults| faults.does_not_forward = true);
+    cluster.advertise_leader("127.0.0.1:1");
     let client = client(vec![cluster.endpoint(2), cluster.endpoint(1)], &clock);
     client.release("r", token(1)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_cluster_without_a_leader_is_a_fault_that_was_surely_not_applied() {
+async fn a_cluster_without_a_leader_is_a_fault_that_was_definitely_not_applied() {
     let (cluster, _) = FakeCluster::start(1).await;
     cluster.lead(0);
     let config = ClientConfig {
@@ -117,13 +117,13 @@ async fn a_cluster_without_a_leader_is_a_fault_that_was_surely_not_applied() {
         Error::Fault(fault) => assert!(fault.surely_not_applied(), "{fault}"),
         other => panic!("{other}"),
     }
-    assert!(cluster.log().len() > 1, "it was asked again");
+    assert!(cluster.log().len() > 1, "the call was retried");
 }
 
 #[tokio::test]
 async fn a_fault_that_may_have_been_applied_outweighs_a_later_one_that_was_not() {
     let (cluster, _) = FakeCluster::start(2).await;
-    cluster.harm(1, |faults| faults.mute = true);
+    cluster.inject_fault(1, |faults| faults.mute = true);
     let config = ClientConfig {
         endpoints: cluster.endpoints(),
         request_timeout: Duration::from_secs(2),
@@ -145,7 +145,7 @@ async fn a_list_has_all_pages_and_the_revision_of_the_first() {
 }
 
 #[tokio::test]
-async fn a_free_resource_is_an_answer() {
+async fn getting_a_free_resource_is_not_an_error() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let state = client(cluster.endpoints(), &clock).get("r").await.unwrap();
     assert_eq!((state.resource.as_str(), state.lease), ("r", None));

@@ -19,7 +19,7 @@ fn at(ms: u64) -> Reading {
 }
 
 #[test]
-fn a_proof_counts_from_before_the_attempt_was_sent() {
+fn validity_counts_from_before_the_attempt_was_sent() {
     let bound = proven_until(at(1_000), ms(10_000));
     assert_eq!(bound.remaining(&at(1_000)), Duration::from_nanos(9_978_019_980));
     assert_eq!(bound.remaining(&at(4_000)), Duration::from_nanos(6_978_019_980));
@@ -27,7 +27,7 @@ fn a_proof_counts_from_before_the_attempt_was_sent() {
 }
 
 #[test]
-fn nothing_or_a_grain_of_time_proves_nothing() {
+fn a_validity_within_the_rounding_margin_is_already_expired() {
     for valid_for in [0, 1, 2] {
         assert!(proven_until(at(0), ms(valid_for)).has_come(&at(0)), "{valid_for} ms");
     }
@@ -41,31 +41,31 @@ fn the_longest_valid_for_that_fits_a_message_does_not_overflow() {
 }
 
 #[test]
-fn the_latest_proven_bound_counts_whatever_the_order_of_answers() {
+fn the_latest_deadline_wins_in_any_response_order() {
     let ttl = ms(10_000);
     let early = Validity::proven(at(0), ms(10_000), ttl);
     let late = Validity::proven(at(3_000), ms(10_000), ttl);
     let now = at(3_500);
     let mut validity = early;
-    assert!(validity.improve(late, &now));
-    assert!(!validity.improve(early, &now), "an older answer changes nothing");
+    assert!(validity.extend_to(late, &now));
+    assert!(!validity.extend_to(early, &now), "an older answer changes nothing");
     assert_eq!(validity, late);
 }
 
 #[test]
-fn the_proof_of_a_grant_stays_beside_the_later_bound_of_an_answer_from_before_the_grant() {
+fn the_proof_is_kept_when_an_older_response_has_a_later_deadline() {
     let proof = Some(GrantProof::from_bytes([7; GrantProof::BYTES]));
     let waiting = Validity::proven(at(0), ms(10_000), ms(10_000));
     let held = Validity::proven(at(0), ms(9_000), ms(10_000)).with_proof(proof);
     for (mut first, second) in [(waiting, held), (held, waiting)] {
-        first.improve(second, &at(100));
+        first.extend_to(second, &at(100));
         assert_eq!(first, waiting.with_proof(proof));
     }
 }
 
 #[test]
-fn a_repeated_acquire_proves_only_what_is_left() {
-    // The answer to the Acquire at 0 s was lost. The retry at 3 s finds 7 of the 10 s left.
+fn a_retried_acquire_is_valid_only_for_the_remaining_time() {
+    // The response to the Acquire at 0 s was lost. The retry at 3 s finds 7 of the 10 s left.
     let validity = Validity::proven(at(3_000), ms(7_000), ms(10_000));
     assert!(validity.bound().has_come(&at(10_000)));
     assert!(!validity.bound().has_come(&at(9_900)));
@@ -81,28 +81,28 @@ fn a_lease_is_held_then_uncertain_then_lost_as_time_passes() {
     assert!(matches!(state(&validity, 4_500), LeaseState::Uncertain { .. }), "overdue");
     let lost = LeaseState::Lost { reason: LostReason::BoundPassed };
     assert_eq!(state(&validity, 9_000), lost);
-    validity.doubt();
+    validity.mark_uncertain();
     assert!(matches!(state(&validity, 0), LeaseState::Uncertain { .. }), "unanswered");
 }
 
 #[test]
-fn doubt_ends_with_a_later_proof_and_not_before() {
+fn a_lease_stays_uncertain_until_its_validity_is_extended() {
     let ttl = ms(9_000);
     let mut validity = Validity::proven(at(3_000), ttl, ttl);
-    validity.doubt();
-    validity.improve(Validity::proven(at(2_000), ttl, ttl), &at(4_000));
-    assert!(validity.is_doubted());
-    validity.improve(Validity::proven(at(3_500), ttl, ttl), &at(4_000));
-    assert!(!validity.is_doubted());
+    validity.mark_uncertain();
+    validity.extend_to(Validity::proven(at(2_000), ttl, ttl), &at(4_000));
+    assert!(validity.is_uncertain());
+    validity.extend_to(Validity::proven(at(3_500), ttl, ttl), &at(4_000));
+    assert!(!validity.is_uncertain());
 }
 
 #[test]
-fn a_proof_of_the_same_bound_proves_nothing_further() {
+fn a_response_with_the_same_deadline_changes_nothing() {
     let proof = Validity::proven(at(0), ms(9_000), ms(9_000));
     let mut validity = proof;
-    validity.doubt();
-    assert!(!validity.improve(proof, &at(100)));
-    assert!(validity.is_doubted());
+    validity.mark_uncertain();
+    assert!(!validity.extend_to(proof, &at(100)));
+    assert!(validity.is_uncertain());
 }
 
 #[test]
@@ -153,13 +153,13 @@ fn trusted_for_ns(sent_ns: u64, valid_for_ms: u64, holder_ppm: i64) -> u64 {
 }
 
 #[test]
-fn with_both_clocks_at_the_edge_of_what_is_allowed_a_holder_stops_before_its_lease_ends() {
+fn with_maximum_clock_drift_a_holder_stops_before_its_lease_ends() {
     let rates = [-1_000, 0, 1_000];
     for valid_for_ms in [3, 10, 1_000, 3_003, 60_000, 86_400_000] {
         for (holder_ppm, leader_ppm) in rates.iter().flat_map(|a| rates.map(|b| (*a, b))) {
             for sent_ns in [0, 999_999, 123_456_789, 86_400_000_000_001] {
-                // The worst case: the request was applied at once, and the client acts at the last
-                // trusted moment.
+                // The worst case: the request was applied immediately, and the client acts at the
+                // last trusted moment.
                 let deadline = lease_time(sent_ns, leader_ppm) + valid_for_ms;
                 let last = sent_ns + trusted_for_ns(sent_ns, valid_for_ms, holder_ppm);
                 let then = lease_time(last, leader_ppm);
@@ -207,15 +207,15 @@ proptest! {
         prop_assert!(!trusts || live);
     }
 
-    /// The safety margin is small: if the answer comes at once, it is at most 0.2 % and 3 ms.
+    /// The safety margin is small: if the response comes immediately, it is at most 0.2 % and 3 ms.
     #[test]
-    fn a_proof_is_not_given_up_early(valid_for_ms in 10_u64..1_000_000) {
+    fn the_safety_margin_is_small(valid_for_ms in 10_u64..1_000_000) {
         let almost = valid_for_ms - valid_for_ms / 500 - 3;
         prop_assert!(!proven_until(at(0), ms(valid_for_ms)).has_come(&at(almost)));
     }
 
     #[test]
-    fn a_moment_comes_once_and_stays(after in 0_u64..10_000, now in 0_u64..20_000) {
+    fn a_moment_is_reached_exactly_at_its_time(after in 0_u64..10_000, now in 0_u64..20_000) {
         let moment = Moment::new(at(0), ms(after));
         prop_assert_eq!(moment.has_come(&at(now)), now >= after);
     }

@@ -1,4 +1,4 @@
-//! After a break, a watch continues where it stopped. It neither misses nor repeats an event.
+//! After a disconnect, a watch resumes where it stopped. It neither misses nor repeats an event.
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{client, ms, within};
@@ -27,19 +27,19 @@ fn message(revisions: &[u64], revision: u64) -> Result<pb::WatchResponse, Status
     Ok(pb::WatchResponse { events, revision })
 }
 
-fn asked_after(cluster: &FakeCluster) -> Vec<Option<u64>> {
+fn requested_revisions(cluster: &FakeCluster) -> Vec<Option<u64>> {
     cluster.watched().iter().map(|request| request.after_revision).collect()
 }
 
 #[tokio::test]
-async fn a_watch_from_now_on_says_where_it_starts_and_goes_on_from_there_after_a_break() {
+async fn a_watch_resumes_from_its_start_revision_after_a_disconnect() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.next_watch(vec![message(&[], 10)]);
     cluster.next_watch(vec![message(&[], 10), message(&[12], 12)]);
     let mut watch = client(cluster.endpoints(), &clock).watch("r", None).await.unwrap();
     assert_eq!(watch.started_after(), Revision(10));
     assert_eq!(within(watch.next()).await.unwrap().unwrap().revision, Revision(12));
-    assert_eq!(asked_after(&cluster), [None, Some(10)]);
+    assert_eq!(requested_revisions(&cluster), [None, Some(10)]);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn story_7_a_watch_cut_between_two_events_of_one_batch_misses_neither_and_
         seen.push(within(watch.next()).await.unwrap().unwrap().revision.0);
     }
     assert_eq!(seen, [11, 12, 13, 21, 22, 23]);
-    assert_eq!(asked_after(&cluster), [Some(10), Some(20), Some(22)]);
+    assert_eq!(requested_revisions(&cluster), [Some(10), Some(20), Some(22)]);
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ async fn a_watch_that_cannot_start_says_why() {
 }
 
 #[tokio::test]
-async fn an_event_says_what_happened_to_whom() {
+async fn an_event_has_its_kind_resource_and_holder() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.next_watch(vec![message(&[], 10), message(&[11], 11)]);
     let mut watch = client(cluster.endpoints(), &clock).watch("", None).await.unwrap();
@@ -150,5 +150,9 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
         let leader = within(observer.next()).await.unwrap();
         assert_eq!(leader.as_ref().map(|it| (it.token.get(), it.note.as_str())), expected);
     }
-    assert_eq!(asked_after(&cluster), [Some(1)], "the watch begins at the revision of the read");
+    assert_eq!(
+        requested_revisions(&cluster),
+        [Some(1)],
+        "the watch begins at the revision of the read"
+    );
 }

@@ -1,4 +1,4 @@
-//! The connections for calls, one for each address.
+//! A pool of connections, one per address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use tokio::time::Instant;
 
 use crate::transport::write_stream::WriteStream;
 
-/// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed
-/// within twice this time.
+/// Interval of keepalive probes, and time limit for their responses. A peer that vanished is
+/// noticed within twice this time.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// A dial or a survey goes on for at most this many connect timeouts, not counting the look-up.
+/// Time limit for a dial or a survey, as a multiple of the connect timeout. Excludes the DNS
+/// lookup.
 pub(crate) const CONNECT_TIMEOUTS_MAX: u32 = 10;
 
-/// The addresses of these endpoints, as far as they are known now. Starts the look-up of each new
-/// name.
+/// The cached addresses of these endpoints. Starts a DNS lookup for each new name.
 pub(crate) fn known_addresses(connector: &dyn Connector, endpoints: &[Address]) -> Vec<Address> {
     let known = |one| connector.addresses(one).now_or_never().unwrap_or_else(|| vec![one.clone()]);
     endpoints.iter().flat_map(known).collect()
 }
 
-/// Whether the first look-up of this address has ended. Before that, a second attempt would only
-/// wait for it too.
-pub(crate) fn is_looked_up(connector: &dyn Connector, address: &Address) -> bool {
+/// Whether the first DNS lookup of this address has completed. Until then, a retry would only wait
+/// for the same lookup.
+pub(crate) fn is_resolved(connector: &dyn Connector, address: &Address) -> bool {
     connector.addresses(address).now_or_never().is_some()
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Channels {
 }
 
 /// Maximum number of channels. When the map is full, it is cleared. The number is above the limit
-/// of 64 endpoints, because the map also holds the addresses of leaders that nodes have named.
+/// of 64 endpoints, because the map also holds the addresses of leaders learned from redirects.
 const CHANNELS_MAX: usize = 128;
 
 impl Channels {
@@ -67,7 +67,7 @@ impl Channels {
         Self { connector, connect_timeout, open: Mutex::default() }
     }
 
-    pub(crate) fn to(&self, address: &Address, now: Instant) -> Link {
+    pub(crate) fn link_to(&self, address: &Address, now: Instant) -> Link {
         let mut open = self.open.lock();
         if open.len() >= CHANNELS_MAX && !open.contains_key(address) {
             open.clear();
@@ -80,8 +80,8 @@ impl Channels {
         open.entry(address.clone()).or_insert_with(create).0.clone()
     }
 
-    /// Gives the next call a new connection, because a balancer may lead that one to a healthy
-    /// node. Calls under way keep the old connection. `sent` is the start of the failed attempt:
+    /// Gives the next call a new connection, because a load balancer may route it to a healthy
+    /// node. Calls in flight keep the old connection. `sent` is the start of the failed attempt:
     /// attempts that fail together replace the channel only once.
     pub(crate) fn failed(&self, address: &Address, sent: Instant, fault: &Fault) {
         let is_busy = matches!(fault, Fault::QueueFull { .. } | Fault::TooManyRequests { .. });

@@ -4,9 +4,10 @@
 //! may be unreachable from here (a firewall, a container network). So a node that failed is avoided
 //! for a while, and the configured nodes are tried in rotation, without limit.
 //!
-//! If all configured nodes have failed lately, the client tries the members that the last node has
-//! named. So it finds a cluster of which every configured node was replaced. Every second attempt
-//! still goes to a configured one, because behind a balancer no other address works.
+//! If all configured nodes have failed recently, the client tries the members that the last node
+//! advertised. So it finds the cluster even after every configured node was replaced. Every second
+//! attempt still goes to a configured endpoint, because behind a load balancer no other address
+//! works.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use std::time::Duration;
 use leasehold_types::{Address, Fault};
 
 /// How long to avoid a leader after the client could not connect to it, or its stream failed. Until
-/// then, another node forwards the requests. A leader behind a firewall is tried again and again,
+/// then, another node forwards the requests. A leader behind a firewall is retried indefinitely,
 /// which costs little.
 const AVOIDED_FOR: Duration = Duration::from_secs(3);
-/// Minimum time between two moves to a leader that a node has named. Without this limit, two nodes
-/// that name each other as leader would make the client switch between them all the time.
+/// Minimum time between two leader redirects. Without this limit, two nodes that name each other as
+/// leader would make the client switch between them all the time.
 const MOVE_GAP: Duration = Duration::from_millis(250);
 /// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so
 /// the list fills up only if their addresses change often.
@@ -27,7 +28,7 @@ const AVOIDED_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     configured: Vec<Address>,
-    /// The members that a node has named and that are not configured.
+    /// Advertised members that are not among the configured endpoints.
     others: Vec<Address>,
     next: usize,
     /// Whether the last pick was one of `others`.
@@ -53,22 +54,22 @@ impl Endpoints {
         }
     }
 
-    /// Takes the addresses that the configured endpoints stand for now.
+    /// Updates the resolved addresses of the configured endpoints.
     pub(crate) fn set_configured(&mut self, addresses: Vec<Address>) {
         self.configured = addresses;
     }
 
-    /// Takes the members that a node has named.
-    pub(crate) fn learn(&mut self, members: &[Address]) {
+    /// Records the members that a node has advertised.
+    pub(crate) fn record_members(&mut self, members: &[Address]) {
         let others = members.iter().filter(|member| !self.configured.contains(member));
         self.others = others.cloned().collect();
     }
 
-    /// Takes the members that a removed node has named, unless others are known. Those are likely
-    /// to be newer.
+    /// Records the nodes suggested by a fault, unless members are already known, which are probably
+    /// more recent.
     pub(crate) fn learn_from(&mut self, fault: &Fault) {
         if self.others.is_empty() {
-            self.learn(&named_nodes(fault));
+            self.record_members(&redirect_targets(fault));
         }
     }
 
@@ -88,10 +89,16 @@ impl Endpoints {
         address
     }
 
-    /// Whether to connect to `leader`, which the node at `current` has named.
-    pub(crate) fn moves_to(&mut self, leader: &Address, current: &Address, at: Duration) -> bool {
+    /// Whether to follow a redirect from `current` to `leader`.
+    pub(crate) fn accept_redirect(
+        &mut self,
+        leader: &Address,
+        current: &Address,
+        at: Duration,
+    ) -> bool {
         let moved_lately = self.moved_at.is_some_and(|moved| at < moved + MOVE_GAP);
-        let moves = !leader.has_name_of(current) && !moved_lately && self.may_try(leader, at);
+        let moves =
+            !leader.has_same_host_and_port(current) && !moved_lately && self.may_try(leader, at);
         if moves {
             self.moved_at = Some(at);
         }
@@ -99,7 +106,7 @@ impl Endpoints {
     }
 
     /// Records an open stream to this address, and whether its node leads.
-    pub(crate) fn opened(&mut self, address: &Address, leads: bool) {
+    pub(crate) fn on_connected(&mut self, address: &Address, leads: bool) {
         self.avoided.remove(address);
         self.leader = leads.then(|| address.clone());
     }
@@ -121,9 +128,8 @@ impl Endpoints {
     }
 }
 
-/// The nodes that a fault names as better ones to ask: the leader, or the members that a removed
-/// node has left.
-pub(crate) fn named_nodes(fault: &Fault) -> Vec<Address> {
+/// The redirect targets in a fault: the leader, or the remaining members if the node was removed.
+pub(crate) fn redirect_targets(fault: &Fault) -> Vec<Address> {
     match fault {
         Fault::NoLeader { leader_address } => leader_address.iter().cloned().collect(),
         Fault::NodeRemoved { others } => {
@@ -148,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_nodes_are_tried_in_rotation_without_end() {
+    fn configured_nodes_are_tried_round_robin() {
         let mut endpoints = endpoints();
         let picked: Vec<_> = (0..4).map(|_| endpoints.pick(SECOND).to_string()).collect();
         assert_eq!(picked, ["b:1", "c:1", "a:1", "b:1"]);
@@ -157,7 +163,7 @@ mod tests {
     #[test]
     fn other_members_are_tried_when_all_configured_nodes_have_failed() {
         let mut endpoints = endpoints();
-        endpoints.learn(&[address("d:1"), address("a:1")]);
+        endpoints.record_members(&[address("d:1"), address("a:1")]);
         for failed in ["b:1", "c:1", "a:1"] {
             endpoints.failed(&address(failed), SECOND);
         }
@@ -167,20 +173,20 @@ mod tests {
     }
 
     #[test]
-    fn a_client_moves_to_where_the_leader_is_but_not_to_where_it_stands() {
+    fn a_client_follows_a_redirect_unless_it_points_to_the_current_node() {
         let mut endpoints = endpoints();
         let (a, b) = (address("a:1"), address("b:1"));
-        assert!(!endpoints.moves_to(&a, &a, SECOND));
-        assert!(endpoints.moves_to(&b, &a, SECOND));
+        assert!(!endpoints.accept_redirect(&a, &a, SECOND));
+        assert!(endpoints.accept_redirect(&b, &a, SECOND));
     }
 
     #[test]
     fn two_nodes_that_point_at_each_other_do_not_make_a_client_spin() {
         let mut endpoints = endpoints();
         let (a, b) = (address("a:1"), address("b:1"));
-        assert!(endpoints.moves_to(&b, &a, SECOND));
-        assert!(!endpoints.moves_to(&a, &b, SECOND + MOVE_GAP / 2));
-        assert!(endpoints.moves_to(&a, &b, SECOND + MOVE_GAP));
+        assert!(endpoints.accept_redirect(&b, &a, SECOND));
+        assert!(!endpoints.accept_redirect(&a, &b, SECOND + MOVE_GAP / 2));
+        assert!(endpoints.accept_redirect(&a, &b, SECOND + MOVE_GAP));
     }
 
     #[test]
@@ -188,8 +194,8 @@ mod tests {
         let mut endpoints = endpoints();
         let (a, inside) = (address("a:1"), address("lease1:7100"));
         endpoints.failed(&inside, SECOND);
-        assert!(!endpoints.moves_to(&inside, &a, SECOND * 2));
-        assert!(endpoints.moves_to(&inside, &a, SECOND + AVOIDED_FOR));
+        assert!(!endpoints.accept_redirect(&inside, &a, SECOND * 2));
+        assert!(endpoints.accept_redirect(&inside, &a, SECOND + AVOIDED_FOR));
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! Decides which cluster a client belongs to. An address does not say that, because another cluster
-//! can answer there.
+//! Determines which cluster a client uses. An address is not enough, because another cluster can
+//! reuse it.
 //!
-//! * The cluster's id comes from the configuration, or else from the configured endpoints. An
-//!   address that a node has named never changes it.
+//! * The cluster's id comes from the configuration, or else from the configured endpoints.
+//!   Advertised addresses never change the id.
 //! * A new client does not choose a small cluster while most endpoints are silent, because it may
-//!   be a node that was made a cluster by mistake.
+//!   be a single node that was initialised by mistake.
 //! * Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
-//! * The client follows a new cluster, as after a restore, only if it holds no lease, no id is
-//!   configured, and every endpoint answers for the new cluster. A silent endpoint could still
+//! * The client switches to a new cluster, as after a restore, only if it holds no lease, no id is
+//!   configured, and every endpoint belongs to the new cluster. A silent endpoint could still
 //!   belong to the old one.
 //!
 //! To apply these rules, the client asks all endpoints for their cluster: a *survey*. It does so
@@ -29,28 +29,28 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::CheckedConfig;
-use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
+use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_resolved};
 
-/// When most endpoints have answered, the others get this long, plus the time that the last answer
-/// took. So a node that hangs delays a new client only a little.
-const STRAGGLERS: Duration = Duration::from_millis(200);
+/// Extra wait for the remaining endpoints once a majority has responded, in addition to the last
+/// round trip. Limits how long a hung node can delay a new client.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(200);
 /// The shortest time between two surveys during a conflict.
 const SURVEY_GAP: Duration = Duration::from_millis(250);
 
-/// What a unary call does, which decides whether a conflict stops it.
+/// The kind of unary call, which determines whether a cluster id conflict blocks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The call renews, changes or ends a claim that exists.
     Claim,
-    /// The call reads.
+    /// The call is read-only.
     Read,
 }
 
 /// What a survey knows about one address.
 #[derive(Clone)]
-enum Answer {
-    Silence,
-    /// The address refuses, or its node belongs to no cluster.
+enum SurveyResult {
+    NoResponse,
+    /// The request failed quickly, or the node is not initialised.
     NoCluster,
     Cluster {
         id: ClusterId,
@@ -59,30 +59,30 @@ enum Answer {
     },
 }
 
-/// The cluster that has answered at each address.
-type Seen = BTreeMap<Address, ClusterId>;
+/// The cluster id reported by each address.
+type ClusterIds = BTreeMap<Address, ClusterId>;
 
-/// The answer that the client has just got in a welcome message, and the address of its node.
-type Known<'a> = Option<(&'a Address, Answer)>;
+/// A node's address and its result, if already known from a welcome message.
+type KnownResult<'a> = Option<(&'a Address, SurveyResult)>;
 
 /// The cluster of one client. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Identity {
     config: CheckedConfig,
-    /// Never held across an await.
+    /// This lock is never held across an await.
     state: Mutex<State>,
-    /// Held during a survey, so that concurrent requests share one.
+    /// Held during a survey, so that concurrent requests share its result.
     surveying: tokio::sync::Mutex<()>,
-    /// Each lease has a clone, until it has ended.
+    /// Reference count of live leases: each lease holds a clone.
     leases: Arc<()>,
 }
 
 #[derive(Debug)]
 struct State {
     own: Option<ClusterId>,
-    /// Whether a survey has found the own cluster, and no other one.
+    /// Whether a survey has found the client's cluster and no other.
     is_confirmed: bool,
-    seen: Seen,
+    seen: ClusterIds,
     /// Why the last survey could not confirm the only cluster that answered.
     doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
@@ -92,19 +92,19 @@ struct State {
 
 impl Identity {
     pub(crate) fn new(config: CheckedConfig) -> Self {
-        let (own, seen) = (config.cluster_id.clone(), Seen::new());
+        let (own, seen) = (config.cluster_id.clone(), ClusterIds::new());
         let state =
             State { own, is_confirmed: false, seen, doubt: None, surveyed_at: None, logged: None };
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
     }
 
-    /// Counts the leases. The client follows no other cluster while a strong reference to the
-    /// result exists.
+    /// The reference count of live leases. The client does not switch clusters while an upgraded
+    /// reference exists.
     pub(crate) fn leases(&self) -> Weak<()> {
         Arc::downgrade(&self.leases)
     }
 
-    pub(crate) fn is_own(&self, cluster_id: &ClusterId) -> bool {
+    pub(crate) fn is_own_cluster(&self, cluster_id: &ClusterId) -> bool {
         self.state.lock().own.as_ref() == Some(cluster_id)
     }
 
@@ -112,20 +112,20 @@ impl Identity {
         self.config.cluster_id.is_some()
     }
 
-    /// Whether the endpoints have ever agreed on the client's cluster. A conflict before that is an
-    /// error of the configuration.
+    /// Whether the endpoints have ever agreed on the client's cluster. A conflict before that is a
+    /// configuration error.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.state.lock().is_confirmed
     }
 
-    /// The error for an endpoint at which another cluster has answered.
+    /// Returns a fault if an endpoint has reported a different cluster id.
     pub(crate) fn conflict(&self) -> Option<Fault> {
         let state = self.state.lock();
         let seen = state.seen.iter().map(|(address, id)| (address, id.as_str()));
         find_conflict(state.own.as_ref().map(ClusterId::as_str), seen)
     }
 
-    /// Adds the conflict, if there is one, to the fault of a request that got no definite answer.
+    /// Adds the conflict, if there is one, to the fault of a request that got no definite response.
     pub(crate) fn explain(&self, fault: Fault, purpose: Purpose) -> Fault {
         match self.conflict() {
             None => self
@@ -137,23 +137,24 @@ impl Identity {
                 .unwrap_or(fault),
             Some(conflict) if purpose == Purpose::Read || fault.surely_not_applied() => conflict,
             Some(conflict) => Fault::OutcomeUnknown {
-                why: format!("no answer from the own cluster, and {conflict}"),
+                why: format!("no response from this client's cluster, and {conflict}"),
             },
         }
     }
 
     /// Records that this cluster has answered at this address. Returns false if the address is not
     /// an endpoint.
-    pub(crate) fn saw(&self, address: &Address, cluster_id: &ClusterId) -> bool {
-        let is_endpoint = self.config.endpoints.iter().any(|one| one.has_name_of(address));
+    pub(crate) fn record_cluster_id(&self, address: &Address, cluster_id: &ClusterId) -> bool {
+        let is_endpoint =
+            self.config.endpoints.iter().any(|one| one.has_same_host_and_port(address));
         if is_endpoint {
             self.state.lock().seen.insert(address.clone(), cluster_id.clone());
         }
         is_endpoint
     }
 
-    /// Decides whether the client may use a session with the node at `address`, which
-    /// has named the cluster `found` and listed this many members.
+    /// Decides whether the client may use a session with the node at `address`, which reported the
+    /// cluster `found` and listed this many members.
     ///
     /// # Errors
     /// [`Fault::OtherCluster`], or [`Fault::Unreachable`] if too few endpoints answer.
@@ -163,19 +164,21 @@ impl Identity {
         found: &ClusterId,
         members: usize,
     ) -> Result<(), Fault> {
-        let is_endpoint = self.saw(address, found);
-        // A holder makes no survey, because its renewals wait for a session.
-        if !self.is_confirmed() || is_endpoint && !self.is_own(found) && self.may_follow() {
-            let answer = Answer::Cluster { id: found.clone(), members, is_removed: false };
+        let is_endpoint = self.record_cluster_id(address, found);
+        // Skip the survey while leases are held, because it would delay their renewals.
+        if !self.is_confirmed()
+            || is_endpoint && !self.is_own_cluster(found) && self.may_switch_cluster()
+        {
+            let answer = SurveyResult::Cluster { id: found.clone(), members, is_removed: false };
             self.survey_with(Some((address, answer))).await;
         }
-        if self.is_confirmed() && self.is_own(found) {
+        if self.is_confirmed() && self.is_own_cluster(found) {
             return Ok(());
         }
         let conflict = self.conflict().filter(|_| is_endpoint || !self.is_confirmed());
         let mut state = self.state.lock();
         let Some(expected) = state.own.clone().filter(|own| own != found) else {
-            let silence = || Fault::Unreachable { why: "no endpoint has named its cluster".into() };
+            let silence = || Fault::Unreachable { why: "no endpoint reported a cluster id".into() };
             return Err(conflict.or_else(|| state.doubt.clone()).unwrap_or_else(silence));
         };
         let fault =
@@ -190,12 +193,12 @@ impl Identity {
         Err(fault)
     }
 
-    /// The cluster that a unary call must name. `None` if no endpoint has answered yet.
+    /// The cluster id to send with a unary call. `None` if no endpoint has answered yet.
     ///
     /// # Errors
     /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if
     /// too few answer. A call about a claim fails only if the client cannot even choose a cluster.
-    pub(crate) async fn for_call(
+    pub(crate) async fn cluster_id_for_call(
         &self,
         purpose: Purpose,
         deadline: Instant,
@@ -212,12 +215,12 @@ impl Identity {
         fault.filter(|_| !goes_on).map_or(Ok(own), Err)
     }
 
-    /// Asks all endpoints for their cluster, unless that is settled.
+    /// Asks all endpoints for their cluster id, unless it is confirmed and there is no conflict.
     pub(crate) async fn survey(&self) {
         self.survey_with(None).await;
     }
 
-    async fn survey_with(&self, known: Known<'_>) {
+    async fn survey_with(&self, known: KnownResult<'_>) {
         let (runtime, before) = (&self.config.runtime, self.state.lock().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
@@ -232,20 +235,20 @@ impl Identity {
         if !is_needed() || known.is_none() && self.state.lock().surveyed_at != before {
             return;
         }
-        let answers = self.ask_all(known).await;
-        let (seen, doubt) = self.judge(&answers);
-        let (commonest, count) = commonest(&seen).unzip();
+        let answers = self.query_all_addresses(known).await;
+        let (seen, doubt) = self.tally(&answers);
+        let (most_common, count) = most_common(&seen).unzip();
         let mut state = self.state.lock();
         let all_agree = count == Some(answers.len());
-        if self.may_follow() && (!state.is_confirmed || all_agree) {
-            if let (true, Some(old), Some(new)) = (state.is_confirmed, &state.own, commonest)
+        if self.may_switch_cluster() && (!state.is_confirmed || all_agree) {
+            if let (true, Some(old), Some(new)) = (state.is_confirmed, &state.own, most_common)
                 && old != new
             {
                 tracing::warn!(
                     %old, %new, "all endpoints belong to a new cluster, and the client follows it"
                 );
             }
-            state.own = commonest.cloned();
+            state.own = most_common.cloned();
         }
         let are_own = seen.values().all(|id| state.own.as_ref() == Some(id));
         state.is_confirmed |= count.is_some() && are_own && doubt.is_none();
@@ -254,43 +257,43 @@ impl Identity {
     }
 
     /// Asks each address of each endpoint. An address without a cluster is asked again after each
-    /// connect timeout, because a balancer may then choose another node. The first answer shows how
-    /// long the others may take.
-    async fn ask_all(&self, known: Known<'_>) -> BTreeMap<Address, Answer> {
+    /// connect timeout, because a load balancer may then choose another node. The first response's
+    /// round trip sets the timeout for the others.
+    async fn query_all_addresses(&self, known: KnownResult<'_>) -> BTreeMap<Address, SurveyResult> {
         let CheckedConfig { endpoints, connector, runtime, connect_timeout, .. } = &self.config;
         let longest =
             (*connect_timeout * CONNECT_TIMEOUTS_MAX).min(self.config.request_timeout / 2);
         let look_up = |name| connector.addresses(name).map(move |addresses| (name, addresses));
-        let mut look_ups: FuturesUnordered<_> = endpoints.iter().map(look_up).collect();
+        let mut lookups: FuturesUnordered<_> = endpoints.iter().map(look_up).collect();
         let mut answers: BTreeMap<_, _> =
-            endpoints.iter().map(|name| (name.clone(), Answer::Silence)).collect();
+            endpoints.iter().map(|name| (name.clone(), SurveyResult::NoResponse)).collect();
         let (mut asked, mut again) = (FuturesUnordered::new(), runtime.now() + *connect_timeout);
-        // No time limit runs before the first look-up has ended.
+        // The deadline is set when the first DNS lookup completes.
         let mut until: Option<Instant> = None;
-        while answers.values().any(|answer| matches!(answer, Answer::Silence)) {
+        while answers.values().any(|answer| matches!(answer, SurveyResult::NoResponse)) {
             tokio::select! {
                 biased;
-                Some((name, addresses)) = look_ups.next() => {
+                Some((name, addresses)) = lookups.next() => {
                     until.get_or_insert(runtime.now() + longest);
                     again = runtime.now() + *connect_timeout;
                     answers.remove(name);
                     for address in addresses {
                         let known = known.clone().filter(|(at, _)| **at == address);
-                        let answer = known.map_or(Answer::Silence, |(_, answer)| answer);
+                        let answer = known.map_or(SurveyResult::NoResponse, |(_, answer)| answer);
                         answers.insert(address.clone(), answer);
                         asked.push(self.ask(address));
                     }
                 }
                 Some((address, answer, took)) = asked.next() => {
-                    let names_cluster = matches!(answer, Answer::Cluster { .. });
+                    let names_cluster = matches!(answer, SurveyResult::Cluster { .. });
                     let old = answers.get_mut(&address);
-                    if let Some(old @ (Answer::Silence | Answer::NoCluster)) = old {
+                    if let Some(old @ (SurveyResult::NoResponse | SurveyResult::NoCluster)) = old {
                         *old = answer;
                     }
-                    if let (true, (seen, None)) = (names_cluster, self.judge(&answers)) {
-                        let count = commonest(&seen).map_or(0, |(_, count)| count);
+                    if let (true, (seen, None)) = (names_cluster, self.tally(&answers)) {
+                        let count = most_common(&seen).map_or(0, |(_, count)| count);
                         let are_most = count > answers.len() / 2;
-                        let wait = took + if are_most { STRAGGLERS } else { *connect_timeout };
+                        let wait = took + if are_most { STRAGGLER_WAIT } else { *connect_timeout };
                         until = until.map(|until| until.min(runtime.now() + wait));
                     }
                 }
@@ -300,8 +303,8 @@ impl Identity {
                     }
                     again = runtime.now() + *connect_timeout;
                     let open = answers.iter().filter(|(address, answer)| {
-                        !matches!(answer, Answer::Cluster { .. })
-                            && is_looked_up(&**connector, address)
+                        !matches!(answer, SurveyResult::Cluster { .. })
+                            && is_resolved(&**connector, address)
                     });
                     asked.extend(open.map(|(address, _)| self.ask(address.clone())));
                 }
@@ -310,26 +313,27 @@ impl Identity {
         answers
     }
 
-    /// The clusters in these answers. Also returns a fault if the answers are too few to choose a
-    /// cluster.
-    fn judge(&self, answers: &BTreeMap<Address, Answer>) -> (Seen, Option<Fault>) {
-        let (mut seen, mut removed, mut members, mut silent) = (Seen::new(), Seen::new(), 0, 0);
+    /// Collects the cluster id of each address. Also returns a fault if too few responded to choose
+    /// a cluster.
+    fn tally(&self, answers: &BTreeMap<Address, SurveyResult>) -> (ClusterIds, Option<Fault>) {
+        let (mut seen, mut removed, mut members, mut silent) =
+            (ClusterIds::new(), ClusterIds::new(), 0, 0);
         for (address, answer) in answers {
-            silent += usize::from(matches!(answer, Answer::Silence));
-            if let Answer::Cluster { id, members: count, is_removed } = answer {
+            silent += usize::from(matches!(answer, SurveyResult::NoResponse));
+            if let SurveyResult::Cluster { id, members: count, is_removed } = answer {
                 members = members.max(*count);
                 (if *is_removed { &mut removed } else { &mut seen })
                     .insert(address.clone(), id.clone());
             }
         }
-        // A removed node grants nothing, so it is no rival. Alone, it still shows which cluster the
-        // client belongs to.
+        // A removed node grants nothing, so it causes no conflict. Use its cluster id only as a
+        // fallback.
         if seen.is_empty() && !self.is_confirmed() {
             seen = removed;
         }
         let all = answers.len();
         let is_too_small = !self.is_pinned() && silent * 2 > all && members * 2 < all;
-        let doubt = commonest(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
+        let doubt = most_common(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
             why: format!(
                 "{silent} of {all} endpoints do not answer, and cluster {id} is too small to be \
                  theirs; if it is the right cluster, name only its nodes, or set \
@@ -339,43 +343,49 @@ impl Identity {
         (seen, doubt)
     }
 
-    /// Uses a connection of its own, because a client must not keep one to each node.
-    async fn ask(&self, address: Address) -> (Address, Answer, Duration) {
+    /// Queries one address over a temporary connection, so that the client does not stay connected
+    /// to every node.
+    async fn ask(&self, address: Address) -> (Address, SurveyResult, Duration) {
         let CheckedConfig { connector, runtime, connect_timeout, .. } = &self.config;
         let (began, limit) = (runtime.now(), *connect_timeout * CONNECT_TIMEOUTS_MAX);
         let channel = connector.connect_lazily(endpoint(&address, limit, KEEPALIVE));
         let status = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
         let took = runtime.now() - began;
         let answer = match status.map(tonic::Response::into_inner) {
-            Ok(status) => ClusterId::new(&status.cluster_id).map_or(Answer::NoCluster, |id| {
-                let is_removed = status.role() == NodeRole::Removed;
-                Answer::Cluster { id, members: status.members.len(), is_removed }
-            }),
+            Ok(status) => {
+                ClusterId::new(&status.cluster_id).map_or(SurveyResult::NoCluster, |id| {
+                    let is_removed = status.role() == NodeRole::Removed;
+                    SurveyResult::Cluster { id, members: status.members.len(), is_removed }
+                })
+            }
             Err(status) => {
-                tracing::debug!(%address, %status, "no status");
-                // An address that drops packets fails too, but late.
-                if took < *connect_timeout { Answer::NoCluster } else { Answer::Silence }
+                tracing::debug!(%address, %status, "the status request failed");
+                // A slow failure suggests dropped packets, so treat it as no response.
+                if took < *connect_timeout {
+                    SurveyResult::NoCluster
+                } else {
+                    SurveyResult::NoResponse
+                }
             }
         };
         (address, answer, took)
     }
 
-    fn may_follow(&self) -> bool {
+    fn may_switch_cluster(&self) -> bool {
         !self.is_pinned() && Arc::strong_count(&self.leases) == 1
     }
 }
 
-/// The cluster that has answered at more endpoints than any other one, and the number of these
-/// endpoints.
-fn commonest(seen: &Seen) -> Option<(&ClusterId, usize)> {
+/// The most frequent cluster id and its count. `None` on a tie.
+fn most_common(seen: &ClusterIds) -> Option<(&ClusterId, usize)> {
     let answers = || seen.values();
     let counted = || answers().map(|id| (id, answers().filter(|other| *other == id).count()));
     let (first, most) = counted().max_by_key(|(_, count)| *count)?;
     counted().all(|(id, count)| id == first || count < most).then_some((first, most))
 }
 
-/// The fault for the first address at which another cluster than `expected` has answered. Without
-/// `expected`, all must have answered for the same cluster. `seen` has addresses and cluster ids.
+/// Returns a fault for the first address whose cluster id differs from `expected`, which defaults
+/// to the first id. `seen` yields (address, cluster id) pairs.
 pub fn find_conflict<'a>(
     mut expected: Option<&'a str>,
     mut seen: impl Iterator<Item = (impl Display, &'a str)>,

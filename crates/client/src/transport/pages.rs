@@ -1,4 +1,4 @@
-//! Lists that a server sends in pages.
+//! Pagination of list responses.
 
 use leasehold_types::Fault;
 
@@ -7,6 +7,9 @@ use crate::error::outcome_unknown;
 pub(crate) const PAGE_SIZE: u32 = 1_000;
 
 /// Moves `page_token` to the next page. Returns false after the last one.
+///
+/// # Errors
+/// [`Fault::OutcomeUnknown`] if the server's page token does not advance.
 pub fn next_page(page_token: &mut String, next: String) -> Result<bool, Fault> {
     // Without this check, a server that repeats a page would make the list endless.
     if !next.is_empty() && next <= *page_token {

@@ -1,12 +1,12 @@
-//! The retry loop of this library. It repeats a call until there is a definite answer or the
+//! The retry loop of this library. It retries a call until there is a definite response or the
 //! deadline passes, and follows the leader. Only claims retry elsewhere, in their state machine,
 //! which does no IO.
 //!
 //! Retries are safe, because every request is idempotent: a claim has a request id, a release names
 //! its token, a write has a sequence number, and a read changes nothing.
 //!
-//! A timeout starts another attempt and does not end the first, because the node may only be slow.
-//! The first definite answer counts.
+//! Attempts are hedged: a timeout starts another attempt without cancelling the first, because the
+//! node may just be slow. The first definite response wins.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use leasehold_net::{for_cluster, no_answer, slow_look_up};
+use leasehold_net::{describe_slow_lookup, for_cluster, no_answer};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -23,13 +23,13 @@ use crate::config::CheckedConfig;
 use crate::error::Error;
 use crate::transport::backoff::Backoff;
 use crate::transport::channels::{Channels, Link, known_addresses};
-use crate::transport::endpoints::named_nodes;
+use crate::transport::endpoints::redirect_targets;
 use crate::transport::identity::{Identity, Purpose};
 use crate::transport::timeouts::{self, Timeouts};
 
-const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);
+const BROADCAST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_LONGEST: Duration = Duration::from_millis(500);
-/// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers
+/// Limit on the unanswered attempts of one call. The oldest are kept, because a slow node answers
 /// them first.
 const OPEN_ATTEMPTS_MAX: usize = 4;
 
@@ -55,17 +55,17 @@ impl Retrier {
         }
     }
 
-    /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on`
-    /// returns false after a fault or timeout. In the last case it still waits for the attempts
-    /// under way. With a `cluster`, only its nodes accept the request.
+    /// Retries a call until there is a definite response, the request timeout passes, or
+    /// `should_retry` returns false after a fault or timeout. In the last case it still waits for
+    /// the attempts in flight. With a `cluster`, only its nodes accept the request.
     ///
-    /// If there is no definite answer, returns the first fault after which the request may have
+    /// If there is no definite response, returns the first fault after which the request may have
     /// been applied. If there is no such fault, returns the last one.
     pub(crate) async fn call<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         cluster: Option<(&Identity, Purpose)>,
         ask: impl Fn(Link) -> Fut,
-        keep_on: impl Fn(&Fault) -> bool,
+        should_retry: impl Fn(&Fault) -> bool,
     ) -> Result<T, Error> {
         let CheckedConfig { endpoints, request_timeout, random, connector, runtime, .. } =
             &self.config;
@@ -78,27 +78,29 @@ impl Retrier {
         let mut open: Vec<Attempt<Fut>> = Vec::new();
         loop {
             let own = match cluster {
-                Some((identity, purpose)) => identity.for_call(purpose, deadline).await,
+                Some((identity, purpose)) => identity.cluster_id_for_call(purpose, deadline).await,
                 None => Ok(None),
             };
             let own = own.map_err(|last| self.give_up(unknown.clone(), &open, last))?;
             if open.len() == OPEN_ATTEMPTS_MAX {
-                unknown.get_or_insert_with(|| self.silence(&open[0]));
+                unknown.get_or_insert_with(|| self.timeout_fault(&open[0]));
                 open.pop();
             }
             let addresses = known_addresses(&**connector, endpoints);
             let address = route.address(&addresses);
-            let mut link = self.channels.to(&address, runtime.now());
+            let mut link = self.channels.link_to(&address, runtime.now());
             link.channel = for_cluster(link.channel, own.as_ref());
             let answer = Box::pin(ask(link));
-            let (sent, timeout) = (runtime.now(), timeouts.within(*request_timeout));
+            let (sent, timeout) = (runtime.now(), timeouts.next_timeout(*request_timeout));
             open.push(Attempt { address: address.clone(), endpoint: route.at, sent, answer });
             let (mut until, mut is_backing_off) = (deadline.min(sent + timeout), false);
             loop {
-                let fault = match runtime.timeout_at(until, first_answer(&mut open)).await {
+                let fault = match runtime.timeout_at(until, first_response(&mut open)).await {
                     Some((at, Ok(response))) => {
                         let now = runtime.now();
-                        self.timeouts.lock().answered(now - open[at].sent, now - self.started);
+                        self.timeouts
+                            .lock()
+                            .record_round_trip(now - open[at].sent, now - self.started);
                         self.preferred.store(open[at].endpoint, Ordering::Relaxed);
                         return Ok(response);
                     }
@@ -116,16 +118,17 @@ impl Retrier {
                     Some((_, Err(definite))) => return Err(definite),
                     None if is_backing_off => break,
                     None => {
-                        timeouts.timed_out(timeout);
-                        self.timeouts.lock().timed_out(timeout);
-                        self.silence(&open[0])
+                        timeouts.record_timeout(timeout);
+                        self.timeouts.lock().record_timeout(timeout);
+                        self.timeout_fault(&open[0])
                     }
                 };
                 tracing::debug!(%address, %fault, "a call failed");
                 self.channels.failed(&address, sent, &fault);
                 if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
                     (&fault, cluster)
-                    && ClusterId::new(found).is_ok_and(|found| identity.saw(&address, &found))
+                    && ClusterId::new(found)
+                        .is_ok_and(|found| identity.record_cluster_id(&address, &found))
                 {
                     other_clusters_in_a_row += 1;
                     let may_follow = purpose == Purpose::Read && !identity.is_pinned();
@@ -135,17 +138,17 @@ impl Retrier {
                 } else {
                     other_clusters_in_a_row = 0;
                 }
-                // Without the cluster's id, nothing would show that another cluster answers at the
-                // leader's address.
-                route.after(&fault, own.is_some());
+                // Follow redirects only if the cluster id is known, because the target could belong
+                // to another cluster.
+                route.on_fault(&fault, own.is_some());
                 let again = runtime.now() + backoff.pause(&**random);
-                // The last attempt needs time for its answer, because silence would turn "not
+                // The last attempt needs time for its response, because a timeout would turn "not
                 // applied" into an unknown outcome.
                 let reserve = match unknown.is_none() && open.is_empty() {
                     true => (runtime.now() - sent + timeouts::SHORTEST).min(*request_timeout / 10),
                     false => Duration::ZERO,
                 };
-                is_backing_off = again + reserve < deadline && keep_on(&fault);
+                is_backing_off = again + reserve < deadline && should_retry(&fault);
                 if !is_backing_off && (open.is_empty() || runtime.now() >= deadline) {
                     return Err(self.give_up(unknown, &open, fault));
                 }
@@ -154,19 +157,22 @@ impl Retrier {
         }
     }
 
-    /// The error of a call without a definite answer. An unanswered attempt may still be applied.
+    /// The error of a call without a definite response. An unanswered attempt may still be applied.
     fn give_up<F>(&self, unknown: Option<Fault>, open: &[Attempt<F>], last: Fault) -> Error {
-        unknown.or_else(|| open.first().map(|oldest| self.silence(oldest))).unwrap_or(last).into()
+        unknown
+            .or_else(|| open.first().map(|oldest| self.timeout_fault(oldest)))
+            .unwrap_or(last)
+            .into()
     }
 
-    fn silence<F>(&self, attempt: &Attempt<F>) -> Fault {
+    fn timeout_fault<F>(&self, attempt: &Attempt<F>) -> Fault {
         let waited = self.config.runtime.now() - attempt.sent;
         let mut why = self.timeouts.lock().describe(&attempt.address, waited);
-        why.extend(slow_look_up(&attempt.address).map(|slowness| format!(": {slowness}")));
+        why.extend(describe_slow_lookup(&attempt.address).map(|slowness| format!(": {slowness}")));
         Fault::OutcomeUnknown { why }
     }
 
-    /// Whether the endpoints stand for more than one address. Waits for the look-up of a single
+    /// Whether the endpoints resolve to more than one address. Waits for the lookup of a single
     /// name.
     pub(crate) async fn has_several_addresses(&self) -> Result<bool, Fault> {
         let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
@@ -175,18 +181,18 @@ impl Retrier {
         Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_answer(only) })?.len() > 1)
     }
 
-    /// Calls every address once. Returns the answers that come within a second, or within the
+    /// Calls every address once. Returns the responses that come within a second, or within the
     /// measured timeout if that is longer. The next call begins with an address that has answered.
-    pub(crate) async fn ask_each<T, Fut: Future<Output = Result<T, Error>>>(
+    pub(crate) async fn broadcast<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         ask: impl Fn(Link) -> Fut,
     ) -> Vec<T> {
         let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
-        let (now, measured) = (runtime.now(), self.timeouts.lock().within(*request_timeout));
-        let until = now + ANSWER_OF_EACH_MIN.max(measured).min(*request_timeout);
+        let (now, measured) = (runtime.now(), self.timeouts.lock().next_timeout(*request_timeout));
+        let until = now + BROADCAST_TIMEOUT_MIN.max(measured).min(*request_timeout);
         let asked = known_addresses(&**connector, endpoints)
             .into_iter()
-            .map(|address| runtime.timeout_at(until, ask(self.channels.to(&address, now))));
+            .map(|address| runtime.timeout_at(until, ask(self.channels.link_to(&address, now))));
         let answers = join_all(asked).await;
         if let Some(at) = answers.iter().position(|answer| matches!(answer, Some(Ok(_)))) {
             self.preferred.store(at, Ordering::Relaxed);
@@ -195,17 +201,18 @@ impl Retrier {
     }
 }
 
-/// An attempt under way.
+/// An attempt in flight.
 struct Attempt<F> {
     address: Address,
-    /// The index of the endpoint that the route had reached.
+    /// The route's endpoint index when this attempt was sent.
     endpoint: usize,
     sent: Instant,
     answer: Pin<Box<F>>,
 }
 
-/// Waits for the answer to any attempt, and returns it with the index of the attempt. Cancel safe.
-async fn first_answer<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) {
+/// Waits for the response to any attempt, and returns it with the index of the attempt. Cancel
+/// safe.
+async fn first_response<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) {
     if open.is_empty() {
         return pending().await;
     }
@@ -213,13 +220,13 @@ async fn first_answer<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) 
     (at, answer)
 }
 
-/// Chooses the node for the next attempt: the leader if a node has named it, otherwise the
+/// Chooses the node for the next attempt: the leader if a node has redirected to it, otherwise the
 /// endpoints in rotation.
 struct Route {
     at: usize,
     leader: Option<Address>,
     asked_leader: bool,
-    /// How many named nodes were asked, so that the route rotates through them.
+    /// Number of redirects followed, used to rotate through the suggested nodes.
     hints: usize,
 }
 
@@ -234,10 +241,10 @@ impl Route {
         leader.unwrap_or_else(|| endpoints[self.at % endpoints.len()].clone())
     }
 
-    /// Handles a failed attempt. The next attempt goes to a node that an endpoint has just named,
+    /// Handles a failed attempt. The next attempt goes to the redirect target if there is one,
     /// otherwise to the next endpoint.
-    fn after(&mut self, fault: &Fault, may_leave_endpoints: bool) {
-        let named = named_nodes(fault);
+    fn on_fault(&mut self, fault: &Fault, may_leave_endpoints: bool) {
+        let named = redirect_targets(fault);
         if may_leave_endpoints && !self.asked_leader && !named.is_empty() {
             self.leader = Some(named[self.hints % named.len()].clone());
             self.hints += 1;
@@ -254,7 +261,7 @@ mod tests {
     use crate::ClientConfig;
 
     #[tokio::test(start_paused = true)]
-    async fn a_last_attempt_without_time_for_its_answer_does_not_make_the_outcome_unknown() {
+    async fn a_last_attempt_without_time_for_its_response_does_not_make_the_outcome_unknown() {
         for (timeout_ms, round_trip_ms) in [(300, 20), (2_000, 1), (2_000, 150), (10_000, 700)] {
             let request_timeout = Duration::from_millis(timeout_ms);
             let endpoints = vec!["127.0.0.1:1".into()];

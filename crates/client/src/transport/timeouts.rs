@@ -1,12 +1,12 @@
-//! Computes the timeout for one answer from measured round trips.
+//! Computes the timeout for one response from measured round trips.
 //!
 //! This is the estimator of RFC 6298: `timeout = smoothed + 4 * variation`, from a smoothed round
 //! trip and its variation. Each unanswered attempt doubles the timeout, until a new round trip is
-//! measured (Karn and Partridge, SIGCOMM 1987). Repeated attempts are measured too, because each
-//! one has its own number, which the answer contains. Faults are not measured, because they come
-//! quickly even from a slow cluster.
+//! measured (Karn and Partridge, SIGCOMM 1987). Retries are measured too, because each one has its
+//! own number, which the response contains. Faults are not measured, because they come quickly even
+//! from a slow cluster.
 //!
-//! The shortest timeout is 200 ms, enough for a disk sync and a commit. The RFC's minimum of 1 s is
+//! The shortest timeout is 200 ms, enough for an fsync and a commit. The RFC's minimum of 1 s is
 //! for the coarse timers of TCP.
 
 use std::time::Duration;
@@ -16,8 +16,8 @@ use leasehold_types::Address;
 const FIRST: Duration = Duration::from_secs(1);
 pub(super) const SHORTEST: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(5);
-const GRAIN: Duration = Duration::from_millis(1);
-/// An estimate of this age is replaced by the next round trip. The RFC's averages alone would
+const GRANULARITY: Duration = Duration::from_millis(1);
+/// An estimate this old is stale, and the next sample replaces it. The RFC's averages alone would
 /// remember past slowness for minutes, because a holder measures only three round trips in a ttl.
 const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -25,7 +25,7 @@ const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default)]
 pub struct Timeouts {
     measured: Option<Estimate>,
-    /// Twice the longest timeout that has passed since the last measurement.
+    /// Twice the longest timeout that has expired since the last measurement.
     doubled: Duration,
 }
 
@@ -41,14 +41,15 @@ impl Timeouts {
     /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured.
     /// It takes at most a third of the time that is `left`, so that the client can still try other
     /// nodes.
-    pub fn within(&self, left: Duration) -> Duration {
-        let base = self.measured.map_or(FIRST, |it| it.smoothed + GRAIN.max(it.variation * 4));
+    pub fn next_timeout(&self, left: Duration) -> Duration {
+        let base =
+            self.measured.map_or(FIRST, |it| it.smoothed + GRANULARITY.max(it.variation * 4));
         base.max(self.doubled).min(left / 3).clamp(SHORTEST, LONGEST)
     }
 
-    /// Records the round trip of an attempt that got a definite answer. `at` is the time since the
-    /// client started.
-    pub fn answered(&mut self, round_trip: Duration, at: Duration) {
+    /// Records the round trip of an attempt that got a definite response. `at` is the time since
+    /// the client started.
+    pub fn record_round_trip(&mut self, round_trip: Duration, at: Duration) {
         let last = round_trip.min(Duration::from_secs(3_600));
         self.measured =
             Some(match self.measured.filter(|it| at < it.began_at + ESTIMATE_AGE_MAX) {
@@ -63,9 +64,9 @@ impl Timeouts {
         self.doubled = Duration::ZERO;
     }
 
-    /// Records that an attempt got no answer within `timeout`. Attempts that time out together
+    /// Records that an attempt got no response within `timeout`. Attempts that time out together
     /// double the next timeout only once.
-    pub fn timed_out(&mut self, timeout: Duration) {
+    pub fn record_timeout(&mut self, timeout: Duration) {
         self.doubled = self.doubled.max(timeout.saturating_mul(2));
     }
 
@@ -86,7 +87,7 @@ mod tests {
 
     impl Timeouts {
         fn current(&self) -> Duration {
-            self.within(Duration::MAX)
+            self.next_timeout(Duration::MAX)
         }
     }
 
@@ -94,58 +95,58 @@ mod tests {
     fn the_first_timeout_is_a_second_and_then_follows_what_is_measured() {
         let mut timeouts = Timeouts::default();
         assert_eq!(timeouts.current(), ms(1_000));
-        timeouts.answered(ms(400), ms(0));
+        timeouts.record_round_trip(ms(400), ms(0));
         assert_eq!(timeouts.current(), ms(400 + 4 * 200), "RFC 6298, rule 2.2");
-        timeouts.answered(ms(400), ms(0));
+        timeouts.record_round_trip(ms(400), ms(0));
         assert_eq!(timeouts.current(), ms(400 + 4 * 150), "RFC 6298, rule 2.3");
     }
 
     #[test]
-    fn a_round_trip_that_differs_counts_a_quarter_in_the_variation_and_an_eighth_in_the_mean() {
+    fn a_sample_has_weight_one_quarter_in_the_variation_and_one_eighth_in_the_mean() {
         let mut timeouts = Timeouts::default();
-        timeouts.answered(ms(400), ms(0));
-        timeouts.answered(ms(600), ms(0));
+        timeouts.record_round_trip(ms(400), ms(0));
+        timeouts.record_round_trip(ms(600), ms(0));
         assert_eq!(timeouts.current(), ms(350 + 75 + 4 * (150 + 50)));
     }
 
     #[test]
-    fn a_holder_has_its_short_timeout_again_within_a_minute_after_slowness() {
+    fn the_timeout_recovers_within_a_minute_after_a_slowdown() {
         for slow_renewals in 1..10 {
             let mut timeouts = Timeouts::default();
             for renewal in 0..slow_renewals + 5 {
                 let round_trip = if renewal < slow_renewals { ms(2_500) } else { ms(2) };
-                timeouts.answered(round_trip, ms(10_000) * renewal);
+                timeouts.record_round_trip(round_trip, ms(10_000) * renewal);
             }
             assert_eq!(timeouts.current(), SHORTEST, "after {slow_renewals} slow renewals");
         }
     }
 
     #[test]
-    fn a_steady_path_comes_down_to_the_shortest_timeout() {
+    fn steady_round_trips_converge_to_the_minimum_timeout() {
         let mut timeouts = Timeouts::default();
-        (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
+        (0..50).for_each(|_| timeouts.record_round_trip(ms(2), ms(0)));
         assert_eq!(timeouts.current(), SHORTEST);
     }
 
     #[test]
     fn a_timeout_stays_doubled_until_a_round_trip_is_measured() {
         let mut timeouts = Timeouts::default();
-        (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
-        (0..10).for_each(|_| timeouts.timed_out(SHORTEST));
+        (0..50).for_each(|_| timeouts.record_round_trip(ms(2), ms(0)));
+        (0..10).for_each(|_| timeouts.record_timeout(SHORTEST));
         assert_eq!(timeouts.current(), SHORTEST * 2, "ten attempts that were sent together");
-        timeouts.timed_out(SHORTEST * 2);
+        timeouts.record_timeout(SHORTEST * 2);
         assert_eq!(timeouts.current(), SHORTEST * 4);
-        timeouts.answered(ms(2), ms(0));
+        timeouts.record_round_trip(ms(2), ms(0));
         assert_eq!(timeouts.current(), SHORTEST);
     }
 
     #[test]
     fn doubling_ends_at_the_ceiling_and_extremes_do_not_overflow() {
         let mut timeouts = Timeouts::default();
-        (0..100).for_each(|_| timeouts.timed_out(timeouts.current()));
+        (0..100).for_each(|_| timeouts.record_timeout(timeouts.current()));
         assert_eq!(timeouts.current(), LONGEST);
-        timeouts.answered(Duration::MAX, ms(0));
-        timeouts.answered(Duration::ZERO, ms(0));
+        timeouts.record_round_trip(Duration::MAX, ms(0));
+        timeouts.record_round_trip(Duration::ZERO, ms(0));
         assert_eq!(timeouts.current(), LONGEST);
     }
 
@@ -153,7 +154,7 @@ mod tests {
     fn a_slow_path_has_a_longer_timeout_than_its_round_trip() {
         let mut timeouts = Timeouts::default();
         for round_trip in [900, 1_100, 950, 1_300, 1_000] {
-            timeouts.answered(ms(round_trip), ms(0));
+            timeouts.record_round_trip(ms(round_trip), ms(0));
             assert!(timeouts.current() > ms(round_trip));
         }
     }

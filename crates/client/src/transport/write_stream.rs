@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use crate::error::{Error, outcome_unknown, shut_down};
+use crate::error::{Error, outcome_unknown, shutdown_error};
 
-pub(crate) type WriteAnswer = Result<pb::WriteResponse, Error>;
+pub(crate) type WriteOutcome = Result<pb::WriteResponse, Error>;
 
-/// Dropping the stream cancels its call.
+/// A stream of pipelined writes. Dropping it cancels the RPC.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
-    /// Unbounded, because each writer waits for its answers, and retires a stream that is silent.
+    /// Unbounded, because each writer waits for its responses, and retires a stream that is silent.
     outgoing: mpsc::UnboundedSender<pb::WriteStreamRequest>,
     state: Arc<Mutex<State>>,
     _keeps_open: oneshot::Sender<Infallible>,
@@ -31,12 +31,12 @@ pub(crate) struct WriteStream {
 #[derive(Debug, Default)]
 struct State {
     last_attempt: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<WriteAnswer>>,
+    waiting: BTreeMap<u64, oneshot::Sender<WriteOutcome>>,
     /// Whether the store has accepted the credentials of this stream.
     is_authenticated: bool,
-    /// Whether new attempts need another stream.
+    /// Whether the stream is retired, so that new attempts must open another.
     is_retired: bool,
-    /// The answer to all further writes, after the stream has ended.
+    /// The error returned for all further writes, once the stream has ended.
     end: Option<Error>,
 }
 
@@ -50,11 +50,11 @@ impl WriteStream {
             let end = tokio::select! {
                 biased;
                 _ = dropped => return,
-                end = read_answers(channel, requests, &shared) => end,
+                end = read_responses(channel, requests, &shared) => end,
             };
             let mut state = shared.lock();
             for reply in std::mem::take(&mut state.waiting).into_values() {
-                // Fails only if the attempt was given up.
+                // Fails only if the attempt was cancelled.
                 let _ = reply.send(Err(end.clone()));
             }
             (state.is_retired, state.end) = (true, Some(end));
@@ -72,8 +72,8 @@ impl WriteStream {
         self.state.lock().is_retired = true;
     }
 
-    /// Sends a write at once, behind all earlier ones. The future only waits for its answer.
-    pub(crate) fn send(&self, write: pb::WriteRequest) -> impl Future<Output = WriteAnswer> {
+    /// Sends a write immediately, behind all earlier ones. The future only waits for its response.
+    pub(crate) fn send(&self, write: pb::WriteRequest) -> impl Future<Output = WriteOutcome> {
         let (reply, answer) = oneshot::channel();
         let mut state = self.state.lock();
         let end = state.end.clone();
@@ -81,15 +81,15 @@ impl WriteStream {
             state.last_attempt += 1;
             let attempt = state.last_attempt;
             state.waiting.insert(attempt, reply);
-            // Fails only if the stream is ending. Then the reader answers.
+            // Fails only if the stream is ending. The reader task then reports the error.
             let _ = self.outgoing.send(pb::WriteStreamRequest { attempt, write: Some(write) });
         }
-        answer.map(|answer| answer.unwrap_or_else(|_| Err(end.unwrap_or_else(shut_down))))
+        answer.map(|answer| answer.unwrap_or_else(|_| Err(end.unwrap_or_else(shutdown_error))))
     }
 }
 
-/// Delivers answers until the stream ends. Returns the error for the writes without an answer.
-async fn read_answers(
+/// Delivers responses until the stream ends. Returns the error for the writes without a response.
+async fn read_responses(
     channel: Channel,
     requests: mpsc::UnboundedReceiver<pb::WriteStreamRequest>,
     state: &Mutex<State>,
@@ -103,7 +103,7 @@ async fn read_answers(
         match answers.message().await {
             Ok(Some(answer)) => state.lock().deliver(answer),
             Ok(None) => return outcome_unknown("the store closed the stream").into(),
-            // Even a refusal says nothing about the writes that the store has read before.
+            // Even if the stream ends with a refusal, earlier writes may have been applied.
             Err(status) => match Error::from(status) {
                 Error::Fault(fault) if !fault.surely_not_applied() => return fault.into(),
                 other => return outcome_unknown(format!("the stream has ended: {other}")).into(),
@@ -124,7 +124,7 @@ impl State {
             // The store may now fail all later writes of this stream.
             Err(Error::Fault(_)) => self.is_retired = true,
             // A stream presents the bearer token only when it opens. The token may have been
-            // replaced since then, so the write is repeated on a new stream.
+            // rotated since then, so the write is retried on a new stream.
             Err(Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. })) => {
                 self.is_retired = true;
                 if self.is_authenticated {
@@ -134,7 +134,7 @@ impl State {
             Err(_) => {}
         }
         if let Some(reply) = self.waiting.remove(&attempt) {
-            // Fails only if the attempt was given up.
+            // Fails only if the attempt was cancelled.
             let _ = reply.send(answer);
         }
     }

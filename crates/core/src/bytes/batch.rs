@@ -6,7 +6,7 @@ use leasehold_types::{Acquire, Caller, LeaseTime, Renew};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::layout::{Field, enum_layout, struct_layout};
-use crate::command::{Applied, Author, Command};
+use crate::command::{ApplyResult, Author, Command};
 use crate::settings::SettingsChange;
 use crate::state::LeaseState;
 use crate::version::DataVersion;
@@ -23,7 +23,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The bytes of the log entry.
+    /// Encodes the log entry.
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(Document::Batch, self.version);
         writer.field(&self.at);
@@ -52,7 +52,7 @@ impl Batch {
 
 impl LeaseState {
     /// Applies one log entry by the rules of its version.
-    pub fn apply_batch(&mut self, batch: &Batch) -> Applied {
+    pub fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
         self.version = self.version.max(batch.version);
         self.apply(batch.at, &batch.commands)
     }

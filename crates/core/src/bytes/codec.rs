@@ -2,7 +2,7 @@
 //! field by field, and does not change when a type changes.
 //!
 //! Every document starts with two bytes: its kind and its [`DataVersion`]. Numbers are LEB128.
-//! Texts and lists start with their length.
+//! Strings and lists start with their length.
 //!
 //! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must
 //! fit the bytes that are left, and no byte may be left over. There is no checksum here, because
@@ -17,19 +17,19 @@ use crate::version::DataVersion;
 /// Why bytes are not a valid document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end within a value.
-    #[error("the bytes end within {what}")]
+    /// The input ends in the middle of a value.
+    #[error("unexpected end of input in {what}")]
     Truncated {
         /// The value that was being read.
         what: &'static str,
     },
     /// There are bytes after the last value.
-    #[error("{bytes} bytes are left over after the last value")]
+    #[error("{bytes} trailing bytes after the last value")]
     Trailing {
-        /// The number of these bytes.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// Another kind of document, or a version that this program does not know.
+    /// The wrong kind of document, or a version that this binary does not support.
     #[error(
         "expected {expected}, found document {kind} in version {version}{}",
         hint(*expected, *kind, *version)
@@ -99,7 +99,7 @@ impl Writer {
         Self::after(Vec::new(), document, version)
     }
 
-    /// Begins a document after these bytes.
+    /// Starts a document at the end of `bytes`.
     pub(crate) fn after(mut bytes: Vec<u8>, document: Document, version: DataVersion) -> Self {
         bytes.extend([document as u8, version.number()]);
         Self { bytes }
@@ -146,7 +146,7 @@ impl Writer {
     }
 }
 
-/// Limits the memory that the length of a list can reserve before its items were read.
+/// Caps the preallocation for a list, because its encoded length is untrusted.
 const RESERVED_ITEMS_MAX: usize = 256;
 
 pub(crate) struct Reader<'a> {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_believed_only_as_far_as_there_are_bytes() {
+    fn a_length_beyond_the_input_is_refused() {
         let mut reader =
             Reader { rest: &[0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3], version: DataVersion::NEWEST };
         assert_eq!(reader.length("list", 1), Err(DecodeError::Truncated { what: "list" }));
@@ -303,7 +303,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_read_as_a_number_is_written_as_the_same_bytes(bytes: Vec<u8>) {
+        fn a_decoded_number_encodes_to_the_same_bytes(bytes: Vec<u8>) {
             if let Ok(number) = read(&bytes) {
                 let mut writer = Writer { bytes: Vec::new() };
                 writer.number(number);

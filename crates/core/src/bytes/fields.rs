@@ -3,16 +3,16 @@
 use alloc::string::String;
 
 use leasehold_types::{
-    BadField, Caller, ConnectionTag, EndReason, FencingToken, HoldTime, Holder, LeaseKind,
-    LeaseTime, LeaseTtl, LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision,
-    SlotCount, Terms, WaitLimit,
+    BadField, Caller, ClaimOptions, ConnectionTag, EndReason, FencingToken, HoldTime, Holder,
+    LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, PrincipalName, RequestId, ResourceName,
+    Revision, SlotCount, WaitLimit,
 };
 
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
 use crate::bytes::layout::{Field, enum_layout};
 
-/// Types that are one flag, number or text. Each row has that encoding, the name in errors, and the
-/// conversions to the encoding and back. A `checked` conversion can refuse what was read.
+/// Implements [`Field`] for types that encode as one flag, number or string. Each row gives the
+/// encoding, the name used in errors, and both conversions. A `checked` conversion can fail.
 macro_rules! scalar_layouts {
     ($($type:ty: $encoding:ident $what:literal, $to:expr, $from:expr $(, $checked:ident)?;)+) => {$(
         impl Field for $type {
@@ -116,15 +116,15 @@ pub(crate) fn read_slot(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeEr
 }
 
 /// The first byte of encoded terms says how many of their parts follow.
-fn parts_of(terms: &Terms) -> u8 {
-    u8::from(!terms.are_plain()) + u8::from(!terms.hold_at_least.is_none())
+fn part_count(terms: &ClaimOptions) -> u8 {
+    u8::from(!terms.is_default()) + u8::from(!terms.hold_at_least.is_none())
 }
 
-/// One byte if they are plain.
-impl Field for Terms {
+/// Default terms take one byte.
+impl Field for ClaimOptions {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        let (Self { kind, lock_delay, hold_at_least, note }, parts) = (self, parts_of(self));
+        let (Self { kind, lock_delay, hold_at_least, note }, parts) = (self, part_count(self));
         writer.byte(parts);
         if parts > 0 {
             writer.field(kind);
@@ -145,7 +145,7 @@ impl Field for Terms {
         let (kind, lock_delay, note) = (reader.field()?, reader.field()?, reader.field()?);
         let hold_at_least = if parts > 1 { reader.field()? } else { HoldTime::NONE };
         let terms = Self { kind, lock_delay, hold_at_least, note };
-        match parts == parts_of(&terms) {
+        match parts == part_count(&terms) {
             true => Ok(terms),
             false => Err(bad("terms", "terms that have a shorter encoding")),
         }

@@ -1,8 +1,8 @@
-//! [`Field`], and macros that implement both of its directions from one list.
+//! The [`Field`] trait, and macros that generate an encoder and a decoder from one list of fields.
 //!
-//! The lists are the format. They are not derived from the types, because the bytes must not change
-//! when the fields of a type are reordered. The compiler refuses a list that lacks a field or a
-//! variant. Irregular layouts implement [`Field`] by hand.
+//! These lists define the format. They are not derived from the types, because the bytes must not
+//! change when the fields of a type are reordered. The compiler refuses a list that lacks a field
+//! or a variant. Irregular layouts implement [`Field`] by hand.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ pub(crate) trait Field: Sized {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
-/// A struct is its fields, in the order of the list. `check` can refuse a value that was read.
+/// Encodes a struct as its fields, in the listed order. `check` validates a decoded value.
 macro_rules! struct_layout {
     ($type:ty { $($field:ident),+ } $(, bytes_min: $min:literal)? $(, check: $check:path)?) => {
         impl Field for $type {
@@ -37,7 +37,7 @@ macro_rules! struct_layout {
     };
 }
 
-/// An enum is one byte for the variant, and then its fields. Errors call the enum `$what`. The
+/// Encodes an enum as a tag byte and the variant's fields. `$what` names the enum in errors. The
 /// numbers are part of the format: append, never renumber.
 macro_rules! enum_layout {
     ($type:ty, $what:literal {

@@ -94,8 +94,7 @@ impl Field for ClaimAnswer {
     }
 }
 
-/// A refusal is encoded as in messages to clients: its reason, then each fact (a field as text)
-/// with its name.
+/// A refusal is encoded as in messages to clients: its reason, then its fields as name-value pairs.
 impl Field for Refusal {
     fn write(&self, writer: &mut Writer) {
         writer.text(self.reason());
@@ -112,8 +111,8 @@ impl Field for Refusal {
         let find = |name: &str| {
             facts.iter().find(|(known, _)| *known == name).map(|(_, fact)| (*fact).to_owned())
         };
-        // Each refusal has one encoding, so an extra fact is invalid, and so is `07` for the number
-        // 7.
+        // Each refusal has one encoding, so an extra field is invalid, and so is `07` for the
+        // number 7.
         Self::from_facts(reason, &find)
             .filter(|refusal| {
                 refusal

@@ -15,9 +15,9 @@ use crate::bytes::fields::{read_slot, write_slot};
 use crate::bytes::layout::{Field, enum_layout, struct_layout};
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::Claims;
+use crate::ended_ids::{EndedId, EndedIds, FrozenEndedIds};
 use crate::index::ClaimSlab;
 use crate::invariants;
-use crate::memory::{EndedId, FrozenMemory, Memory};
 use crate::settings::Settings;
 use crate::state::{Counters, LeaseState, NOW_MAX};
 use crate::version::DataVersion;
@@ -29,7 +29,7 @@ pub struct FrozenState {
     pub(crate) settings: Settings,
     pub(crate) counters: Counters,
     pub(crate) claims: ClaimSlab,
-    ended: FrozenMemory,
+    ended: FrozenEndedIds,
     principals: Vec<(Caller, PrincipalName)>,
     /// A generous estimate of the encoded size.
     bytes: usize,
@@ -41,14 +41,14 @@ impl FrozenState {
         self.encode_after(Vec::new())
     }
 
-    /// Appends the snapshot to `head`. Reserves the room at once, because each copy of a large
-    /// snapshot adds hundreds of megabytes to the process.
+    /// Appends the snapshot to `head`. Preallocates the buffer, because reallocating a large
+    /// snapshot costs hundreds of megabytes.
     pub fn encode_after(&self, mut head: Vec<u8>) -> Vec<u8> {
         head.reserve(self.bytes);
         let mut writer = Writer::after(head, Document::Snapshot, self.version);
         writer.field(&self.settings);
         writer.field(&self.counters);
-        // The ages are copied, because each comparison would otherwise miss the cache.
+        // Copy the sort key (the age) out of each claim, to avoid a cache miss per comparison.
         let mut claims = Vec::with_capacity(self.claims.len());
         claims.extend(self.claims.iter().map(|(_, claim)| (claim.age, claim)));
         claims.sort_unstable_by_key(|(age, _)| *age);
@@ -63,8 +63,8 @@ impl FrozenState {
 }
 
 impl LeaseState {
-    /// Captures the state for a snapshot, by copying one pointer per 16 claims. `apply` can go on
-    /// at once, while another thread calls [`FrozenState::encode`].
+    /// Captures the state for a snapshot, by copying one pointer per 16 claims. `apply` can
+    /// continue while another thread calls [`FrozenState::encode`].
     pub fn freeze(&self) -> FrozenState {
         let named = self.claims.by_caller.iter().filter(|(caller, _)| caller.is_principal());
         FrozenState {
@@ -72,9 +72,9 @@ impl LeaseState {
             settings: self.settings.clone(),
             counters: self.counters.clone(),
             claims: self.claims.slab.freeze(),
-            ended: self.memory.freeze(),
+            ended: self.ended_ids.freeze(),
             principals: named.map(|(caller, it)| (*caller, it.principal.clone())).collect(),
-            bytes: self.claims.bytes as usize + 80 * self.claims.len() + 40 * self.memory.len(),
+            bytes: self.claims.bytes as usize + 80 * self.claims.len() + 40 * self.ended_ids.len(),
         }
     }
 
@@ -112,10 +112,10 @@ impl LeaseState {
         let mut reader = Reader::new(Document::Snapshot, bytes)?;
         let (settings, counters) = (reader.field()?, reader.field()?);
         let claims = read_claims(&mut reader)?;
-        let memory = read_memory(&mut reader, &settings)?;
+        let ended_ids = read_ended_ids(&mut reader, &settings)?;
         let version = reader.version;
         reader.finish()?;
-        let state = Self { version, settings, counters, claims, memory };
+        let state = Self { version, settings, counters, claims, ended_ids };
         match state.broken_invariants().first() {
             None => Ok(state),
             Some(name) => Err(DecodeError::BrokenInvariant { name }),
@@ -130,7 +130,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     let mut last = None;
     for _ in 0..reader.length("claims", Claim::BYTES_MIN)? {
         let claim: Claim = reader.field()?;
-        let token_again = claim.token().and_then(|token| claims.with_token(token));
+        let token_again = claim.token().and_then(|token| claims.find_by_token(token));
         let is_same_group = |handle| {
             let other = claims.get(handle);
             claim.kind() == LeaseKind::Shared && other.resource == claim.resource
@@ -139,10 +139,10 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
             (invariants::I5, last.is_some_and(|last| claim.age <= last)),
             (
                 invariants::I4,
-                !claim.is_in_lock_delay() && claims.with_request(&claim.request).is_some(),
+                !claim.is_in_lock_delay() && claims.find_by_request(&claim.request).is_some(),
             ),
             (invariants::I2, token_again.is_some_and(|handle| !is_same_group(handle))),
-            (invariants::I6, !claims.has_room_for(&claim)),
+            (invariants::I6, !claims.is_compatible(&claim)),
         ];
         if let Some((name, _)) = clashes.into_iter().find(|(_, clashes)| *clashes) {
             return Err(DecodeError::BrokenInvariant { name });
@@ -153,26 +153,26 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     // One name follows for each principal with claims, in the order of their numbers.
     let mut named: Vec<_> = claims.by_caller.iter_mut().filter(|it| it.0.is_principal()).collect();
     named.sort_unstable_by_key(|(caller, _)| **caller);
-    for (_, account) in named {
-        account.principal = reader.field()?;
+    for (_, usage) in named {
+        usage.principal = reader.field()?;
     }
     Ok(claims)
 }
 
-fn read_memory(reader: &mut Reader<'_>, settings: &Settings) -> Result<Memory, DecodeError> {
-    let mut memory = Memory::default();
+fn read_ended_ids(reader: &mut Reader<'_>, settings: &Settings) -> Result<EndedIds, DecodeError> {
+    let mut ended_ids = EndedIds::default();
     let length = reader.length("ended ids", EndedId::BYTES_MIN)?;
     if length as u64 > settings.ended_memory_max {
         return Err(bad("number of ended ids", length));
     }
     for _ in 0..length {
         let id: EndedId = reader.field()?;
-        if memory.why(&id.request).is_some() {
+        if ended_ids.end_reason(&id.request).is_some() {
             return Err(DecodeError::BrokenInvariant { name: invariants::I4 });
         }
-        memory.remember(id, settings.ended_memory_max);
+        ended_ids.remember(id, settings.ended_memory_max);
     }
-    Ok(memory)
+    Ok(ended_ids)
 }
 
 struct_layout!(
@@ -189,7 +189,7 @@ fn check_settings(settings: &Settings) -> Result<(), DecodeError> {
 }
 
 struct_layout!(
-    Counters { now, ends_left, revision, next_token, grace_period_end },
+    Counters { now, expiry_cursor, revision, next_token, grace_period_end },
     check: check_counters
 );
 
@@ -199,7 +199,8 @@ fn check_counters(counters: &Counters) -> Result<(), DecodeError> {
 
 struct_layout!(
     Claim {
-        resource, holder, request, caller, connection, age, ttl_asked, ttl, deadline, phase, extra
+        resource, holder, request, caller, connection, age, ttl_requested, ttl, deadline, phase,
+        extra
     },
     bytes_min: 27
 );
@@ -220,7 +221,8 @@ impl Field for Box<Extra> {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (terms, slot, note_sequence) = (reader.field()?, read_slot(reader)?, reader.field()?);
-        Extra::of(&terms, slot, note_sequence).ok_or_else(|| bad("extra", "plain terms"))
+        Extra::boxed_if_needed(&terms, slot, note_sequence)
+            .ok_or_else(|| bad("extra", "plain terms"))
     }
 }
 
@@ -233,7 +235,7 @@ mod tests {
     use leasehold_types::{LeaseTime, Refusal};
 
     #[test]
-    fn lease_time_may_stand_at_its_end_and_not_behind_it() {
+    fn lease_time_above_the_maximum_is_refused() {
         let mut state = LeaseState::new(Settings::default());
         for (now, is_read) in [(NOW_MAX.0, true), (NOW_MAX.0 + 1, false)] {
             state.counters.now = LeaseTime(now);

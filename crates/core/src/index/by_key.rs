@@ -18,17 +18,17 @@ use crate::index::table::Table;
 /// A field by which an item is found. It is unique in the slab.
 pub(crate) trait Key<T>: Hash + Eq + Sized {
     /// The item's value of this field, if it has one.
-    fn of(item: &T) -> Option<Self>;
+    fn from_item(item: &T) -> Option<Self>;
 }
 
 impl Key<Claim> for RequestId {
-    fn of(claim: &Claim) -> Option<Self> {
+    fn from_item(claim: &Claim) -> Option<Self> {
         Some(claim.request)
     }
 }
 
 impl Key<Claim> for FencingToken {
-    fn of(claim: &Claim) -> Option<Self> {
+    fn from_item(claim: &Claim) -> Option<Self> {
         claim.token()
     }
 }
@@ -56,7 +56,7 @@ impl<K: Hash + Eq> Index<K> {
     where
         K: Key<T>,
     {
-        let is_it = |handle: &Handle| K::of(slab.get(*handle)).as_ref() == Some(key);
+        let is_it = |handle: &Handle| K::from_item(slab.get(*handle)).as_ref() == Some(key);
         self.handles.find(self.hasher.hash_one(key), is_it).copied()
     }
 
@@ -83,6 +83,8 @@ impl<K: Hash + Eq> Index<K> {
     where
         K: Key<T>,
     {
-        |handle| hasher.hash_one(K::of(slab.get(*handle)).expect("an indexed item has a key"))
+        |handle| {
+            hasher.hash_one(K::from_item(slab.get(*handle)).expect("an indexed item has a key"))
+        }
     }
 }

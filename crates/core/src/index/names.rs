@@ -1,8 +1,8 @@
 //! The names of resources with live claims, in byte order.
 //!
-//! A sorted tree, with a hash table of recent changes beside it. Only listings need the order, and
-//! most leases are short. So a name that appears and disappears soon never reaches the tree. A
-//! listing merges tree and table. The table is bounded, so the merge is cheap.
+//! A sorted tree, plus a hash table that buffers recent changes. Only listings need the order, and
+//! most leases are short. So a short-lived name never reaches the tree. A listing merges tree and
+//! table. The table is bounded, so the merge is cheap.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,14 +13,13 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use leasehold_types::ResourceName;
 
-/// Maximum number of changes in the hash table. One more change moves all of them to the sorted
-/// tree.
-const LATE_MAX: usize = 1_024;
+/// Maximum number of buffered changes. One more flushes them all to the tree.
+const PENDING_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     sorted: BTreeSet<ResourceName>,
-    late: HashMap<ResourceName, Change>,
+    pending: HashMap<ResourceName, Change>,
 }
 
 /// A change that is not in the tree yet.
@@ -44,25 +43,28 @@ impl Names {
     }
 
     pub(crate) fn len(&self) -> usize {
-        let came = self.late.values().filter(|late| **late == Change::Insert).count();
-        self.sorted.len() + came - (self.late.len() - came)
+        let added = self.pending.values().filter(|pending| **pending == Change::Insert).count();
+        self.sorted.len() + added - (self.pending.len() - added)
     }
 
     /// The names from `start` on, in byte order.
     pub(crate) fn from(&self, start: Bound<&str>) -> impl Iterator<Item = &ResourceName> {
         let range = (start, Bound::Unbounded);
-        let late =
-            self.late.iter().filter(|(_, late)| **late == Change::Insert).map(|(name, _)| name);
-        let mut late: Vec<&ResourceName> =
-            late.filter(|name| RangeBounds::<str>::contains(&range, name.as_str())).collect();
-        late.sort_unstable();
-        let mut late = late.into_iter().peekable();
+        let pending = self
+            .pending
+            .iter()
+            .filter(|(_, pending)| **pending == Change::Insert)
+            .map(|(name, _)| name);
+        let mut pending: Vec<&ResourceName> =
+            pending.filter(|name| RangeBounds::<str>::contains(&range, name.as_str())).collect();
+        pending.sort_unstable();
+        let mut pending = pending.into_iter().peekable();
         let sorted = self.sorted.range::<str, _>(range);
-        let mut sorted = sorted.filter(|name| !self.late.contains_key(*name)).peekable();
-        iter::from_fn(move || match (sorted.peek(), late.peek()) {
-            (Some(next), Some(other)) if other < next => late.next(),
+        let mut sorted = sorted.filter(|name| !self.pending.contains_key(*name)).peekable();
+        iter::from_fn(move || match (sorted.peek(), pending.peek()) {
+            (Some(next), Some(other)) if other < next => pending.next(),
             (Some(_), _) => sorted.next(),
-            (None, _) => late.next(),
+            (None, _) => pending.next(),
         })
     }
 
@@ -70,7 +72,7 @@ impl Names {
     /// both cancel out, because a name is added and removed alternately.
     #[inline(always)]
     fn change(&mut self, name: &ResourceName, change: Change) {
-        match self.late.entry(name.clone()) {
+        match self.pending.entry(name.clone()) {
             Entry::Occupied(before) => {
                 before.remove();
             }
@@ -78,14 +80,14 @@ impl Names {
                 entry.insert(change);
             }
         }
-        if self.late.len() > LATE_MAX {
-            self.sort_in();
+        if self.pending.len() > PENDING_MAX {
+            self.flush();
         }
     }
 
-    fn sort_in(&mut self) {
-        for (name, late) in self.late.drain() {
-            match late {
+    fn flush(&mut self) {
+        for (name, pending) in self.pending.drain() {
+            match pending {
                 Change::Insert => self.sorted.insert(name),
                 Change::Remove => self.sorted.remove(&name),
             };
@@ -101,7 +103,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_are_a_sorted_set_whatever_is_sorted_in_late(
+        fn names_behave_like_a_sorted_set(
             changes in prop::collection::vec(0..400_u32, 0..4_000),
             start in 0..400_u32,
         ) {
@@ -116,8 +118,8 @@ mod tests {
                         set.insert(name);
                     }
                 }
-                if names.late.len() > 100 {
-                    names.sort_in();
+                if names.pending.len() > 100 {
+                    names.flush();
                 }
             }
             let start = name(start);
@@ -132,26 +134,26 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_comes_and_goes_soon_is_never_sorted_in() {
+    fn a_short_lived_name_never_reaches_the_tree() {
         let mut names = Names::default();
         let name = |number: usize| ResourceName::new(&format!("{number}")).expect("a name");
         for number in 0..10_000 {
             names.insert(&name(number));
             names.remove(&name(number));
         }
-        assert_eq!((names.sorted.len(), names.late.len()), (0, 0));
-        (0..LATE_MAX).for_each(|number| names.insert(&name(number)));
-        assert_eq!((names.sorted.len(), names.late.len()), (0, LATE_MAX));
-        names.insert(&name(LATE_MAX));
-        assert_eq!((names.sorted.len(), names.late.len()), (LATE_MAX + 1, 0));
+        assert_eq!((names.sorted.len(), names.pending.len()), (0, 0));
+        (0..PENDING_MAX).for_each(|number| names.insert(&name(number)));
+        assert_eq!((names.sorted.len(), names.pending.len()), (0, PENDING_MAX));
+        names.insert(&name(PENDING_MAX));
+        assert_eq!((names.sorted.len(), names.pending.len()), (PENDING_MAX + 1, 0));
     }
 
     #[test]
-    fn a_bounded_number_of_changes_waits_to_be_sorted_in() {
+    fn the_number_of_pending_changes_is_bounded() {
         let mut names = Names::default();
         for number in 0..10_000 {
             names.insert(&ResourceName::new(&format!("{number}")).expect("a name"));
-            assert!(names.late.len() <= LATE_MAX);
+            assert!(names.pending.len() <= PENDING_MAX);
         }
         assert_eq!(names.len(), 10_000);
     }

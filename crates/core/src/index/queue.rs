@@ -2,8 +2,8 @@
 //!
 //! The answer to a renewal contains the claim's position in the queue, and a claim can leave from
 //! any position. A queue may have a hundred thousand waiters, so neither operation may scan it. The
-//! waiters are stored in an array (`row`) in order of age, and a waiter that leaves becomes a gap.
-//! A Fenwick tree ("A new data structure for cumulative frequency tables", 1994) counts the waiters
+//! waiters are stored in an array (`row`) in order of age, and a removed waiter leaves a gap. A
+//! Fenwick tree ("A new data structure for cumulative frequency tables", 1994) counts the waiters
 //! that are still there. Joining, leaving and finding a position cost O(log n). When more than half
 //! of the array is gaps, it is compacted. That costs O(1) per removed waiter on average.
 
@@ -13,8 +13,8 @@ use leasehold_types::Revision;
 
 use crate::index::slab::Handle;
 
-/// A shorter array is never compacted.
-const CLOSE_UP_MIN: usize = 32;
+/// The minimum array length for compaction.
+const COMPACT_MIN: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
@@ -46,10 +46,10 @@ impl Queue {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Revision, Handle)> {
-        self.iter_from(self.gaps_in_front())
+        self.iter_from(self.leading_gaps())
     }
 
-    /// The waiters of this age, and younger ones.
+    /// The waiters that joined at revision `age` or later.
     pub(crate) fn since(&self, age: Revision) -> impl Iterator<Item = (Revision, Handle)> {
         self.iter_from(self.row.partition_point(|waiter| waiter.age < age))
     }
@@ -64,7 +64,7 @@ impl Queue {
         debug_assert!(self.row.last().is_none_or(|last| last.age < age), "ages only grow");
         self.row.push(Waiter { age, handle, gone: false });
         let end = self.row.len();
-        let before = self.count_to(end - 1) - self.count_to(end - lowest_bit(end));
+        let before = self.prefix_count(end - 1) - self.prefix_count(end - lowest_bit(end));
         self.present.push(before + 1);
         self.len += 1;
     }
@@ -79,8 +79,8 @@ impl Queue {
             end += lowest_bit(end);
         }
         self.len -= 1;
-        if self.row.len() >= CLOSE_UP_MIN && self.len < self.row.len() / 2 {
-            self.close_up();
+        if self.row.len() >= COMPACT_MIN && self.len < self.row.len() / 2 {
+            self.compact();
         }
         true
     }
@@ -88,7 +88,7 @@ impl Queue {
     /// The waiter's position; 1 is next. `None` if it is not there.
     pub(crate) fn place(&self, age: Revision) -> Option<u64> {
         let index = self.index_of(age)?;
-        Some(u64::from(self.count_to(index + 1)))
+        Some(u64::from(self.prefix_count(index + 1)))
     }
 
     fn index_of(&self, age: Revision) -> Option<usize> {
@@ -97,7 +97,7 @@ impl Queue {
     }
 
     /// Number of waiters that have not left, among the first `end` elements of `row`.
-    fn count_to(&self, mut end: usize) -> u32 {
+    fn prefix_count(&self, mut end: usize) -> u32 {
         let mut count = 0;
         while end > 0 {
             count += self.present[end - 1];
@@ -107,7 +107,7 @@ impl Queue {
     }
 
     /// Number of gaps at the start of the row, found by descending the tree.
-    fn gaps_in_front(&self) -> usize {
+    fn leading_gaps(&self) -> usize {
         let (mut end, mut step) = (0, self.row.len().checked_ilog2().map_or(0, |log| 1 << log));
         while step > 0 {
             if end + step <= self.row.len() && self.present[end + step - 1] == 0 {
@@ -118,7 +118,7 @@ impl Queue {
         end
     }
 
-    fn close_up(&mut self) {
+    fn compact(&mut self) {
         let row = core::mem::take(&mut self.row);
         *self = Self::default();
         row.iter()
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_closes_up_when_most_of_it_is_gaps_and_not_before() {
+    fn a_queue_is_compacted_only_when_it_is_mostly_gaps() {
         let mut queue = full(1_000);
         (0..500).for_each(|age| assert!(queue.remove(Revision(age))));
         assert_eq!((queue.row.len(), queue.len()), (1_000, 500));
@@ -169,18 +169,18 @@ mod tests {
     }
 
     #[test]
-    fn a_short_row_is_left_as_it_is() {
-        let mut queue = full(CLOSE_UP_MIN as u64 - 1);
+    fn a_short_queue_is_not_compacted() {
+        let mut queue = full(COMPACT_MIN as u64 - 1);
         (0..20).for_each(|age| assert!(queue.remove(Revision(age))));
-        assert_eq!(queue.row.len(), CLOSE_UP_MIN - 1);
-        let mut queue = full(CLOSE_UP_MIN as u64);
+        assert_eq!(queue.row.len(), COMPACT_MIN - 1);
+        let mut queue = full(COMPACT_MIN as u64);
         (0..20).for_each(|age| assert!(queue.remove(Revision(age))));
-        assert!(queue.row.len() < CLOSE_UP_MIN);
+        assert!(queue.row.len() < COMPACT_MIN);
     }
 
     proptest! {
         #[test]
-        fn a_queue_is_a_list_that_forgets_who_left(steps in steps()) {
+        fn a_queue_behaves_like_a_list_with_removals(steps in steps()) {
             let (mut queue, mut list) = (Queue::default(), Vec::<u64>::new());
             for (age, step) in (0..).zip(steps) {
                 match step {
@@ -200,7 +200,7 @@ mod tests {
                 }
                 prop_assert_eq!(queue.len(), list.len());
                 let gaps = queue.row.iter().take_while(|waiter| waiter.gone).count();
-                prop_assert_eq!(queue.gaps_in_front(), gaps);
+                prop_assert_eq!(queue.leading_gaps(), gaps);
                 prop_assert_eq!(queue.first(), list.first().map(|age| Handle::new(*age as usize)));
                 let ages: Vec<u64> = queue.iter().map(|(age, _)| age.0).collect();
                 prop_assert_eq!(&ages, &list);

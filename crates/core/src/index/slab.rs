@@ -1,4 +1,4 @@
-//! A slab with copy-on-write snapshots. Small integers name its items.
+//! A slab with copy-on-write snapshots. Items are addressed by small integer handles.
 //!
 //! The slab is split into reference-counted chunks, so a snapshot of a million claims copies only
 //! some 60,000 pointers. After that, the first change in a chunk copies the chunk. So `apply` never
@@ -12,8 +12,8 @@ use crate::claim::Claim;
 
 pub(crate) type ClaimSlab = Slab<Claim>;
 
-/// Items of one chunk. They are few, so that a copy takes microseconds, and one long lease keeps
-/// little memory in use.
+/// Items per chunk. Chunks are small, so that a copy takes microseconds and a long-lived lease pins
+/// little memory.
 const CHUNK: usize = u16::BITS as usize;
 
 /// The index of an item in its slab. After the item is removed, another item can get the same
@@ -27,7 +27,7 @@ impl Handle {
         Self(number.expect("settings bound the number of items far below 2^32"))
     }
 
-    /// The number of the item's chunk, and of its cell there.
+    /// The index of the item's chunk, and the item's index in that chunk.
     fn position(self) -> (usize, usize) {
         let index = self.0.get() as usize - 1;
         (index / CHUNK, index % CHUNK)
@@ -72,12 +72,12 @@ impl<T: Clone> Slab<T> {
     pub(crate) fn get(&self, handle: Handle) -> &T {
         let (number, at) = handle.position();
         let item = self.chunks[number].cells.as_ref().and_then(|cells| cells[at].as_ref());
-        item.expect("an index names live items only")
+        item.expect("a handle refers to a live item")
     }
 
     pub(crate) fn get_mut(&mut self, handle: Handle) -> &mut T {
         let (number, at) = handle.position();
-        self.chunks[number].cell(at).as_mut().expect("an index names live items only")
+        self.chunks[number].cell(at).as_mut().expect("a handle refers to a live item")
     }
 
     pub(crate) fn insert(&mut self, item: T) -> Handle {
@@ -99,7 +99,7 @@ impl<T: Clone> Slab<T> {
     pub(crate) fn remove(&mut self, handle: Handle) -> T {
         let (number, at) = handle.position();
         let chunk = &mut self.chunks[number];
-        let item = chunk.cell(at).take().expect("an index names live items only");
+        let item = chunk.cell(at).take().expect("a handle refers to a live item");
         if chunk.used == u16::MAX {
             self.with_room.push(number as u32);
         }

@@ -2,8 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-/// The taken slots as runs: the first slot of each run, and the free slot after it. Two runs never
-/// touch.
+/// The taken slots as half-open ranges, from start to end. Adjacent ranges are merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Slots(BTreeMap<u32, u32>);
 
@@ -44,7 +43,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_lowest_free_slot_is_the_first_that_nobody_has(
+        fn lowest_free_returns_the_first_unused_slot(
             steps in prop::collection::vec(prop::option::of(0..40_u32), 1..200),
         ) {
             let (mut slots, mut taken) = (Slots::default(), BTreeSet::new());
@@ -64,7 +63,7 @@ mod tests {
                 }
                 let found = Vec::from_iter(slots.0.iter().flat_map(|(start, end)| *start..*end));
                 prop_assert_eq!(found, taken.iter().copied().collect::<Vec<_>>());
-                // Two nodes with the same slots must have the same runs.
+                // Two nodes with the same slots must have the same ranges.
                 let mut same = Slots::default();
                 taken.iter().for_each(|slot| same.take(*slot));
                 prop_assert_eq!(&slots, &same);

@@ -1,7 +1,7 @@
 //! Hash tables that grow and shrink in small steps.
 //!
 //! A hash table moves all its entries when it is resized. With a million claims, every command
-//! would wait 0.2 s for that. So a large table has partitions, and each is resized by itself.
+//! would wait 0.2 s for that. So a large table has partitions, and each is resized independently.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -10,12 +10,14 @@ use core::hash::{BuildHasher, Hash};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
-/// A power of two.
+/// The number of partitions of a large table. Must be a power of two.
 const PARTITIONS: usize = 256;
-/// A table has one partition until it has this many entries. It keeps room for about as many.
+/// A table is partitioned when it reaches this many entries. It never shrinks much below this
+/// capacity.
 const SMALL: usize = 4_096;
 
-/// The caller computes the hashes. `hash_of` must return the hash of any entry in the table.
+/// A partitioned hash table. The caller computes the hashes. `hash_of` must return the hash of any
+/// entry in the table.
 #[derive(Clone, Debug)]
 pub(super) struct Table<T> {
     partitions: Vec<HashTable<T>>,
@@ -32,7 +34,8 @@ impl<T> Table<T> {
         self.partitions.iter().map(HashTable::len).sum()
     }
 
-    /// Uses the middle bits, because a partition uses the lowest and the highest ones.
+    /// Selects a partition by the middle bits of the hash, because the partition's own table uses
+    /// the lowest and highest bits.
     #[inline]
     fn partition_of(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.partitions.len() - 1)
@@ -88,7 +91,7 @@ impl<T> Table<T> {
     }
 }
 
-/// A hash map on a [`Table`].
+/// A hash map built on a [`Table`].
 #[derive(Clone, Debug)]
 pub(crate) struct Map<K, V> {
     table: Table<(K, V)>,

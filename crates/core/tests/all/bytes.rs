@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::tell::*;
+use crate::support::script::*;
 use leasehold_core::{
     Acquire, Answer, Author, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document,
     LeaseState, Outcome, Settings, SettingsChange, Standing, decode_commands, decode_outcomes,
     encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    EndReason, HeldBy, HoldTime, Holder, LeaseKind, LeaseTime, LimitReached, LockDelay, Refusal,
-    RequestId, Revision, SlotCount, Terms, WaitLimit,
+    ClaimOptions, EndReason, HeldBy, HoldTime, Holder, LeaseKind, LeaseTime, LimitReached,
+    LockDelay, Refusal, RequestId, Revision, SlotCount, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-const ONE_OF_EACH: &str = "0101 ac02 06 \
+const BASIC_BATCH: &str = "0101 ac02 06 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 00000000 00 \
     02 02 01 ffffffffffffffffff01 01 626f6220202020202020202020202020 01 \
     03 046c6f636b 07 0101 00 \
@@ -25,9 +25,9 @@ const ONE_OF_EACH: &str = "0101 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
-/// The terms of an Acquire, work that has stopped, notes, the later steps of a forced release, and
-/// a withdrawal.
-const ONE_OF_EACH_KIND: &str = "0101 ac02 08 \
+/// Golden bytes for the optional features: terms, `work_stopped`, notes, `ReleaseRest` and
+/// `Withdraw`.
+const EXTENDED_BATCH: &str = "0101 ac02 08 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
     01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
@@ -38,9 +38,9 @@ const ONE_OF_EACH_KIND: &str = "0101 ac02 08 \
     09 616e6e20202020202020202020202020 0107 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
-fn one_of_each_kind() -> Batch {
+fn extended_batch() -> Batch {
     let of = SlotCount::new(5).expect("a count");
-    let terms = Terms {
+    let terms = ClaimOptions {
         kind: LeaseKind::Slot { of },
         lock_delay: LockDelay::from_ms(1_000_000).expect("a lock-delay"),
         hold_at_least: HoldTime::NONE,
@@ -48,7 +48,7 @@ fn one_of_each_kind() -> Batch {
     };
     let Command::Cancel { request, caller, .. } = cancel("ann") else { panic!("a cancel") };
     let commands = vec![
-        Command::Acquire(Acquire { terms, ..request_of("ann") }),
+        Command::Acquire(Acquire { terms, ..acquire_request("ann") }),
         acquire("ann"),
         release("lock", 7),
         Command::Cancel { request, caller, work_stopped: true, connection: Default::default() },
@@ -58,14 +58,14 @@ fn one_of_each_kind() -> Batch {
             sequence: 9,
             author: Some(Author { caller, may_hold: vec!["a/".into()] }),
         },
-        rest_of(&stopped(force("lock", 7)), Revision(300)),
+        release_rest(&stopped(force("lock", 7)), Revision(300)),
         Command::Withdraw { request, silent_after: Some(Revision(7)) },
-        holding(300_000, acquire("ann")),
+        with_hold_at_least(300_000, acquire("ann")),
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
 }
 
-fn one_of_each() -> Batch {
+fn basic_batch() -> Batch {
     let commands = vec![
         wait("ann", 5_000),
         renew(&[1, u64::MAX], &["bob"]),
@@ -87,15 +87,15 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_log_entry_of_version_1_reads_the_same_for_ever() {
-    assert_eq!(one_of_each().encode(), hex(ONE_OF_EACH));
-    assert_eq!(Batch::decode(&hex(ONE_OF_EACH)), Ok(one_of_each()));
-    assert_eq!(one_of_each_kind().encode(), hex(ONE_OF_EACH_KIND));
-    assert_eq!(Batch::decode(&hex(ONE_OF_EACH_KIND)), Ok(one_of_each_kind()));
+fn the_log_entry_format_of_version_1_is_stable() {
+    assert_eq!(basic_batch().encode(), hex(BASIC_BATCH));
+    assert_eq!(Batch::decode(&hex(BASIC_BATCH)), Ok(basic_batch()));
+    assert_eq!(extended_batch().encode(), hex(EXTENDED_BATCH));
+    assert_eq!(Batch::decode(&hex(EXTENDED_BATCH)), Ok(extended_batch()));
 }
 
 #[test]
-fn a_snapshot_of_version_1_reads_the_same_for_ever() {
+fn the_snapshot_format_of_version_1_is_stable() {
     let mut state = LeaseState::new(settings());
     let [ann, bob, eve] = [acquire("ann"), wait("bob", 30_000), cancel("eve")];
     state.apply(LeaseTime(1_000), &[ann, bob, eve]);
@@ -114,8 +114,8 @@ fn a_snapshot_of_version_1_reads_the_same_for_ever() {
 }
 
 #[test]
-fn every_first_byte_of_a_command_is_a_kind_or_refused() {
-    let known: BTreeSet<u8> = [one_of_each(), one_of_each_kind()]
+fn unknown_command_tags_are_refused() {
+    let known: BTreeSet<u8> = [basic_batch(), extended_batch()]
         .iter()
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
@@ -129,8 +129,8 @@ fn every_first_byte_of_a_command_is_a_kind_or_refused() {
 }
 
 #[test]
-fn a_document_is_not_taken_for_another_and_another_version_is_named() {
-    let batch = one_of_each().encode();
+fn a_wrong_document_kind_or_version_is_reported() {
+    let batch = basic_batch().encode();
     let other = |expected, kind, version| DecodeError::OtherDocument { expected, kind, version };
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 1)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 1)));
@@ -143,14 +143,14 @@ fn a_document_is_not_taken_for_another_and_another_version_is_named() {
 }
 
 #[test]
-fn what_is_cut_short_or_goes_on_is_refused() {
+fn truncated_input_and_trailing_bytes_are_refused() {
     let state = check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[cancel("bob")], &["cancelled nothing"]),
     ]);
     let outcomes = every_outcome();
     let (batch, snapshot, outcomes) =
-        (one_of_each().encode(), state.snapshot(), encode_outcomes(DataVersion::NEWEST, &outcomes));
+        (basic_batch().encode(), state.snapshot(), encode_outcomes(DataVersion::NEWEST, &outcomes));
     let refused = |bytes: &[u8]| {
         Batch::decode(bytes).is_err()
             && LeaseState::restore(bytes).is_err()
@@ -163,7 +163,7 @@ fn what_is_cut_short_or_goes_on_is_refused() {
 }
 
 #[test]
-fn a_list_longer_than_its_bytes_is_refused_before_anything_is_reserved() {
+fn an_oversized_list_length_is_refused_before_allocating() {
     let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
     let lists = [&[2, 1][..], &[2, 1, 1, 2], &[2, 1, 1, 2, 0], &[2, 1, 1, 1]];
     for list in lists {
@@ -248,7 +248,7 @@ fn every_outcome() -> Vec<Outcome> {
 }
 
 #[test]
-fn every_outcome_survives_its_bytes() {
+fn every_outcome_round_trips() {
     assert_eq!(
         decode_outcomes(&encode_outcomes(DataVersion::NEWEST, &every_outcome())),
         Ok(every_outcome())
@@ -267,10 +267,10 @@ fn busy_state() -> LeaseState {
     let mut of_kind = |resource: &str, kind| {
         number += 1;
         let lock_delay = LockDelay::from_ms(20_000 * (number % 2)).expect("a lock-delay");
-        let terms = Terms { kind, lock_delay, note: note("hi"), ..Terms::default() };
+        let terms = ClaimOptions { kind, lock_delay, note: note("hi"), ..ClaimOptions::default() };
         let who = format!("k{number}@{resource}");
         let wait = WaitLimit::from_ms(30_000).expect("a wait");
-        Command::Acquire(Acquire { wait, terms, ..request_of(&who) })
+        Command::Acquire(Acquire { wait, terms, ..acquire_request(&who) })
     };
     let slot = LeaseKind::Slot { of: SlotCount::new(2).expect("a count") };
     let (shared, exclusive) = (LeaseKind::Shared, LeaseKind::Exclusive);
@@ -283,7 +283,7 @@ fn busy_state() -> LeaseState {
 
 /// These documents are too long to write out, so the test compares their FNV-1a hashes.
 #[test]
-fn outcomes_and_claims_of_every_kind_keep_their_bytes() {
+fn the_encoding_of_outcomes_and_claims_is_stable() {
     let hash = |bytes: &[u8]| {
         let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
@@ -333,7 +333,7 @@ fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
 
 /// Decodes the bytes as each kind of document. Accepted bytes must encode to the same bytes again,
 /// and an accepted state must keep its invariants when commands are applied.
-fn read_as_anything(bytes: &[u8]) -> Result<(), TestCaseError> {
+fn decode_as_every_document(bytes: &[u8]) -> Result<(), TestCaseError> {
     prop_assert_eq!(Batch::check(bytes), Batch::decode(bytes).map(drop));
     if let Ok(batch) = Batch::decode(bytes) {
         prop_assert_eq!(batch.encode(), bytes);
@@ -362,25 +362,25 @@ proptest! {
     })]
 
     #[test]
-    fn arbitrary_bytes_are_refused_or_read_as_exactly_themselves(
+    fn arbitrary_bytes_are_refused_or_round_trip(
         (kind, rest) in (1..5_u8, any::<Vec<u8>>()),
     ) {
-        read_as_anything(&rest)?;
-        read_as_anything(&[&[kind, 1], &rest[..]].concat())?;
+        decode_as_every_document(&rest)?;
+        decode_as_every_document(&[&[kind, 1], &rest[..]].concat())?;
     }
 
     #[test]
-    fn damaged_documents_are_refused_or_read_as_exactly_themselves(damage in damage()) {
+    fn damaged_documents_are_refused_or_round_trip(damage in damage()) {
         let outcomes = encode_outcomes(DataVersion::NEWEST, &every_outcome());
-        let batches = [one_of_each().encode(), one_of_each_kind().encode()];
+        let batches = [basic_batch().encode(), extended_batch().encode()];
         for document in batches.into_iter().chain([busy_state().snapshot(), outcomes]) {
-            read_as_anything(&damaged(document, &damage))?;
+            decode_as_every_document(&damaged(document, &damage))?;
         }
     }
 }
 
 #[test]
-fn a_wait_without_end_does_not_survive_its_bytes() {
+fn an_unbounded_wait_fails_to_decode() {
     let mut bytes = encode_commands(DataVersion::OLDEST, &[acquire("ann")]);
     assert_eq!(
         bytes.split_off(bytes.len() - 7),
@@ -394,7 +394,7 @@ fn a_wait_without_end_does_not_survive_its_bytes() {
 }
 
 #[test]
-fn a_snapshot_that_contradicts_itself_is_refused_by_the_name_of_what_it_breaks() {
+fn an_inconsistent_snapshot_is_refused_with_the_broken_invariant() {
     let mut state = LeaseState::new(settings());
     state.apply(
         LeaseTime(1_000),
@@ -437,7 +437,7 @@ fn a_snapshot_that_contradicts_itself_is_refused_by_the_name_of_what_it_breaks()
 }
 
 #[test]
-fn a_token_counter_at_its_end_fails_closed_whatever_the_revision() {
+fn an_exhausted_token_counter_fails_closed_at_any_revision() {
     let fresh = LeaseState::new(settings()).snapshot();
     // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims
     // or ended ids.

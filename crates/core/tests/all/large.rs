@@ -6,62 +6,68 @@
 use std::collections::BTreeSet;
 
 use leasehold_core::{
-    Acquire, Answer, Applied, Batch, Command, DataVersion, EventKind, FrozenState, LeaseState,
+    Acquire, Answer, ApplyResult, Batch, Command, DataVersion, EventKind, FrozenState, LeaseState,
     ResourceView, Settings, Standing,
 };
 use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 
 use crate::support::history::History;
-use crate::support::tell::{
-    PULSE, by, cancel, closing, force, noting, of, renew, request_of, rest_of, set_note_numbered,
-    settings, slot_of, stopped, ttl,
+use crate::support::script::{
+    PULSE, acquire_request, by, cancel, force, release_rest, renew, set_note_numbered, settings,
+    slot_of, stopped, ttl, with_kind, with_lock_delay, with_note,
 };
 
-/// Claims that arrive in each entry, and the number of these entries.
+/// The number of new claims per log entry, and the number of entries.
 const CLAIMS_PER_ENTRY: u64 = 500;
 const ENTRIES: u64 = 48;
-/// Fewer ids than end, so that the memory is full.
+/// Smaller than the number of claims that end, so that the table of ended ids fills up.
 const ENDED_MEMORY_MAX: u64 = 10_000;
 /// Resources with thousands of readers, of slots and of waiting claims.
 const CROWDED: [&str; 3] = ["file", "pool", "queue"];
 
 /// A pseudo-random number below `end`, which depends only on `number` and `purpose`.
-fn draw(number: u64, purpose: u64, end: u64) -> u64 {
+fn random(number: u64, purpose: u64, end: u64) -> u64 {
     let mixed = (number << 8 | purpose).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     ((mixed ^ (mixed >> 29)).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 32) % end
 }
 
-/// The same command from the caller of this claim.
+/// Sets the command's caller to the owner of claim `number`.
 fn by_owner(number: u64, command: Command) -> Command {
-    by(1 + draw(number, 0, 20) * draw(number, 1, 20), command)
+    by(1 + random(number, 0, 20) * random(number, 1, 20), command)
 }
 
 /// The claim with this number, of any kind, with or without a lock-delay and a note.
 fn claim(number: u64) -> Command {
-    let (resource, kind) = match draw(number, 2, 10) {
+    let (resource, kind) = match random(number, 2, 10) {
         0..3 => ("file".to_owned(), LeaseKind::Shared),
         3..5 => ("pool".to_owned(), slot_of(2_500)),
         5 => ("queue".to_owned(), LeaseKind::Exclusive),
-        _ => (format!("r/{}", draw(number, 3, 20_000)), LeaseKind::Exclusive),
+        _ => (format!("r/{}", random(number, 3, 20_000)), LeaseKind::Exclusive),
     };
     let acquire = Acquire {
-        ttl: ttl(20_000 + draw(number, 4, 40_000)),
-        wait: WaitLimit::from_ms(10_000 + draw(number, 5, 50_000)).unwrap(),
-        ..request_of(&format!("c{number}@{resource}"))
+        ttl: ttl(20_000 + random(number, 4, 40_000)),
+        wait: WaitLimit::from_ms(10_000 + random(number, 5, 50_000)).unwrap(),
+        ..acquire_request(&format!("c{number}@{resource}"))
     };
-    let note = "n".repeat([0, 0, 0, 5, 200][draw(number, 6, 5) as usize]);
-    let lock_delay_ms = [0, 0, 700, 30_000][draw(number, 7, 4) as usize];
-    by_owner(number, noting(&note, closing(lock_delay_ms, of(kind, Command::Acquire(acquire)))))
+    let note = "n".repeat([0, 0, 0, 5, 200][random(number, 6, 5) as usize]);
+    let lock_delay_ms = [0, 0, 700, 30_000][random(number, 7, 4) as usize];
+    by_owner(
+        number,
+        with_note(
+            &note,
+            with_lock_delay(lock_delay_ms, with_kind(kind, Command::Acquire(acquire))),
+        ),
+    )
 }
 
 /// A random command for one of the first `claims` claims, which may have ended.
 fn follow_up(step: u64, claims: u64) -> Command {
-    let number = draw(step, 8, claims);
+    let number = random(step, 8, claims);
     let name = format!("c{number}");
-    let command = match draw(step, 9, 8) {
+    let command = match random(step, 9, 8) {
         0 | 1 => claim(number),
         2 | 3 => renew(&[], &[&name]),
-        4 => set_note_numbered(&name, &format!("step {step}"), draw(step, 10, 4)),
+        4 => set_note_numbered(&name, &format!("step {step}"), random(step, 10, 4)),
         5 => cancel(&name),
         6 => stopped(cancel(&name)),
         _ => cancel(&format!("unknown{step}")),
@@ -69,8 +75,8 @@ fn follow_up(step: u64, claims: u64) -> Command {
     by_owner(number, command)
 }
 
-/// A node that never restarts, beside one that often restarts from a snapshot.
-struct Twins {
+/// Two replicas: one never restarts, and the other often restarts from a snapshot.
+struct ReplicaPair {
     state: LeaseState,
     restored: LeaseState,
     /// The state at the last restart, and its bytes at that time.
@@ -79,14 +85,14 @@ struct Twins {
     steps: u64,
 }
 
-impl Twins {
+impl ReplicaPair {
     fn new() -> Self {
         let state = LeaseState::new(Settings { ended_memory_max: ENDED_MEMORY_MAX, ..settings() });
         let frozen = (state.freeze(), state.snapshot());
         Self { restored: state.clone(), state, frozen, history: History::default(), steps: 0 }
     }
 
-    fn apply(&mut self, after_ms: u64, commands: Vec<Command>) -> Applied {
+    fn apply(&mut self, after_ms: u64, commands: Vec<Command>) -> ApplyResult {
         let at = LeaseTime(self.state.now().0 + after_ms);
         let batch = Batch { version: DataVersion::NEWEST, at, commands };
         let applied = self.state.apply_batch(&batch);
@@ -106,13 +112,13 @@ impl Twins {
         let (state, at) = (&self.state, self.state.now());
         assert_eq!(state.broken_invariants(), [""; 0], "at {at:?}");
         let bytes = state.snapshot();
-        assert!(self.restored.snapshot() == bytes, "I5: the twins differ at {at:?}");
+        assert!(self.restored.snapshot() == bytes, "I5: the replicas differ at {at:?}");
         assert!(self.frozen.0.encode() == self.frozen.1, "a frozen state has changed at {at:?}");
         self.restored = LeaseState::restore(&bytes).unwrap();
         assert!(self.restored.snapshot() == bytes, "a restart changes the bytes at {at:?}");
         let views = |state: &LeaseState| {
-            let crowds = CROWDED.map(|resource| state.crowd(resource, usize::MAX));
-            (all_pages(state), crowds, state.ended_len(), state.next_deadline())
+            let many_claims = CROWDED.map(|resource| state.resource_claims(resource, usize::MAX));
+            (all_pages(state), many_claims, state.ended_len(), state.next_deadline())
         };
         assert!(views(&self.restored) == views(state), "a restart changes a read at {at:?}");
         check_backup(state);
@@ -150,50 +156,50 @@ fn check_backup(state: &LeaseState) {
 
 #[test]
 fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
-    let mut twins = Twins::new();
+    let mut replicas = ReplicaPair::new();
     for entry in 1..=ENTRIES {
         let claims = entry * CLAIMS_PER_ENTRY;
         let mut commands: Vec<_> = (claims - CLAIMS_PER_ENTRY..claims).map(claim).collect();
-        commands.extend(twins.follow_ups(CLAIMS_PER_ENTRY / 2, claims));
-        twins.apply(200, commands);
+        commands.extend(replicas.follow_ups(CLAIMS_PER_ENTRY / 2, claims));
+        replicas.apply(200, commands);
         if entry % 12 == 0 {
-            twins.check();
+            replicas.check();
         }
     }
-    let [file, pool, queue] = CROWDED.map(|resource| twins.state.get(resource).unwrap());
-    assert!(twins.state.claims_len() > 1 << 14 && twins.frozen.1.len() > 1 << 20);
+    let [file, pool, queue] = CROWDED.map(|resource| replicas.state.get(resource).unwrap());
+    assert!(replicas.state.claims_len() > 1 << 14 && replicas.frozen.1.len() > 1 << 20);
     assert!(pool.in_lock_delay > 32 && pool.queue_length > 1_024 && queue.queue_length > 1_024);
 
     let Standing::Held { token } = file.lease.unwrap().claim.standing else { unreachable!() };
     let release = force("file", token.get());
-    let answer = twins.apply(1, vec![release.clone()]).outcomes.remove(0).answer;
+    let answer = replicas.apply(1, vec![release.clone()]).outcomes.remove(0).answer;
     let Answer::ReleasedPart { up_to } = answer else { panic!("too few readers: {answer:?}") };
-    twins.check();
-    twins.apply(1, vec![rest_of(&release, up_to)]);
+    replicas.check();
+    replicas.apply(1, vec![release_rest(&release, up_to)]);
 
-    // More claims are due in each entry than it may end.
+    // More claims are due than one entry may end.
     let (mut with_ends_left, mut with_full_memory, mut grants) = (0, 0, 0);
     for entry in 1..=24 {
-        let commands = twins.follow_ups(200, ENTRIES * CLAIMS_PER_ENTRY);
-        let events = twins.apply(1_200, commands).events;
+        let commands = replicas.follow_ups(200, ENTRIES * CLAIMS_PER_ENTRY);
+        let events = replicas.apply(1_200, commands).events;
         grants += events.iter().filter(|one| matches!(one.kind, EventKind::Granted { .. })).count();
         if entry % 8 == 0 {
-            twins.check();
-            with_ends_left += u32::from(twins.state.ends_are_left());
-            with_full_memory += u32::from(twins.state.ended_len() as u64 == ENDED_MEMORY_MAX);
+            replicas.check();
+            with_ends_left += u32::from(replicas.state.has_overdue_claims());
+            with_full_memory += u32::from(replicas.state.ended_len() as u64 == ENDED_MEMORY_MAX);
         }
     }
     assert!(with_ends_left > 1 && with_full_memory > 1 && grants > 256);
 
     // Most claims end early, so the indexes have more gaps than claims and are compacted.
-    let leavers = (0..ENTRIES * CLAIMS_PER_ENTRY).filter(|number| draw(*number, 11, 8) > 0);
+    let leavers = (0..ENTRIES * CLAIMS_PER_ENTRY).filter(|number| random(*number, 11, 8) > 0);
     let leave = |number| by_owner(number, stopped(cancel(&format!("c{number}"))));
-    twins.apply(1, leavers.map(leave).collect());
-    twins.check();
+    replicas.apply(1, leavers.map(leave).collect());
+    replicas.check();
 
     for _ in 0..200 {
-        twins.apply(2_000, vec![PULSE]);
+        replicas.apply(2_000, vec![PULSE]);
     }
-    twins.check();
-    assert!(!twins.state.has_live_claims_or_memory());
+    replicas.check();
+    assert!(!replicas.state.needs_pulses());
 }

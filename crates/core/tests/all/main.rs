@@ -1,11 +1,10 @@
-//! All integration tests of this crate. They are one program, because each test program is linked
-//! separately.
+//! All integration tests of this crate, in one binary to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod bytes;
-mod crowds;
 mod large;
+mod many_claims;
 mod model;
-mod stories;
+mod scenarios;
 mod support;

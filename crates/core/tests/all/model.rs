@@ -5,28 +5,28 @@ use std::cell::RefCell;
 use crate::support::history::History;
 use crate::support::model::{Model, token_of};
 use leasehold_core::{
-    Acquire, Answer, Applied, Batch, Command, DataVersion, EventKind, LeaseState, Renew, Settings,
-    SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
+    Acquire, Answer, ApplyResult, Batch, Command, DataVersion, EventKind, LeaseState, Renew,
+    Settings, SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
-    Refusal, RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
+    Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
+    LockDelay, Note, Refusal, RequestId, ResourceName, Revision, SlotCount, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 
 /// An action that proptest generates. It does not depend on the state, so that proptest can shrink
-/// a story. [`Story::resolve`] turns it into a command.
+/// a scenario. [`Scenario::resolve`] turns it into a command.
 #[derive(Clone, Debug)]
 enum Action {
-    Acquire { resource: Index, ttl: u16, wait: u16, caller: u64, wish: Wish },
-    AcquireAgain { which: Pick, twist: u8 },
+    Acquire { resource: Index, ttl: u16, wait: u16, caller: u64, choice: TermsChoice },
+    AcquireAgain { which: Pick, variation: u8 },
     Renew { tokens: Vec<Pick>, requests: Vec<Pick>, caller: u64 },
     Release { which: Pick, elsewhere: bool, caller: Option<u64>, work_stopped: bool },
     Cancel { which: Pick, caller: u64, work_stopped: bool },
     SetNote { which: Pick, note: u8, sequence: u64 },
-    CancelStranger { caller: u64 },
+    CancelUnknown { caller: u64 },
     Withdraw { which: Pick, revisions_ago: Option<u64> },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
@@ -35,15 +35,15 @@ enum Action {
 /// The terms of a claim. `kind` selects one that is usual for the resource, or sometimes another
 /// one.
 #[derive(Clone, Debug)]
-struct Wish {
+struct TermsChoice {
     kind: u8,
     lock_delay: u16,
     hold_at_least: u16,
     note: u8,
 }
 
-impl Wish {
-    fn terms(&self, resource: &str) -> Terms {
+impl TermsChoice {
+    fn terms(&self, resource: &str) -> ClaimOptions {
         let for_slots = resource.starts_with('b') != (self.kind >= 95);
         let slots = SlotCount::new(u64::from(self.kind % 3) + 1).expect("a count");
         let kind = match self.kind {
@@ -53,7 +53,7 @@ impl Wish {
         };
         let lock_delay = LockDelay::from_ms(self.lock_delay.into()).expect("a lock-delay");
         let hold_at_least = HoldTime::from_ms(self.hold_at_least.into()).expect("a time");
-        Terms { kind, lock_delay, hold_at_least, note: note(self.note) }
+        ClaimOptions { kind, lock_delay, hold_at_least, note: note(self.note) }
     }
 }
 
@@ -91,16 +91,22 @@ fn action() -> impl Strategy<Value = Action> {
     let caller = || prop_oneof![3 => Just(1), 2 => 2..5_u64];
     let lock_delay = prop_oneof![4 => Just(0), 1 => 1..9_000_u16];
     let hold = prop_oneof![8 => Just(0), 1 => 1..20_000_u16];
-    let wish = (0..100_u8, lock_delay, hold, prop_oneof![3 => Just(0), 1 => 0..3_u8]).prop_map(
-        |(kind, lock_delay, hold_at_least, note)| Wish { kind, lock_delay, hold_at_least, note },
+    let choice = (0..100_u8, lock_delay, hold, prop_oneof![3 => Just(0), 1 => 0..3_u8]).prop_map(
+        |(kind, lock_delay, hold_at_least, note)| TermsChoice {
+            kind,
+            lock_delay,
+            hold_at_least,
+            note,
+        },
     );
     prop_oneof![
-        10 => (any::<Index>(), ttl, wait, caller(), wish).prop_map(
-            |(resource, ttl, wait, caller, wish)| {
-                Action::Acquire { resource, ttl, wait, caller, wish }
+        10 => (any::<Index>(), ttl, wait, caller(), choice).prop_map(
+            |(resource, ttl, wait, caller, choice)| {
+                Action::Acquire { resource, ttl, wait, caller, choice }
             }
         ),
-        3 => (pick(), any::<u8>()).prop_map(|(which, twist)| Action::AcquireAgain { which, twist }),
+        3 => (pick(), any::<u8>())
+            .prop_map(|(which, variation)| Action::AcquireAgain { which, variation }),
         5 => (prop::collection::vec(pick(), 0..3), prop::collection::vec(pick(), 0..3), caller())
             .prop_map(|(tokens, requests, caller)| Action::Renew { tokens, requests, caller }),
         4 => (
@@ -116,7 +122,7 @@ fn action() -> impl Strategy<Value = Action> {
         ),
         1 => (pick(), 0..3_u8, 0..4_u64)
             .prop_map(|(which, note, sequence)| Action::SetNote { which, note, sequence }),
-        1 => caller().prop_map(|caller| Action::CancelStranger { caller }),
+        1 => caller().prop_map(|caller| Action::CancelUnknown { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
         2 => (pick(), proptest::option::weighted(0.8, 0..12_u64))
@@ -135,11 +141,11 @@ fn stamp() -> impl Strategy<Value = Stamp> {
     ]
 }
 
-fn story() -> impl Strategy<Value = Vec<(Stamp, Vec<Action>)>> {
+fn scenario() -> impl Strategy<Value = Vec<(Stamp, Vec<Action>)>> {
     prop::collection::vec((stamp(), prop::collection::vec(action(), 0..8)), 1..120)
 }
 
-/// The limits are so small that the stories reach all of them.
+/// The limits are so small that the scenarios reach all of them.
 fn settings(ends_per_entry: u64) -> Settings {
     Settings {
         claims_max: 24,
@@ -156,7 +162,7 @@ fn settings(ends_per_entry: u64) -> Settings {
     }
 }
 
-/// Callers 1 and 2 are addresses, and the others have names.
+/// Callers 1 and 2 are addresses, and the others are principals.
 fn caller_of(number: u64) -> Caller {
     if number < 3 { Caller::from_number(number) } else { Caller::principal(number) }
 }
@@ -164,33 +170,33 @@ fn caller_of(number: u64) -> Caller {
 const RESOURCES: [&str; 6] = ["a", "a/b", "a/c", "b", "b/a", "ÿ"];
 
 /// One run: the state, a copy that is restored from a snapshot after every batch, and the model.
-struct Story {
-    straight: LeaseState,
+struct Scenario {
+    original: LeaseState,
     restored: LeaseState,
     model: Model,
     history: History,
     start: LeaseState,
     log: Vec<Vec<u8>>,
     requests: Vec<Acquire>,
-    strangers: u32,
+    unknown_ids: u32,
     commands: u64,
     effective: u64,
     /// The number of batches that left overdue claims to the next batch.
     left: u64,
     exhausted: bool,
-    seen: Seen,
+    coverage: Coverage,
 }
 
-/// What the stories must have contained for the model to say something about all kinds of leases.
+/// Coverage counters, which show that the scenarios exercised every kind of lease.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Coverage {
     shared_with_others: u64,
     slots: u64,
     slots_from_the_queue: u64,
     in_lock_delay: u64,
 }
 
-impl Seen {
+impl Coverage {
     fn least(self) -> u64 {
         let Self { shared_with_others, slots, slots_from_the_queue, in_lock_delay } = self;
         shared_with_others.min(slots).min(slots_from_the_queue).min(in_lock_delay)
@@ -204,7 +210,7 @@ impl Seen {
     }
 }
 
-impl Story {
+impl Scenario {
     fn new(ends_per_entry: u64) -> Self {
         Self::starting_at(LeaseState::new(settings(ends_per_entry)), 0)
     }
@@ -212,29 +218,29 @@ impl Story {
     /// Starts after a lost cluster. All new tokens are larger than `token`.
     fn above(token: u64) -> Self {
         let first = FencingToken::new(token + 1).expect("a token");
-        Self::starting_at(LeaseState::succeeding(settings(2), first, 40_000), 40_000)
+        Self::starting_at(LeaseState::after_lost_cluster(settings(2), first, 40_000), 40_000)
     }
 
-    fn starting_at(straight: LeaseState, grace_period_ms: u64) -> Self {
+    fn starting_at(original: LeaseState, grace_period_ms: u64) -> Self {
         Self {
-            restored: straight.clone(),
-            start: straight.clone(),
+            restored: original.clone(),
+            start: original.clone(),
             log: Vec::new(),
-            model: Model::of(&straight, grace_period_ms),
-            straight,
+            model: Model::from_state(&original, grace_period_ms),
+            original,
             history: History::default(),
             requests: Vec::new(),
-            strangers: 0,
+            unknown_ids: 0,
             commands: 0,
             effective: 0,
             left: 0,
             exhausted: false,
-            seen: Seen::default(),
+            coverage: Coverage::default(),
         }
     }
 
-    fn run(&mut self, story: &[(Stamp, Vec<Action>)]) -> Result<(), TestCaseError> {
-        for (stamp, actions) in story {
+    fn run(&mut self, scenario: &[(Stamp, Vec<Action>)]) -> Result<(), TestCaseError> {
+        for (stamp, actions) in scenario {
             let at = self.resolve_stamp(stamp);
             let commands = actions.iter().map(|action| self.resolve(action)).collect();
             self.apply(Batch { version: DataVersion::NEWEST, at, commands })?;
@@ -248,30 +254,30 @@ impl Story {
         for entry in &self.log {
             replayed.apply_batch(&Batch::decode(entry).expect("it was written as a batch"));
         }
-        prop_assert_eq!(replayed.snapshot(), self.straight.snapshot(), "I5");
+        prop_assert_eq!(replayed.snapshot(), self.original.snapshot(), "I5");
         Ok(())
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), TestCaseError> {
-        let (frozen, before) = (self.straight.freeze(), self.straight.snapshot());
-        let due = self.straight.next_deadline();
+        let (frozen, before) = (self.original.freeze(), self.original.snapshot());
+        let due = self.original.next_deadline();
         let commands = decode_commands(&encode_commands(DataVersion::NEWEST, &batch.commands));
         prop_assert_eq!(commands, Ok((DataVersion::NEWEST, batch.commands.clone())));
         self.log.push(batch.encode());
 
-        let applied = self.straight.apply_batch(&batch);
+        let applied = self.original.apply_batch(&batch);
         prop_assert_eq!(&applied, &self.model.apply(batch.at, &batch.commands));
         prop_assert_eq!(&applied, &self.restored.apply_batch(&batch));
 
-        prop_assert_eq!(self.straight.broken_invariants(), Vec::<&str>::new());
-        prop_assert_eq!(self.straight.next_deadline(), self.model.next_deadline());
-        prop_assert_eq!(self.straight.next_token().get(), self.model.next_token);
-        prop_assert_eq!(self.straight.revision().0, self.model.revision);
-        prop_assert_eq!(self.straight.claims_len(), self.model.claims.len());
-        prop_assert_eq!(self.straight.ended_len(), self.model.ended.len());
-        self.history.watch(&applied, &self.straight);
+        prop_assert_eq!(self.original.broken_invariants(), Vec::<&str>::new());
+        prop_assert_eq!(self.original.next_deadline(), self.model.next_deadline());
+        prop_assert_eq!(self.original.next_token().get(), self.model.next_token);
+        prop_assert_eq!(self.original.revision().0, self.model.revision);
+        prop_assert_eq!(self.original.claims_len(), self.model.claims.len());
+        prop_assert_eq!(self.original.ended_len(), self.model.ended.len());
+        self.history.watch(&applied, &self.original);
 
-        let snapshot = self.straight.snapshot();
+        let snapshot = self.original.snapshot();
         prop_assert_eq!(&frozen.encode(), &before, "a frozen state sees no later change");
         prop_assert_eq!(&self.restored.snapshot(), &snapshot, "I5");
         LeaseState::check_snapshot(&snapshot).expect("a snapshot can be read");
@@ -282,16 +288,17 @@ impl Story {
             Ok(applied.outcomes.clone())
         );
 
-        self.look_at(&applied);
+        self.record_coverage(&applied);
         let exhausted = Answer::Refused(Refusal::Exhausted);
-        self.left += u64::from(self.straight.ends_are_left());
+        self.left += u64::from(self.original.has_overdue_claims());
         self.exhausted |= applied.outcomes.iter().any(|outcome| outcome.answer == exhausted);
         self.commands += batch.commands.len() as u64;
-        self.effective += effective(&batch, &applied, due <= Some(self.straight.now()));
+        self.effective +=
+            count_effective_commands(&batch, &applied, due <= Some(self.original.now()));
         Ok(())
     }
 
-    fn look_at(&mut self, applied: &Applied) {
+    fn record_coverage(&mut self, applied: &ApplyResult) {
         let at_once = |request| {
             applied.outcomes.iter().any(|outcome| {
                 matches!(&outcome.answer, Answer::Claim(claim) if claim.request == request)
@@ -299,22 +306,22 @@ impl Story {
         };
         for event in &applied.events {
             let EventKind::Granted { .. } = event.kind else { continue };
-            self.seen.slots += u64::from(event.slot.is_some());
+            self.coverage.slots += u64::from(event.slot.is_some());
             let from_queue = event.slot.is_some() && !at_once(event.request);
-            self.seen.slots_from_the_queue += u64::from(from_queue);
+            self.coverage.slots_from_the_queue += u64::from(from_queue);
             let shares = self
-                .straight
+                .original
                 .get(event.resource.as_str())
                 .is_some_and(|view| event.lease_kind == LeaseKind::Shared && view.holders > 1);
-            self.seen.shared_with_others += u64::from(shares);
+            self.coverage.shared_with_others += u64::from(shares);
         }
-        let listed = self.straight.list("", None, 10);
-        self.seen.in_lock_delay += u64::from(listed.iter().any(|view| view.in_lock_delay > 0));
+        let listed = self.original.list("", None, 10);
+        self.coverage.in_lock_delay += u64::from(listed.iter().any(|view| view.in_lock_delay > 0));
     }
 
     fn resolve_stamp(&self, stamp: &Stamp) -> LeaseTime {
-        let now = self.straight.now();
-        let next = self.straight.next_deadline().unwrap_or(now);
+        let now = self.original.now();
+        let next = self.original.next_deadline().unwrap_or(now);
         match stamp {
             Stamp::After(ms) => now.plus_ms(u64::from(*ms)),
             Stamp::AtNextDeadline => next,
@@ -325,11 +332,11 @@ impl Story {
 
     fn resolve(&mut self, action: &Action) -> Command {
         match action {
-            Action::Acquire { resource, ttl, wait, caller, wish } => {
+            Action::Acquire { resource, ttl, wait, caller, choice } => {
                 let number = self.requests.len() as u32;
                 let resource = RESOURCES[resource.index(RESOURCES.len())];
                 let acquire = Acquire {
-                    terms: wish.terms(resource),
+                    terms: choice.terms(resource),
                     resource: ResourceName::new(resource).expect("a name"),
                     holder: Holder::new(&format!("h{}", number % 3)).expect("a holder"),
                     request: request(number),
@@ -342,7 +349,7 @@ impl Story {
                 self.requests.push(acquire.clone());
                 Command::Acquire(acquire)
             }
-            Action::AcquireAgain { which, twist } => self.acquire_again(which, *twist),
+            Action::AcquireAgain { which, variation } => self.acquire_again(which, *variation),
             Action::Renew { tokens, requests, caller } => Command::Renew(Renew {
                 tokens: tokens.iter().map(|pick| self.token(pick).1).collect(),
                 requests: requests.iter().map(|pick| self.request(pick)).collect(),
@@ -370,15 +377,15 @@ impl Story {
                 sequence: *sequence,
                 author: None,
             },
-            Action::CancelStranger { caller } => {
-                self.strangers += 1;
+            Action::CancelUnknown { caller } => {
+                self.unknown_ids += 1;
                 let caller = caller_of(*caller);
-                let request = request(u32::MAX - self.strangers);
+                let request = request(u32::MAX - self.unknown_ids);
                 Command::Cancel {
                     request,
                     caller,
                     work_stopped: false,
-                    connection: leasehold_types::ConnectionTag(self.strangers % 3),
+                    connection: leasehold_types::ConnectionTag(self.unknown_ids % 3),
                 }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
@@ -393,7 +400,7 @@ impl Story {
 
     /// A change of one setting. It starts from the current settings or from old ones.
     fn configure(&self, which: u8, value: u64, is_old: bool) -> Command {
-        let from = if is_old { self.start.settings() } else { self.straight.settings() };
+        let from = if is_old { self.start.settings() } else { self.original.settings() };
         let mut to = from.clone();
         match which {
             0 => to.claims_max = value,
@@ -407,27 +414,27 @@ impl Story {
             8 => to.waiters_per_client_max = value / 10,
             _ => to.ends_per_entry = 1 + value / 10,
         }
-        // No other settings can be encoded.
+        // Invalid settings would fail to decode.
         let to = if to.check().is_ok() { to } else { from.clone() };
         Command::Configure(Box::new(SettingsChange { from: from.clone(), to }))
     }
 
     /// A retry of an Acquire, unchanged or with one field changed.
-    fn acquire_again(&self, which: &Pick, twist: u8) -> Command {
+    fn acquire_again(&self, which: &Pick, variation: u8) -> Command {
         let request = self.request(which);
         let asked = self.requests.iter().find(|acquire| acquire.request == request).cloned();
         let mut acquire = asked.unwrap_or_else(|| Acquire {
             resource: ResourceName::new("a").expect("a name"),
-            holder: Holder::new("stranger").expect("a holder"),
+            holder: Holder::new("unknown").expect("a holder"),
             request,
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
-            terms: Terms::default(),
+            terms: ClaimOptions::default(),
             caller: Caller::NODE,
             principal: Default::default(),
             connection: Default::default(),
         });
-        match twist % 12 {
+        match variation % 12 {
             0 => acquire.resource = ResourceName::new("b/a").expect("a name"),
             1 => acquire.holder = Holder::new("somebody else").expect("a holder"),
             2 => acquire.ttl = LeaseTtl::from_ms(acquire.ttl.as_ms() + 1).expect("a ttl"),
@@ -482,7 +489,7 @@ fn request(number: u32) -> RequestId {
 }
 
 /// The number of commands that had a visible effect.
-fn effective(batch: &Batch, applied: &Applied, was_due: bool) -> u64 {
+fn count_effective_commands(batch: &Batch, applied: &ApplyResult, was_due: bool) -> u64 {
     let changed = batch.commands.iter().zip(&applied.outcomes).filter(|(command, outcome)| {
         match &outcome.answer {
             Answer::Claim(claim) => applied.events.iter().any(|event| {
@@ -502,31 +509,31 @@ fn effective(batch: &Batch, applied: &Applied, was_due: bool) -> u64 {
 
 #[derive(Default)]
 struct Totals {
-    stories: u64,
+    scenarios: u64,
     commands: u64,
     effective: u64,
     left: u64,
     grants: u64,
     exhausted: u64,
-    seen: Seen,
+    coverage: Coverage,
 }
 
-/// Runs `cases` random stories. The story with number n begins with `start(n)`.
-fn run_stories(cases: u32, start: impl Fn(u64) -> Story) -> Totals {
+/// Runs `cases` random scenarios. Scenario `n` begins with `start(n)`.
+fn run_scenarios(cases: u32, start: impl Fn(u64) -> Scenario) -> Totals {
     let totals = RefCell::new(Totals::default());
     let config = Config { cases, failure_persistence: None, ..Config::default() };
-    let outcome = TestRunner::new(config).run(&story(), |actions| {
+    let outcome = TestRunner::new(config).run(&scenario(), |actions| {
         let mut totals = totals.borrow_mut();
-        let mut story = start(totals.stories);
-        let first = story.model.next_token;
-        story.run(&actions)?;
-        totals.stories += 1;
-        totals.commands += story.commands;
-        totals.effective += story.effective;
-        totals.left += story.left;
-        totals.grants += story.model.next_token - first;
-        totals.exhausted += u64::from(story.exhausted);
-        totals.seen.add(story.seen);
+        let mut scenario = start(totals.scenarios);
+        let first = scenario.model.next_token;
+        scenario.run(&actions)?;
+        totals.scenarios += 1;
+        totals.commands += scenario.commands;
+        totals.effective += scenario.effective;
+        totals.left += scenario.left;
+        totals.grants += scenario.model.next_token - first;
+        totals.exhausted += u64::from(scenario.exhausted);
+        totals.coverage.add(scenario.coverage);
         Ok(())
     });
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
@@ -535,26 +542,27 @@ fn run_stories(cases: u32, start: impl Fn(u64) -> Story) -> Totals {
 
 #[test]
 fn the_state_machine_does_what_the_naive_model_does() {
-    let totals = run_stories(1_100, |number| Story::new([1, 2, 5, 1_024][number as usize % 4]));
+    let totals =
+        run_scenarios(1_100, |number| Scenario::new([1, 2, 5, 1_024][number as usize % 4]));
     let Totals { commands, effective, exhausted, left, .. } = totals;
     println!("{commands} commands, {effective} of them effective");
     assert!(commands >= 200_000, "only {commands} commands");
     assert!(effective * 10 >= commands * 3, "only {effective} of {commands} commands did anything");
-    assert!(left >= 1_000, "only {left} batches left ends to the next");
-    assert!(totals.seen.least() >= 1_000, "{:?}", totals.seen);
+    assert!(left >= 1_000, "only {left} batches reached the expiry limit");
+    assert!(totals.coverage.least() >= 1_000, "{:?}", totals.coverage);
     assert_eq!(exhausted, 0);
 }
 
 #[test]
-fn counters_pass_the_marks_where_other_systems_wrap() {
+fn counters_do_not_wrap_at_common_integer_limits() {
     let starts = [u32::MAX.into(), (1 << 53) - 1, (1 << 63) - 1];
-    let totals = run_stories(60, |number| Story::above(starts[number as usize % 3] - 5));
-    assert!(totals.grants >= 10 * totals.stories, "only {} grants", totals.grants);
+    let totals = run_scenarios(60, |number| Scenario::above(starts[number as usize % 3] - 5));
+    assert!(totals.grants >= 10 * totals.scenarios, "only {} grants", totals.grants);
     assert_eq!(totals.exhausted, 0);
 }
 
 #[test]
-fn counters_near_the_end_fail_closed() {
-    let totals = run_stories(60, |number| Story::above(u64::MAX - 150 - 5 * number));
+fn counters_near_overflow_fail_closed() {
+    let totals = run_scenarios(60, |number| Scenario::above(u64::MAX - 150 - 5 * number));
     assert!(totals.grants > 0 && totals.exhausted >= 10, "{} exhausted", totals.exhausted);
 }

@@ -1,26 +1,26 @@
 //! Cuts the power at every operation. All acknowledged records must survive, in order. A group that
 //! was being appended survives completely or not at all.
-use crate::support::story::{Step, Story, script};
-use crate::support::{DATA_START, append, open, payloads, roomy, segments, try_open};
+use crate::support::model::{Step, StreamModel, script};
+use crate::support::{DATA_START, append, open, payloads, preallocated, segments, try_open};
 use leasehold_disk::{GroupPosition, RecordRef, RecordStream};
-use leasehold_fake_disk::{FakeDisk, Unsynced};
+use leasehold_fake_disk::{FakeDisk, UnsyncedChange};
 use proptest::prelude::*;
 
-/// The number of writes and syncs in a whole run.
+/// The number of writes and fsyncs in a whole run.
 fn operations(steps: &[Step]) -> u64 {
     let disk = FakeDisk::new(0);
-    assert!(Story::default().run(&disk, steps));
+    assert!(StreamModel::default().run(&disk, steps));
     disk.writes() + disk.syncs()
 }
 
 /// Runs the script until the power fails at `operation`. Returns the disk after the power cut.
-fn run_until(operation: u64, seed: u64) -> (FakeDisk, Story) {
+fn run_until(operation: u64, seed: u64) -> (FakeDisk, StreamModel) {
     let disk = FakeDisk::new(seed);
     disk.lose_power_at(operation);
-    let mut story = Story::default();
-    assert!(!story.run(&disk, &script()), "the power failed at {operation}");
+    let mut model = StreamModel::default();
+    assert!(!model.run(&disk, &script()), "the power failed at {operation}");
     disk.crash();
-    (disk, story)
+    (disk, model)
 }
 
 #[test]
@@ -28,48 +28,48 @@ fn a_power_cut_at_any_write_or_sync_loses_nothing_acknowledged() {
     let (mut torn, mut in_flight_kept) = (0, 0);
     for operation in 1..=operations(&script()) {
         for seed in 0..60 {
-            let (disk, mut story) = run_until(operation, seed);
+            let (disk, mut model) = run_until(operation, seed);
             let (stream, records, report) = open(&disk);
             drop(stream);
-            story.check(&records);
+            model.check(&records);
             torn += u64::from(report.torn.is_some());
             in_flight_kept += u64::from(
-                story.in_flight.last().is_some()
-                    && payloads(&records).last() == story.in_flight.last(),
+                model.in_flight.last().is_some()
+                    && payloads(&records).last() == model.in_flight.last(),
             );
-            story.settle(&records);
+            model.settle(&records);
             // The stream must continue to work.
-            assert!(story.run(&disk, &script()[..6]));
+            assert!(model.run(&disk, &script()[..6]));
             disk.crash();
-            story.check(&open(&disk).1);
+            model.check(&open(&disk).1);
         }
     }
     assert!(
         torn > 200 && in_flight_kept > 500,
-        "{torn} torn, {in_flight_kept} kept: too few to mean much"
+        "{torn} torn, {in_flight_kept} kept: too little coverage"
     );
 }
 
 #[test]
-fn a_power_cut_at_any_moment_of_a_recovery_loses_nothing_either() {
+fn a_power_cut_during_recovery_loses_nothing() {
     let mut cut_short = 0;
     for operation in 1..=operations(&script()) {
-        let (disk, story) = run_until(operation, operation);
-        cut_short += recover_with_power_cuts(&disk, &story);
-        // The same after a killed process, whose last writes are readable but not durable.
+        let (disk, model) = run_until(operation, operation);
+        cut_short += recover_with_power_cuts(&disk, &model);
+        // Repeat with a killed process, whose last writes are readable but not durable.
         let disk = FakeDisk::new(operation);
         disk.lose_power_at(operation);
-        let mut story = Story::default();
-        assert!(!story.run(&disk, &script()));
+        let mut model = StreamModel::default();
+        assert!(!model.run(&disk, &script()));
         disk.kill_process();
-        cut_short += recover_with_power_cuts(&disk, &story);
+        cut_short += recover_with_power_cuts(&disk, &model);
     }
     assert!(cut_short > 5_000, "only {cut_short} recoveries were interrupted");
 }
 
 /// Cuts the power at each step of a recovery, with several seeds, and checks the records that the
 /// next recovery returns.
-fn recover_with_power_cuts(disk: &FakeDisk, story: &Story) -> u64 {
+fn recover_with_power_cuts(disk: &FakeDisk, model: &StreamModel) -> u64 {
     let mut cut_short = 0;
     for step in 1.. {
         for seed in 0..8 {
@@ -78,7 +78,7 @@ fn recover_with_power_cuts(disk: &FakeDisk, story: &Story) -> u64 {
             let Err(_) = try_open(&disk) else { return cut_short };
             disk.crash();
             cut_short += 1;
-            story.check(&open(&disk).1);
+            model.check(&open(&disk).1);
         }
     }
     unreachable!("a recovery ends")
@@ -105,12 +105,12 @@ fn the_last_summary_is_never_removed() {
 }
 
 #[test]
-fn what_a_recovery_returned_survives_the_next_power_cut() {
+fn recovered_records_survive_the_next_power_cut() {
     for operation in 1..=operations(&script()) {
         // Kills the process instead of cutting the power, so that unsynced data stays readable.
         let disk = FakeDisk::new(operation);
         disk.lose_power_at(operation);
-        Story::default().run(&disk, &script());
+        StreamModel::default().run(&disk, &script());
         disk.kill_process();
         let (_, before, _) = open(&disk);
         disk.crash_keeping(|_| false);
@@ -122,7 +122,7 @@ fn what_a_recovery_returned_survives_the_next_power_cut() {
 #[test]
 fn a_failed_write_or_sync_at_any_moment_loses_nothing_acknowledged() {
     let whole = FakeDisk::new(0);
-    assert!(Story::default().run(&whole, &script()));
+    assert!(StreamModel::default().run(&whole, &script()));
     for n in 1..=whole.writes() {
         check_after_fault(n, |disk| disk.fail_write_at(n));
     }
@@ -135,16 +135,16 @@ fn check_after_fault(seed: u64, plan: impl Fn(&FakeDisk)) {
     for power_cut in [false, true] {
         let disk = FakeDisk::new(seed);
         plan(&disk);
-        let mut story = Story::default();
-        assert!(!story.run(&disk, &script()), "operation {seed} failed");
+        let mut model = StreamModel::default();
+        assert!(!model.run(&disk, &script()), "operation {seed} failed");
         if power_cut {
             disk.crash()
         } else {
             disk.kill_process()
         }
-        story.check(&open(&disk).1);
+        model.check(&open(&disk).1);
         disk.crash();
-        story.check(&open(&disk).1);
+        model.check(&open(&disk).1);
     }
 }
 
@@ -152,11 +152,11 @@ fn check_after_fault(seed: u64, plan: impl Fn(&FakeDisk)) {
 /// gets the offset of each sector in the group, and decides whether the power cut kept the sector.
 fn torn_group(records: &[Vec<u8>], keep: impl Fn(u64) -> bool) -> FakeDisk {
     let disk = FakeDisk::new(1);
-    let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+    let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     let start = append(&mut stream, &["acknowledged"], false).offset + 4_096;
     write_without_sync(&disk, &mut stream, records);
     disk.crash_keeping(|change| match change {
-        Unsynced::Sector { offset, .. } if offset >= start => keep(offset - start),
+        UnsyncedChange::Sector { offset, .. } if offset >= start => keep(offset - start),
         _ => true,
     });
     disk
@@ -170,9 +170,9 @@ fn write_without_sync(disk: &FakeDisk, stream: &mut RecordStream, records: &[Vec
 }
 
 #[test]
-fn the_power_fails_in_a_large_write_and_in_no_smaller_one() {
+fn a_planned_power_cut_hits_only_a_large_enough_write() {
     let disk = FakeDisk::new(1);
-    let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+    let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     disk.lose_power_in_write_of(600);
     append(&mut stream, &["small"], false);
     let large = [RecordRef { kind: 7, payload: &[b'x'; 600] }];
@@ -193,7 +193,7 @@ fn a_group_that_lost_its_second_record_and_kept_the_later_ones_is_torn() {
 }
 
 #[test]
-fn behind_a_cut_there_are_only_zeros() {
+fn a_torn_tail_is_overwritten_with_zeros() {
     let records: Vec<Vec<u8>> = (0..5).map(|n| vec![b'a' + n; 2_000]).collect();
     for lost in 0..20 {
         let disk = torn_group(&records, |offset| offset / 512 != lost);
@@ -206,9 +206,9 @@ fn behind_a_cut_there_are_only_zeros() {
 }
 
 /// Of everything written after `from`, keeps only the block with the number `kept`.
-fn keep_block(from: u64, kept: u64) -> impl Fn(Unsynced<'_>) -> bool {
+fn keep_block(from: u64, kept: u64) -> impl Fn(UnsyncedChange<'_>) -> bool {
     move |change| match change {
-        Unsynced::Sector { offset, .. } => offset < from || (offset - from) / 4_096 == kept,
+        UnsyncedChange::Sector { offset, .. } => offset < from || (offset - from) / 4_096 == kept,
         _ => true,
     }
 }
@@ -220,10 +220,10 @@ fn block(fill: u8) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_cut_never_completes_a_later_group() {
+fn records_of_a_torn_group_never_complete_a_later_group() {
     for acknowledged in [0, 1] {
         let disk = FakeDisk::new(1);
-        let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+        let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
         if acknowledged == 1 {
             append(&mut stream, &["acknowledged"], false);
         }
@@ -240,9 +240,9 @@ fn what_was_cut_never_completes_a_later_group() {
 }
 
 #[test]
-fn not_even_when_zeroing_it_failed_unseen() {
+fn records_of_a_torn_group_stay_invalid_if_zeroing_fails() {
     let disk = FakeDisk::new(1);
-    let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+    let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     write_without_sync(&disk, &mut stream, &[block(b'a'), block(b'b')]);
     disk.crash_keeping(keep_block(DATA_START, 1));
     // The process can read the zeros, but they did not reach the disk. So the next recovery sees no
@@ -259,7 +259,7 @@ fn not_even_when_zeroing_it_failed_unseen() {
 }
 
 #[test]
-fn a_segment_whose_first_group_was_torn_starts_with_the_summary_after_all() {
+fn the_summary_is_rewritten_if_the_first_group_was_torn() {
     // The first group of a segment starts with the summary. If recovery kept only the first records
     // of a torn group, the summary would stay incomplete, and the segments before it could be
     // removed.
@@ -267,9 +267,9 @@ fn a_segment_whose_first_group_was_torn_starts_with_the_summary_after_all() {
     let mut segment_starts = 0;
     for operation in 1..=operations(&steps) {
         for seed in 0..20 {
-            let (disk, mut story) = run_until(operation, seed);
-            story.settle(&open(&disk).1);
-            if !story.run(&disk, &[Step::Append { lens: vec![10], seal: false }, Step::Remove]) {
+            let (disk, mut model) = run_until(operation, seed);
+            model.settle(&open(&disk).1);
+            if !model.run(&disk, &[Step::Append { lens: vec![10], seal: false }, Step::Remove]) {
                 continue;
             }
             let (_, records, _) = open(&disk);
@@ -287,7 +287,7 @@ fn a_segment_whose_first_group_was_torn_starts_with_the_summary_after_all() {
 }
 
 #[test]
-fn a_payload_that_imitates_a_record_proves_nothing() {
+fn a_payload_that_imitates_a_record_is_ignored() {
     // Copies a valid record of a later group into a payload.
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
@@ -317,7 +317,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_story_with_many_power_cuts_keeps_what_was_acknowledged(
+    fn random_steps_with_power_cuts_keep_acknowledged_records(
         seed in any::<u64>(),
         lives in proptest::collection::vec(
             (proptest::collection::vec(any_step(), 1..10), 1_u64..60),
@@ -325,12 +325,12 @@ proptest! {
         ),
     ) {
         let disk = FakeDisk::new(seed);
-        let mut story = Story::default();
+        let mut model = StreamModel::default();
         for (steps, operation) in &lives {
             disk.lose_power_at(*operation);
-            story.run(&disk, steps);
+            model.run(&disk, steps);
             disk.crash();
         }
-        story.check(&open(&disk).1);
+        model.check(&open(&disk).1);
     }
 }

@@ -1,11 +1,11 @@
-//! Tests that changed bytes are detected, and that nothing is modified then.
+//! Tests that recovery detects corruption, and leaves a corrupt disk unmodified.
 use crate::support::damage::{damage, read_back, record_ranges, small_log};
-use crate::support::{DATA_START, DISK_ID, append, open, payloads, roomy, segments};
-use leasehold_disk::{Harm, Proof, RecordRef, RecordStream, replace_atomically};
-use leasehold_fake_disk::{FakeDisk, Unsynced};
+use crate::support::{DATA_START, DISK_ID, append, open, payloads, preallocated, segments};
+use leasehold_disk::{DamageKind, RecordRef, RecordStream, SyncEvidence, replace_atomically};
+use leasehold_fake_disk::{FakeDisk, UnsyncedChange};
 
 #[test]
-fn every_bit_flip_in_a_record_is_damage_that_names_the_place() {
+fn every_bit_flip_in_a_record_is_reported_with_its_offset() {
     let (disk, _) = small_log();
     for file in segments(&disk) {
         for range in record_ranges(&disk.contents(&file).unwrap()) {
@@ -20,7 +20,7 @@ fn every_bit_flip_in_a_record_is_damage_that_names_the_place() {
 }
 
 #[test]
-fn every_bit_flip_anywhere_else_is_found_or_harmless() {
+fn every_bit_flip_outside_records_is_detected_or_harmless() {
     let (disk, acknowledged) = small_log();
     let (mut found, mut harmless) = (0, 0);
     let all_names = disk.names();
@@ -49,9 +49,9 @@ fn every_bit_flip_anywhere_else_is_found_or_harmless() {
 }
 
 #[test]
-fn every_bit_flip_beside_a_torn_tail_is_found_or_in_the_tail() {
+fn a_torn_tail_does_not_hide_an_earlier_bit_flip() {
     let disk = FakeDisk::new(1);
-    let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+    let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     append(&mut stream, &["first"], false);
     append(&mut stream, &["second", "third"], false);
     disk.lose_power_at(2);
@@ -59,7 +59,7 @@ fn every_bit_flip_beside_a_torn_tail_is_found_or_in_the_tail() {
     stream.append_group(&tail, Vec::new, false).unwrap_err();
     let lost = DATA_START + 2 * 4_096 + 1_024;
     disk.crash_keeping(
-        |change| !matches!(change, Unsynced::Sector { offset, .. } if offset == lost),
+        |change| !matches!(change, UnsyncedChange::Sector { offset, .. } if offset == lost),
     );
     let file = &segments(&disk)[0];
     let acknowledged = ["first", "second", "third"];
@@ -78,7 +78,7 @@ fn every_bit_flip_beside_a_torn_tail_is_found_or_in_the_tail() {
 }
 
 /// A log that ends with a vote, after a power cut that lost all unsynced markers.
-fn vote_at_the_end(seal: bool) -> FakeDisk {
+fn log_ending_in_vote(seal: bool) -> FakeDisk {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["vote 1"], true);
@@ -96,18 +96,18 @@ fn flip_the_last_vote(disk: &FakeDisk, bit_of_record: u64) {
 #[test]
 fn a_flip_in_a_sealed_vote_is_damage_even_without_a_marker() {
     for bit in 0..(56 + 6) * 8 {
-        let disk = vote_at_the_end(true);
+        let disk = log_ending_in_vote(true);
         flip_the_last_vote(&disk, bit);
         let damage = damage(&disk);
         assert_eq!(damage.offset, DATA_START + 2 * 4_096);
-        let seal = Proof::LaterRecord { offset: DATA_START + 3 * 4_096 };
-        assert_eq!(damage.harm, Harm::RecordLost { group: 3, proof: seal });
+        let seal = SyncEvidence::LaterRecord { offset: DATA_START + 3 * 4_096 };
+        assert_eq!(damage.kind, DamageKind::RecordLost { group: 3, evidence: seal });
     }
 }
 
 #[test]
-fn without_seal_and_marker_a_flip_in_the_last_group_cannot_be_told_from_a_torn_write() {
-    let disk = vote_at_the_end(false);
+fn a_flip_in_the_last_group_looks_torn_without_a_seal_or_marker() {
+    let disk = log_ending_in_vote(false);
     flip_the_last_vote(&disk, 58 * 8);
     assert_eq!(read_back(&disk).unwrap(), ["vote 1"]);
 }
@@ -120,7 +120,10 @@ fn a_flip_in_the_last_group_is_damage_when_its_marker_was_written_out() {
     append(&mut stream, &["vote 2"], false);
     disk.crash_keeping(|_| true);
     flip_the_last_vote(&disk, 58 * 8);
-    assert_eq!(damage(&disk).harm, Harm::RecordLost { group: 3, proof: Proof::SyncMarker });
+    assert_eq!(
+        damage(&disk).kind,
+        DamageKind::RecordLost { group: 3, evidence: SyncEvidence::SyncMarker }
+    );
 }
 
 #[test]
@@ -143,7 +146,7 @@ fn a_torn_marker_does_not_hide_the_other() {
 }
 
 #[test]
-fn a_log_cut_at_any_length_is_damaged_or_whole() {
+fn a_truncated_log_is_complete_or_reported_as_damaged() {
     let (disk, acknowledged) = small_log();
     for file in segments(&disk) {
         let bytes = disk.contents(&file).unwrap();
@@ -165,9 +168,9 @@ fn a_log_cut_at_any_length_is_damaged_or_whole() {
 }
 
 #[test]
-fn a_group_in_flight_cut_at_any_length_is_there_whole_or_not_at_all() {
+fn a_truncated_group_in_flight_is_kept_or_dropped_atomically() {
     let disk = FakeDisk::new(1);
-    let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
+    let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     append(&mut stream, &["acknowledged"], false);
     disk.lose_power_at(2);
     let tail = [RecordRef { kind: 7, payload: b"in flight" }; 3];
@@ -180,14 +183,14 @@ fn a_group_in_flight_cut_at_any_length_is_there_whole_or_not_at_all() {
         disk.truncate(file, len).unwrap();
         let expected = if len < end { 1 } else { 4 };
         assert_eq!(read_back(&disk).unwrap().len(), expected, "cut at {len}");
-        // The stream must continue to work after the cut.
+        // The stream must continue to work after the truncation.
         append(&mut open(&disk).0, &["next"], false);
         assert_eq!(payloads(&open(&disk).1).len(), expected + 1);
     }
 }
 
 #[test]
-fn a_zeroed_page_anywhere_is_found_or_harmless() {
+fn a_zeroed_page_is_detected_or_harmless() {
     let (disk, acknowledged) = small_log();
     for file in segments(&disk) {
         let bytes = disk.contents(&file).unwrap();
@@ -209,8 +212,8 @@ fn a_zeroed_page_anywhere_is_found_or_harmless() {
 }
 
 #[test]
-fn damage_says_where_what_and_what_to_do() {
-    let disk = vote_at_the_end(true);
+fn a_damage_error_gives_location_cause_and_advice() {
+    let disk = log_ending_in_vote(true);
     flip_the_last_vote(&disk, 400);
     assert_eq!(
         damage(&disk).to_string(),
@@ -223,7 +226,7 @@ fn damage_says_where_what_and_what_to_do() {
 }
 
 #[test]
-fn a_manifest_that_contradicts_itself_is_damage_whatever_its_checksum_says() {
+fn an_inconsistent_manifest_is_refused_despite_a_valid_checksum() {
     // The oldest segment, the newest segment, the last synced group, and the number of starts.
     for numbers in [[2_u64, 1, 0, 1], [1, 1, 0, u64::MAX]] {
         let disk = FakeDisk::new(1);

@@ -8,7 +8,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_bytes_of_a_segment_are_these() {
+fn the_segment_format_is_stable() {
     let disk = FakeDisk::new(1);
     append(&mut open(&disk).0, &["golden"], false);
     let bytes = disk.contents(&segments(&disk)[0]).unwrap();
@@ -26,7 +26,7 @@ fn the_bytes_of_a_segment_are_these() {
 }
 
 #[test]
-fn the_bytes_of_a_whole_file_are_these() {
+fn the_atomic_file_format_is_stable() {
     let disk = FakeDisk::new(1);
     replace_atomically(&*disk.mount(), "golden", b"payload").unwrap();
     assert_eq!(

@@ -9,7 +9,7 @@ use leasehold_disk::{
 };
 
 #[test]
-fn a_data_directory_belongs_to_one_owner_at_a_time() {
+fn a_data_directory_is_locked_exclusively() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("a/b");
     let disk = MachineDisk::open(&path).unwrap();
@@ -23,7 +23,7 @@ fn a_data_directory_belongs_to_one_owner_at_a_time() {
 }
 
 #[test]
-fn nobody_else_may_read_what_is_in_it() {
+fn other_users_cannot_read_the_data_directory() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let disk = MachineDisk::open(&path).unwrap();
@@ -33,7 +33,7 @@ fn nobody_else_may_read_what_is_in_it() {
 }
 
 #[test]
-fn files_are_made_renamed_listed_and_removed() {
+fn files_are_created_renamed_listed_and_removed() {
     let parent = tempfile::tempdir().unwrap();
     let disk = MachineDisk::open(parent.path()).unwrap();
     let mut file = disk.create("one", 100_000).unwrap();
@@ -47,7 +47,7 @@ fn files_are_made_renamed_listed_and_removed() {
     assert_eq!(&disk.read("one").unwrap()[99_998..100_002], b"abc\0");
     disk.rename("one", "two").unwrap();
     fs::create_dir(parent.path().join("lost+found")).unwrap();
-    assert_eq!(disk.list().unwrap(), ["two"], "neither the lock nor what is not ours");
+    assert_eq!(disk.list().unwrap(), ["two"], "the lock and foreign files are skipped");
     assert_eq!(disk.open("one").unwrap_err().kind(), ErrorKind::NotFound);
     disk.open("two").unwrap().write_at(1, b"x").unwrap();
     assert_eq!(&disk.read("two").unwrap()[..3], b"\0x\0");
@@ -67,7 +67,7 @@ fn a_name_that_could_leave_the_directory_is_refused() {
 }
 
 #[test]
-fn a_node_restarts_on_it() {
+fn a_node_restarts_on_a_real_directory() {
     let parent = tempfile::tempdir().unwrap();
     for life in 1..4_u64 {
         let disk = std::sync::Arc::new(MachineDisk::open(parent.path()).unwrap());

@@ -1,6 +1,6 @@
-//! Integration tests of this crate, in one program because each further program must be linked.
+//! All integration tests of this crate, in one binary to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod crashes;
 mod damage;

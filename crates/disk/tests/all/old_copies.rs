@@ -1,24 +1,24 @@
 //! Tests with files that are missing, swapped, outdated or from another disk.
 use crate::support::damage::{damage, read_back, small_log};
 use crate::support::{append, open, payloads, segments};
-use leasehold_disk::{Harm, OpenError};
+use leasehold_disk::{DamageKind, OpenError};
 use leasehold_fake_disk::FakeDisk;
 
 const MANIFEST: &str = "stream-manifest";
 
 #[test]
-fn a_missing_file_is_damage_that_names_it() {
+fn a_missing_file_is_reported_by_name() {
     let (disk, _) = small_log();
     for file in disk.names() {
         let disk = disk.image();
         disk.lose(&file).unwrap();
         let damage = damage(&disk);
-        assert_eq!((damage.file, damage.harm), (file, Harm::Missing));
+        assert_eq!((damage.file, damage.kind), (file, DamageKind::Missing));
     }
 }
 
 #[test]
-fn two_swapped_segments_are_damage() {
+fn swapped_segments_are_detected() {
     let (disk, _) = small_log();
     let files = segments(&disk);
     for (one, other) in [(0, 1), (1, 2), (0, 2)] {
@@ -27,12 +27,12 @@ fn two_swapped_segments_are_damage() {
         disk.overwrite(&files[one], &bytes[1]).unwrap();
         disk.overwrite(&files[other], &bytes[0]).unwrap();
         let damage = damage(&disk);
-        assert_eq!(damage.harm, Harm::WrongSegment { found: other as u64 + 1 });
+        assert_eq!(damage.kind, DamageKind::WrongSegment { found: other as u64 + 1 });
     }
 }
 
 #[test]
-fn yesterdays_copy_of_any_file_is_damage() {
+fn a_stale_copy_of_any_file_is_detected() {
     let disk = FakeDisk::new(1);
     let mut copies: Vec<FakeDisk> = Vec::new();
     for day in 0..5 {
@@ -53,7 +53,7 @@ fn yesterdays_copy_of_any_file_is_damage() {
             let disk = disk.image();
             disk.overwrite(&file, &old).unwrap();
             match read_back(&disk) {
-                // An old manifest of the same segments is incomplete, but not wrong.
+                // An old manifest that lists the same segments is incomplete, but not wrong.
                 Ok(found) => {
                     assert_eq!((file.as_str(), found), (MANIFEST, payloads(&records)));
                 }
@@ -66,7 +66,7 @@ fn yesterdays_copy_of_any_file_is_damage() {
 }
 
 #[test]
-fn a_segment_of_another_history_of_the_same_disk_is_damage() {
+fn a_segment_from_a_diverged_copy_of_the_disk_is_detected() {
     // The disk was copied, and both copies append different records.
     let disk = FakeDisk::new(1);
     append(&mut open(&disk).0, &["common"], false);
@@ -81,12 +81,12 @@ fn a_segment_of_another_history_of_the_same_disk_is_damage() {
     for file in &segments(&disk)[..2] {
         let disk = disk.image();
         disk.overwrite(file, &other.contents(file).unwrap()).unwrap();
-        assert!(matches!(damage(&disk).harm, Harm::Discontinued { .. }));
+        assert!(matches!(damage(&disk).kind, DamageKind::BrokenChain { .. }));
     }
 }
 
 #[test]
-fn another_format_version_is_named_and_not_called_damage() {
+fn an_unsupported_version_is_not_reported_as_damage() {
     let (disk, _) = small_log();
     let version_2 = |bytes: &mut Vec<u8>| {
         bytes[8] = 2;

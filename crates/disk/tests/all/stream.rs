@@ -8,7 +8,7 @@ use leasehold_fake_disk::FakeDisk;
 const FIRST_SEGMENT: &str = "segment-00000000000000000001";
 
 #[test]
-fn what_was_appended_comes_back_in_order() {
+fn appended_records_are_read_back_in_order() {
     let disk = FakeDisk::new(1);
     let (mut stream, records, report) = open(&disk);
     assert!(records.is_empty() && report.torn.is_none());
@@ -32,7 +32,7 @@ fn positions_grow_and_are_the_same_when_read_back() {
         .map(|n| append(&mut stream, &[&format!("{n}{}", "x".repeat(3_000))], false))
         .collect();
     assert!(written.is_sorted());
-    assert!(written[29].segment > 2, "the story needs several segments");
+    assert!(written[29].segment > 2, "the test needs several segments");
     let (_, records, _) = open(&disk);
     let read: Vec<GroupPosition> =
         records.iter().filter(|r| r.kind == 7).map(|r| r.position).collect();
@@ -40,7 +40,7 @@ fn positions_grow_and_are_the_same_when_read_back() {
 }
 
 #[test]
-fn a_new_segment_starts_with_what_the_caller_carries() {
+fn a_new_segment_starts_with_the_summary_records() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let mut position = GroupPosition { segment: 1, offset: 0 };
@@ -110,7 +110,7 @@ fn a_group_is_one_write_and_one_sync() {
 }
 
 #[test]
-fn a_record_out_of_bounds_is_refused_and_the_stream_goes_on() {
+fn an_oversized_record_is_refused_and_the_stream_stays_usable() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let reserved = RecordRef { kind: RecordStream::KIND_MAX + 1, payload: b"a" };
@@ -121,7 +121,7 @@ fn a_record_out_of_bounds_is_refused_and_the_stream_goes_on() {
 }
 
 #[test]
-fn a_failed_sync_latches_and_is_never_repeated() {
+fn a_failed_fsync_is_permanent_and_never_retried() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
@@ -137,11 +137,11 @@ fn a_failed_sync_latches_and_is_never_repeated() {
         assert!(matches!(stream.remove_segments_before(position), Err(DiskFault::Latched { .. })));
         assert!(matches!(stream.extend_ahead(), Err(DiskFault::Latched { .. })));
     }
-    assert_eq!((disk.writes(), disk.syncs()), (writes, syncs), "nothing was tried again");
+    assert_eq!((disk.writes(), disk.syncs()), (writes, syncs), "nothing was retried");
 }
 
 #[test]
-fn a_group_that_was_only_readable_after_a_failed_sync_is_durable_once_it_was_read_back() {
+fn recovery_makes_a_cached_group_durable_after_a_failed_fsync() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
@@ -179,7 +179,7 @@ fn a_full_disk_is_an_error_and_loses_nothing() {
 }
 
 #[test]
-fn extending_ahead_takes_the_allocation_out_of_the_next_appends() {
+fn appends_do_not_allocate_after_preallocation() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     for n in 0..20 {
@@ -198,7 +198,7 @@ fn first_segment_bytes(disk: &FakeDisk) -> u64 {
 }
 
 #[test]
-fn space_is_taken_in_whole_steps_when_a_group_does_not_fit() {
+fn space_is_allocated_in_whole_steps() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let step = small().step_bytes;
@@ -209,7 +209,7 @@ fn space_is_taken_in_whole_steps_when_a_group_does_not_fit() {
 }
 
 #[test]
-fn space_is_taken_ahead_when_half_a_step_is_left_and_synced_once() {
+fn space_is_preallocated_with_one_fsync_when_half_a_step_is_left() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let extend = |stream: &mut RecordStream| {
@@ -240,7 +240,7 @@ fn removing_nothing_syncs_nothing() {
 }
 
 #[test]
-fn a_segment_of_another_disk_is_refused_by_the_name_of_the_disk() {
+fn a_segment_of_another_disk_is_refused_with_its_disk_id() {
     let (disk, other) = (FakeDisk::new(1), FakeDisk::new(2));
     append(&mut open(&disk).0, &["a"], false);
     let mut options = small();
@@ -254,7 +254,7 @@ fn a_segment_of_another_disk_is_refused_by_the_name_of_the_disk() {
 }
 
 #[test]
-fn a_segment_without_a_group_may_be_cut_to_where_groups_start_and_no_further() {
+fn an_empty_segment_must_keep_its_header_and_markers() {
     let disk = FakeDisk::new(1);
     drop(open(&disk));
     disk.truncate(FIRST_SEGMENT, DATA_START).unwrap();
@@ -266,7 +266,7 @@ fn a_segment_without_a_group_may_be_cut_to_where_groups_start_and_no_further() {
 }
 
 #[test]
-fn what_a_torn_write_left_is_overwritten_to_its_last_byte() {
+fn a_torn_write_is_zeroed_to_its_last_byte() {
     let first_block_behind = DATA_START + 4_096;
     for at in [first_block_behind, first_block_behind + 4_095, first_block_behind + 4_096] {
         let disk = FakeDisk::new(1);
@@ -284,7 +284,7 @@ fn what_a_torn_write_left_is_overwritten_to_its_last_byte() {
 }
 
 #[test]
-fn a_missing_manifest_is_damage_where_something_was_written() {
+fn a_missing_manifest_is_an_error_unless_the_stream_is_empty() {
     for written in [false, true] {
         let disk = FakeDisk::new(1);
         let (mut stream, _, _) = open(&disk);
@@ -309,19 +309,19 @@ fn a_stream_of_another_disk_is_refused() {
 }
 
 #[test]
-fn as_many_groups_as_were_synced_are_found_at_every_later_start_whatever_happens_in_between() {
+fn the_synced_group_number_never_decreases_across_crashes() {
     let (mut lives, mut torn, mut removed) = (0, 0, 0);
     for seed in 0..150 {
         let disk = FakeDisk::new(seed);
         let mut synced = 0;
         for life in 0..12 {
-            // Some starts are interrupted, too.
+            // The power may also fail during startup.
             disk.lose_power_at(1 + (seed * 7 + life * 13) % 40);
             if let Ok((mut stream, _, report)) = support::try_open(&disk) {
                 assert!(stream.synced_group() >= synced, "seed {seed} life {life}");
                 lives += 1;
                 torn += u64::from(report.torn.is_some());
-                synced = live(&mut stream, seed + life, &mut removed);
+                synced = run_until_power_cut(&mut stream, seed + life, &mut removed);
             }
             match life % 2 {
                 0 => disk.tear(),
@@ -333,7 +333,7 @@ fn as_many_groups_as_were_synced_are_found_at_every_later_start_whatever_happens
 }
 
 /// Appends, seals and removes until the power fails. Returns the number of the last synced group.
-fn live(stream: &mut RecordStream, salt: u64, removed: &mut u64) -> u64 {
+fn run_until_power_cut(stream: &mut RecordStream, salt: u64, removed: &mut u64) -> u64 {
     let large = "x".repeat(9_000);
     for n in salt.. {
         let before = stream.synced_group();
@@ -350,11 +350,11 @@ fn live(stream: &mut RecordStream, salt: u64, removed: &mut u64) -> u64 {
             return stream.synced_group();
         };
         let grew = !group.is_empty() || seal;
-        assert_eq!(stream.synced_group() > before, grew, "one more for whoever waited for one");
+        assert_eq!(stream.synced_group() > before, grew, "a write must add a group");
         match stream.remove_segments_before(position) {
             Ok(segments) => *removed += segments,
             Err(_) => return stream.synced_group(),
         }
     }
-    unreachable!("the power goes")
+    unreachable!("the power cut ends the loop")
 }

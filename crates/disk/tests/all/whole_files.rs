@@ -1,9 +1,9 @@
 //! Tests of files that are always replaced as a whole. A reader sees the old payload or the new
 //! one, never a mixture.
 use leasehold_disk::{
-    AdmitError, Admitted, BootId, DiskFault, DiskId, Identity, IdentityError, OpenError, Past,
-    PeerMemory, PeerRefused, STARTS_KEPT, Start, read_checked, read_items, remove_temporaries,
-    replace_atomically, replace_items,
+    Admission, AdmitError, BootId, DiskFault, DiskId, Identity, IdentityError, OpenError,
+    PeerMemory, PeerRefused, STARTS_KEPT, Start, StartHistory, read_checked, read_items,
+    remove_temporaries, replace_atomically, replace_items,
 };
 use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
@@ -13,14 +13,14 @@ const OTHER_DISK: DiskId = DiskId([2; 16]);
 const BOOT: BootId = BootId([3; 16]);
 const OTHER_BOOT: BootId = BootId([4; 16]);
 
-/// The start with this number. All earlier starts have the boot id `BOOT`.
+/// Builds the `Start` of this incarnation. All earlier starts have the boot id `BOOT`.
 fn start(incarnation: u64, boot_id: BootId) -> Start {
-    let past = (1..incarnation).fold(Past::default(), |past, _| past.and_then(BOOT, 0));
+    let past = (1..incarnation).fold(StartHistory::default(), |past, _| past.and_then(BOOT, 0));
     Start { incarnation, boot_id, recovered: 0, past }
 }
 
 /// The peer memory of a node that starts for the first time.
-fn memory_of_a_node(disk: &FakeDisk) -> PeerMemory {
+fn fresh_peer_memory(disk: &FakeDisk) -> PeerMemory {
     Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
     PeerMemory::open(disk.mount()).unwrap()
 }
@@ -61,7 +61,7 @@ fn a_power_cut_at_any_step_of_a_replacement_leaves_the_old_payload_or_the_new() 
     assert!(olds > 500 && news > 50, "{olds} old, {news} new");
     let disk = FakeDisk::new(1);
     replace_atomically(&*disk.mount(), "file", &new).unwrap();
-    assert_eq!(disk.writes() + disk.syncs(), 6, "the steps counted above are all there are");
+    assert_eq!(disk.writes() + disk.syncs(), 6, "the loop above covers every step");
     disk.crash_keeping(|_| false);
     assert_eq!(read(&disk, "file"), Some(new));
 }
@@ -82,7 +82,7 @@ fn a_failed_write_or_sync_leaves_the_old_payload_or_the_new() {
 }
 
 #[test]
-fn every_bit_flip_and_every_cut_of_a_whole_file_is_found() {
+fn every_bit_flip_and_truncation_of_an_atomic_file_is_detected() {
     let disk = FakeDisk::new(1);
     replace_atomically(&*disk.mount(), "file", b"some payload").unwrap();
     let len = disk.contents("file").unwrap().len() as u64;
@@ -106,7 +106,7 @@ fn every_bit_flip_and_every_cut_of_a_whole_file_is_found() {
 }
 
 #[test]
-fn a_whole_file_copied_over_another_is_found() {
+fn a_file_copied_over_another_is_detected() {
     let disk = FakeDisk::new(1);
     replace_atomically(&*disk.mount(), "one", b"same").unwrap();
     replace_atomically(&*disk.mount(), "two", b"same").unwrap();
@@ -115,7 +115,7 @@ fn a_whole_file_copied_over_another_is_found() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_not_taken_for_one_that_is_not_there() {
+fn an_unreadable_file_is_not_treated_as_missing() {
     let disk = FakeDisk::new(1);
     let before = disk.mount();
     replace_atomically(&*before, "file", b"payload").unwrap();
@@ -126,7 +126,7 @@ fn a_file_that_cannot_be_read_is_not_taken_for_one_that_is_not_there() {
 }
 
 #[test]
-fn what_interrupted_replacements_left_is_gone_for_good() {
+fn temporary_files_are_removed_durably() {
     let disk = FakeDisk::new(1);
     let mount = disk.mount();
     replace_atomically(&*mount, "whole", b"payload").unwrap();
@@ -145,7 +145,7 @@ fn what_interrupted_replacements_left_is_gone_for_good() {
 #[test]
 fn a_disk_is_claimed_once_and_started_many_times() {
     let disk = FakeDisk::new(1);
-    let mut past = Past::default();
+    let mut past = StartHistory::default();
     for incarnation in 1..2 * STARTS_KEPT {
         let fresh = if incarnation == 1 { DISK } else { OTHER_DISK };
         let boot_id = BootId(u128::from(incarnation).to_le_bytes());
@@ -173,14 +173,14 @@ fn a_directory_with_files_but_without_identity_is_refused() {
         replace_atomically(&*disk.mount(), file, b"x").unwrap();
         let refused = Identity::claim(&*disk.mount(), DISK, BOOT).unwrap_err();
         assert!(
-            matches!(&refused, IdentityError::Forgotten { example } if example == file),
+            matches!(&refused, IdentityError::Missing { example } if example == file),
             "{refused}"
         );
     }
 }
 
 #[test]
-fn an_incarnation_is_never_given_twice_whatever_the_power_does() {
+fn an_incarnation_is_never_reused_after_a_power_cut() {
     for seed in 0..300 {
         let disk = FakeDisk::new(seed);
         let mut last = 0;
@@ -197,7 +197,7 @@ fn an_incarnation_is_never_given_twice_whatever_the_power_does() {
 }
 
 #[test]
-fn a_damaged_identity_is_named() {
+fn a_damaged_identity_file_is_reported() {
     let disk = FakeDisk::new(1);
     Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
     disk.flip_bit("identity", 400).unwrap();
@@ -206,7 +206,7 @@ fn a_damaged_identity_is_named() {
 }
 
 #[test]
-fn a_peer_is_remembered_across_restarts_and_only_its_later_starts_are_believed() {
+fn a_peer_is_remembered_across_restarts_and_older_starts_are_refused() {
     let disk = FakeDisk::new(1);
     Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
     let admit = |node, incarnation, boot| {
@@ -215,11 +215,11 @@ fn a_peer_is_remembered_across_restarts_and_only_its_later_starts_are_believed()
         disk.crash_keeping(|_| false);
         admitted
     };
-    assert_eq!(admit(NodeId(2), 3, BOOT).unwrap(), Admitted::Remembered);
-    assert_eq!(admit(NodeId(2), 3, BOOT).unwrap(), Admitted::Known);
-    assert_eq!(admit(NodeId(3), 1, OTHER_BOOT).unwrap(), Admitted::Remembered);
+    assert_eq!(admit(NodeId(2), 3, BOOT).unwrap(), Admission::Remembered);
+    assert_eq!(admit(NodeId(2), 3, BOOT).unwrap(), Admission::Known);
+    assert_eq!(admit(NodeId(3), 1, OTHER_BOOT).unwrap(), Admission::Remembered);
 
-    let refusal = |refused: Result<Admitted, AdmitError>| match refused.unwrap_err() {
+    let refusal = |refused: Result<Admission, AdmitError>| match refused.unwrap_err() {
         AdmitError::Refused(refusal) => refusal,
         AdmitError::Fault(fault) => panic!("{fault}"),
     };
@@ -236,13 +236,13 @@ fn a_peer_is_remembered_across_restarts_and_only_its_later_starts_are_believed()
             remembered: BOOT
         }
     );
-    assert_eq!(admit(NodeId(2), 4, OTHER_BOOT).unwrap(), Admitted::Remembered);
+    assert_eq!(admit(NodeId(2), 4, OTHER_BOOT).unwrap(), Admission::Remembered);
     assert_eq!(
         refusal(admit(NodeId(2), 3, BOOT)),
         PeerRefused::OldIncarnation { node_id: NodeId(2), presented: 3, remembered: 4 }
     );
     for presented in 5..10 {
-        let other_past = PeerRefused::OtherPast {
+        let other_past = PeerRefused::DivergedHistory {
             node_id: NodeId(2),
             presented,
             remembered: 4,
@@ -253,23 +253,23 @@ fn a_peer_is_remembered_across_restarts_and_only_its_later_starts_are_believed()
 }
 
 #[test]
-fn a_memory_of_peers_without_an_identity_is_not_an_empty_disk() {
+fn a_peers_file_without_an_identity_is_not_an_empty_disk() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
     disk.lose("identity").unwrap();
     let refused = Identity::claim(&*disk.mount(), DISK, BOOT).unwrap_err();
-    assert!(matches!(refused, IdentityError::Forgotten { .. }), "{refused}");
+    assert!(matches!(refused, IdentityError::Missing { .. }), "{refused}");
 }
 
 #[test]
-fn everybody_seen_or_heard_of_is_told_with_the_latest_start() {
+fn every_known_peer_is_listed_with_its_latest_start() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     assert_eq!(memory.seen().count(), 0);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
     memory.admit(NodeId(2), start(4, BOOT)).unwrap();
-    assert!(memory.hear(NodeId(3), start(1, OTHER_BOOT)).unwrap());
+    assert!(memory.record_reported_start(NodeId(3), start(1, OTHER_BOOT)).unwrap());
     let seen: Vec<_> = memory.seen().map(|(node, start)| (node, start.clone())).collect();
     assert_eq!(seen, [(NodeId(2), start(4, BOOT)), (NodeId(3), start(1, OTHER_BOOT))]);
 }
@@ -277,17 +277,17 @@ fn everybody_seen_or_heard_of_is_told_with_the_latest_start() {
 #[test]
 fn a_removed_member_is_forgotten_and_no_other() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
     memory.admit(NodeId(3), start(3, BOOT)).unwrap();
-    memory.forget_all_but(&[NodeId(2), NodeId(4)].into());
+    memory.retain_members(&[NodeId(2), NodeId(4)].into());
     assert_eq!(memory.seen().map(|(node, _)| node).collect::<Vec<_>>(), [NodeId(2)]);
 }
 
 #[test]
-fn a_refusal_is_written_only_where_it_stands_on_something_that_is_not() {
+fn a_refusal_writes_to_disk_only_if_its_evidence_is_not_yet_durable() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
     let writes_of_a_refusal = |memory: &mut PeerMemory| {
         let before = disk.writes();
@@ -301,7 +301,7 @@ fn a_refusal_is_written_only_where_it_stands_on_something_that_is_not() {
 }
 
 #[test]
-fn an_old_copy_is_refused_however_often_it_is_started_and_the_disk_itself_believed() {
+fn an_old_copy_stays_refused_and_the_original_disk_is_accepted() {
     let disk = FakeDisk::new(1);
     let mut runs = 0;
     let mut claim = |disk: &FakeDisk| {
@@ -321,7 +321,7 @@ fn an_old_copy_is_refused_however_often_it_is_started_and_the_disk_itself_believ
     memory.admit(NodeId(2), claim(&disk)).unwrap();
     for _ in 0..STARTS_KEPT {
         let told = claim(&copy);
-        assert!(!memory.hear(NodeId(2), told.clone()).unwrap(), "{told:?}");
+        assert!(!memory.record_reported_start(NodeId(2), told.clone()).unwrap(), "{told:?}");
         let refused = memory.admit(NodeId(2), told).unwrap_err();
         assert!(
             refused.to_string().ends_with("this is an old copy; start node 2 on its original disk")
@@ -332,11 +332,11 @@ fn an_old_copy_is_refused_however_often_it_is_started_and_the_disk_itself_believ
     for _ in 0..STARTS_KEPT {
         claim(&disk);
     }
-    assert_eq!(memory.admit(NodeId(2), claim(&disk)).unwrap(), Admitted::Remembered);
+    assert_eq!(memory.admit(NodeId(2), claim(&disk)).unwrap(), Admission::Remembered);
 }
 
 #[test]
-fn a_copy_made_while_the_node_ran_is_refused_however_much_it_grows_and_the_refusal_is_durable() {
+fn a_live_disk_copy_is_durably_refused_even_if_its_log_grows() {
     let disk = FakeDisk::new(1);
     let mut runs = 0;
     let mut open = |disk: &FakeDisk, recovered| {
@@ -352,17 +352,17 @@ fn a_copy_made_while_the_node_ran_is_refused_however_much_it_grows_and_the_refus
     memory.admit(NodeId(2), open(&disk, 10)).unwrap();
     let copy = disk.image();
     memory.reached(NodeId(2)).unwrap().raise(25);
-    assert!(memory.is_due(NodeId(2), 15) && !memory.is_due(NodeId(2), 16));
+    assert!(memory.is_persist_due(NodeId(2), 15) && !memory.is_persist_due(NodeId(2), 16));
 
     let told = open(&copy, 24);
-    assert!(!memory.hear(NodeId(2), told.clone()).unwrap());
+    assert!(!memory.record_reported_start(NodeId(2), told.clone()).unwrap());
     let refused = memory.admit(NodeId(2), told.clone()).unwrap_err();
     let shorter = PeerRefused::ShorterLog { node_id: NodeId(2), presented: 24, remembered: 25 };
     assert!(matches!(&refused, AdmitError::Refused(refused) if *refused == shorter), "{refused}");
     assert!(
         refused.to_string().contains("old copy") && refused.to_string().contains("original disk")
     );
-    // The refusal survives a power cut of the refusing node, and the copy's growth does not end it.
+    // The refusal survives a power cut of the refusing node, even if the copy's log grows.
     peer.crash_keeping(|_| false);
     let mut memory = PeerMemory::open(peer.mount()).unwrap();
     for grown in [24, 25, 1_000] {
@@ -374,12 +374,12 @@ fn a_copy_made_while_the_node_ran_is_refused_however_much_it_grows_and_the_refus
     }
     // The original disk is still accepted, although one of its runs never opened the stream.
     Identity::claim(&*disk.mount(), DISK, OTHER_BOOT).unwrap();
-    assert_eq!(memory.admit(NodeId(2), open(&disk, 25)).unwrap(), Admitted::Remembered);
+    assert_eq!(memory.admit(NodeId(2), open(&disk, 25)).unwrap(), Admission::Remembered);
     assert_eq!(memory.reached(NodeId(2)).unwrap().get(), 25);
 }
 
 #[test]
-fn a_memory_that_is_missing_is_damage_and_not_an_empty_one() {
+fn a_missing_peers_file_is_an_error() {
     let disk = FakeDisk::new(1);
     let missing = |disk: &FakeDisk| PeerMemory::open(disk.mount()).unwrap_err();
     assert!(matches!(missing(&disk), OpenError::Damaged(_)));
@@ -394,28 +394,28 @@ fn a_memory_that_is_missing_is_damage_and_not_an_empty_one() {
 }
 
 #[test]
-fn hearsay_tells_of_later_starts_and_never_outweighs_what_was_seen() {
+fn indirect_reports_add_later_starts_but_never_override_known_ones() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
-    assert!(!memory.hear(NodeId(2), start(3, OTHER_BOOT)).unwrap());
-    assert!(!memory.hear(NodeId(2), start(2, OTHER_BOOT)).unwrap());
-    assert_eq!(memory.admit(NodeId(2), start(3, BOOT)).unwrap(), Admitted::Known);
-    assert!(memory.hear(NodeId(2), start(4, OTHER_BOOT)).unwrap());
-    assert!(memory.hear(NodeId(3), start(5, BOOT)).unwrap());
+    assert!(!memory.record_reported_start(NodeId(2), start(3, OTHER_BOOT)).unwrap());
+    assert!(!memory.record_reported_start(NodeId(2), start(2, OTHER_BOOT)).unwrap());
+    assert_eq!(memory.admit(NodeId(2), start(3, BOOT)).unwrap(), Admission::Known);
+    assert!(memory.record_reported_start(NodeId(2), start(4, OTHER_BOOT)).unwrap());
+    assert!(memory.record_reported_start(NodeId(3), start(5, BOOT)).unwrap());
     disk.crash_keeping(|_| false);
     let mut memory = PeerMemory::open(disk.mount()).unwrap();
     assert!(matches!(
         memory.admit(NodeId(2), start(3, BOOT)),
         Err(AdmitError::Refused(PeerRefused::OldIncarnation { remembered: 4, .. }))
     ));
-    assert_eq!(memory.admit(NodeId(3), start(5, BOOT)).unwrap(), Admitted::Known);
+    assert_eq!(memory.admit(NodeId(3), start(5, BOOT)).unwrap(), Admission::Known);
 }
 
 #[test]
-fn a_peer_that_could_not_be_remembered_is_not_believed() {
+fn a_peer_is_not_admitted_if_its_start_cannot_be_persisted() {
     let disk = FakeDisk::new(1);
-    let mut memory = memory_of_a_node(&disk);
+    let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(1, BOOT)).unwrap();
     disk.fail_sync_at(1);
     let failed = memory.admit(NodeId(2), start(2, OTHER_BOOT)).unwrap_err();

@@ -1,4 +1,4 @@
-//! Integration tests of this crate, in one program because each further program must be linked.
+//! Integration tests of this crate, in one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 

@@ -120,7 +120,7 @@ fn a_sequence_without_a_token_is_no_mark() {
 }
 
 #[test]
-fn a_refusal_says_what_came_and_what_was_seen() {
+fn a_refusal_gives_the_presented_token_and_the_mark() {
     let stale = mark(34, 2).admit(token(33), 7).expect_err("33 is below 34");
     let said =
         "token 33 is stale: (34, 2) is the highest (token, sequence) seen; acquire a new lease";
@@ -133,7 +133,7 @@ fn a_refusal_says_what_came_and_what_was_seen() {
 }
 
 #[test]
-fn what_a_mark_and_a_floor_were_made_of_is_read_back() {
+fn getters_of_mark_and_floor_return_the_constructor_arguments() {
     let read = |mark: Mark| (mark.token(), mark.sequence(), mark.to_parts());
     assert_eq!(read(Mark::new(token(34), 7)), (Some(token(34)), 7, (34, 7)));
     assert_eq!(read(Mark::NONE), (None, 0, (0, 0)));

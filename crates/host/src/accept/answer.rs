@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use crate::accept::call::{OpenCall, Unsent, counted, not_read};
+use crate::accept::call::{OpenCall, UnsentResponse, attach_charge, slow_reader_error};
 use crate::accept::slot::{ENDED, Full, MemoryUser as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
@@ -20,10 +20,10 @@ const CHUNK_BYTES_MAX: usize = 64 << 10;
 const PIECE_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]
-pub(crate) struct AnswerBody {
+pub(crate) struct ResponseBody {
     call: OpenCall,
-    /// Whether the client reads a status from the trailers. Other answers end with an error,
-    /// because their client would take a part for the whole.
+    /// Whether the client reads a status from the trailers. If not, an aborted response fails the
+    /// body, so that the client cannot mistake it for a complete one.
     is_grpc: bool,
     is_over: bool,
     /// The largest chunk so far. The encoder of a stream keeps a buffer of this size.
@@ -34,10 +34,10 @@ pub(crate) struct AnswerBody {
 
 type Next = Option<Result<Frame<Bytes>, Status>>;
 
-impl AnswerBody {
+impl ResponseBody {
     pub(crate) fn new(call: OpenCall, body: Body, is_grpc: bool) -> Self {
         let is_over = body.is_end_stream();
-        *call.answer.lock() = Unsent { body: Some(body), ..Unsent::default() };
+        *call.answer.lock() = UnsentResponse { body: Some(body), ..UnsentResponse::default() };
         Self { call, is_grpc, is_over, largest: 0, uncounted: 0 }
     }
 
@@ -68,7 +68,7 @@ impl AnswerBody {
             self.uncounted = data.len().saturating_sub(self.largest);
             self.largest += self.uncounted;
             let held = self.call.hold_answer(data.len())?;
-            let data = counted(data, held);
+            let data = attach_charge(data, held);
             if data.len() <= CHUNK_BYTES_MAX {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(data)))));
             }
@@ -90,7 +90,7 @@ impl AnswerBody {
         let piece = Bytes::copy_from_slice(&answer.rest.split_to(length));
         drop(answer);
         let held = self.call.hold_answer(length)?;
-        Ok(Some(counted(piece, held)))
+        Ok(Some(attach_charge(piece, held)))
     }
 
     fn put_back(&self, body: Body, sender: Option<&Waker>) -> Result<(), Full> {
@@ -106,7 +106,7 @@ impl AnswerBody {
     }
 }
 
-impl http_body::Body for AnswerBody {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -118,7 +118,7 @@ impl http_body::Body for AnswerBody {
             next.unwrap_or_else(|full| {
                 self.is_over = true;
                 drop(self.call.answer.lock().end());
-                let status = Status::from(not_read(full.0));
+                let status = Status::from(slow_reader_error(full.0));
                 Some(if self.is_grpc {
                     Ok(Frame::trailers(trailers(&status)))
                 } else {
@@ -136,7 +136,7 @@ impl http_body::Body for AnswerBody {
 fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if let Err(other) = status.add_header(&mut trailers) {
-        tracing::error!(%other, "a status does not fit into trailers");
+        tracing::error!(%other, "could not encode a status as trailers");
     }
     trailers
 }
@@ -163,12 +163,12 @@ mod tests {
         }
     }
 
-    fn answer(slot: &Arc<ConnectionSlot>, bytes: usize) -> AnswerBody {
+    fn answer(slot: &Arc<ConnectionSlot>, bytes: usize) -> ResponseBody {
         let body = Body::new(Chunks(vec![vec![7; bytes].into()]));
-        AnswerBody::new(OpenCall::new(slot), body, true)
+        ResponseBody::new(OpenCall::new(slot), body, true)
     }
 
-    fn next(answer: &mut AnswerBody) -> Option<Frame<Bytes>> {
+    fn next(answer: &mut ResponseBody) -> Option<Frame<Bytes>> {
         match Pin::new(answer).poll_frame(&mut Context::from_waker(noop_waker_ref())) {
             Poll::Ready(next) => next.map(|frame| frame.expect("no error")),
             Poll::Pending => panic!("all chunks are ready"),
@@ -196,7 +196,7 @@ mod tests {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut unread: Vec<_> = (0..7).map(|_| answer(&slot, 4 << 20)).collect();
         unread.push(answer(&slot, 3 << 20));
-        // HTTP/2 takes the first piece of each answer.
+        // HTTP/2 takes the first piece of each response.
         let pieces: Vec<_> = unread.iter_mut().map(next).collect();
         let mut more = answer(&slot, 2 << 20);
         assert!(next(&mut more).is_some_and(|frame| frame.is_data()));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_finds_no_room_ends_with_a_status() {
+    fn a_response_over_the_memory_limit_ends_with_a_status() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn without_grpc_such_an_answer_breaks_off() {
+    fn a_non_grpc_response_over_the_memory_limit_is_aborted() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         answer.is_grpc = false;

@@ -1,4 +1,4 @@
-//! A gRPC call, and the memory that its unfinished request and its unread answers use.
+//! A gRPC call, and the memory that its unfinished request and its unread responses use.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -22,18 +22,18 @@ use crate::accept::work::ITEM_WORK;
 /// The memory of an idle stream, in addition to that of any call: its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
 
-/// The part of an answer that was not passed to HTTP/2 yet.
+/// The part of a response that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
-pub(crate) struct Unsent {
+pub(crate) struct UnsentResponse {
     pub(crate) body: Option<Body>,
     pub(crate) rest: Bytes,
-    /// The task that waits for more of the answer.
+    /// The task that waits for more of the response.
     pub(crate) sender: Option<Waker>,
-    /// The permit for a large answer, until the answer begins.
+    /// The permit for a large response, held until the response starts.
     pub(crate) permit: Option<Permit>,
 }
 
-impl Unsent {
+impl UnsentResponse {
     pub(crate) fn end(&mut self) -> Self {
         let ended = std::mem::take(self);
         if let Some(sender) = &ended.sender {
@@ -48,15 +48,15 @@ pub(crate) struct Call {
     pub(crate) slot: Arc<ConnectionSlot>,
     /// Bytes of the buffer for the request.
     request: AtomicUsize,
-    /// Bytes of answers that the client has not read.
+    /// Bytes of responses that the client has not read.
     answers: AtomicUsize,
-    /// Bytes that count for the caller and the port until the call is dropped.
+    /// Bytes charged to the caller and the port until the call is dropped.
     overhead: AtomicUsize,
     is_answered: AtomicBool,
     is_ended: AtomicBool,
     /// The task that reads the request.
     pub(crate) reader: AtomicWaker,
-    pub(crate) answer: Mutex<Unsent>,
+    pub(crate) answer: Mutex<UnsentResponse>,
 }
 
 impl Call {
@@ -69,12 +69,13 @@ impl Call {
     pub(crate) fn set_answered(&self) {
         self.is_answered.store(true, Ordering::SeqCst);
         if self.request.load(Ordering::SeqCst) > 0 {
-            // The reader of a stream may have withheld its first messages.
+            // Wakes the request reader, which may be holding back a stream's first messages.
             self.reader.wake();
         }
     }
 
-    /// Counts at least `bytes` for the request. Only the task that reads the request may call this.
+    /// Raises the request's memory charge to at least `bytes`. Only the task that reads the request
+    /// may call this.
     pub(crate) fn hold_request(&self, bytes: usize) -> Result<(), Full> {
         let before = self.request.load(Ordering::Relaxed);
         if bytes > before {
@@ -94,7 +95,7 @@ impl Call {
         Ok(())
     }
 
-    /// Counts bytes of an answer until the returned value is dropped.
+    /// Charges response bytes to the connection until the returned value is dropped.
     pub(crate) fn hold_answer(self: &Arc<Self>, bytes: usize) -> Result<HeldBytes, Full> {
         self.slot.hold(&**self, bytes)?;
         self.answers.fetch_add(bytes, Ordering::Relaxed);
@@ -125,11 +126,11 @@ impl MemoryUser for Call {
     /// Ends the call with an error status and frees the memory that it holds.
     fn end(&self) {
         self.is_ended.store(true, Ordering::Release);
-        let let_go = self.answer.lock().end();
+        let unsent = self.answer.lock().end();
         self.release_request();
         self.reader.wake();
-        // Dropped outside the lock, because dropping an answer can run code of the service.
-        drop(let_go);
+        // Dropped outside the lock, because dropping a response can run code of the service.
+        drop(unsent);
     }
 }
 
@@ -168,7 +169,7 @@ impl Deref for OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         self.call.slot.end(self.number);
-        // Frees the rest of the answer now, because the service may still hold a reference to the
+        // Frees the rest of the response now, because the service may still hold a reference to the
         // call.
         drop(self.call.answer.lock().end());
     }
@@ -192,69 +193,71 @@ impl Drop for HeldBytes {
 }
 
 /// Wraps data so that it counts towards the memory limits until its last slice is dropped.
-pub(crate) fn counted(data: Bytes, held: HeldBytes) -> Bytes {
-    struct Counted(Bytes, #[expect(dead_code, reason = "dropped with the data")] HeldBytes);
-    impl AsRef<[u8]> for Counted {
+pub(crate) fn attach_charge(data: Bytes, held: HeldBytes) -> Bytes {
+    struct ChargedBytes(Bytes, #[expect(dead_code, reason = "dropped with the data")] HeldBytes);
+    impl AsRef<[u8]> for ChargedBytes {
         fn as_ref(&self) -> &[u8] {
             &self.0
         }
     }
-    Bytes::from_owner(Counted(data, held))
+    Bytes::from_owner(ChargedBytes(data, held))
 }
 
 /// What a port knows about a call: who sent it, and on which connection.
 #[derive(Clone, Debug)]
 pub struct CallInfo {
-    /// The name that the client has proven.
+    /// The client's authenticated identity.
     pub principal: Principal,
-    /// The bearer token that proved the name, if it was one. A stream must end when the token is
-    /// not valid any more.
+    /// The bearer token that authenticated the client, if any. A stream must end when the token is
+    /// revoked.
     pub bearer: Option<BearerHash>,
     /// The client's address, if there is one.
     pub address: Option<IpAddr>,
     /// The caller and the connection, for limits and fair queues.
     pub source: Source,
-    /// `None` without a port. Then there are no limits for memory.
+    /// `None` for an in-process call, which has no memory limits.
     pub(crate) call: Option<Arc<Call>>,
 }
 
 impl CallInfo {
-    /// A call that came through no port. A simulator attaches it to the request.
+    /// Describes an in-process call. The simulator attaches this to its requests.
     pub fn without_port(principal: Principal, bearer: Option<BearerHash>, source: Source) -> Self {
         let source = Source { caller: principal.caller().unwrap_or(source.caller), ..source };
         Self { principal, bearer, address: None, source, call: None }
     }
 
-    /// The call of this request. If none is attached, it is an anonymous call of the node itself.
+    /// Returns the info attached to a request. Defaults to an anonymous call from the node itself.
     pub fn of<T>(request: &Request<T>) -> Self {
         let attached = request.extensions().get().cloned();
         attached.unwrap_or_else(|| Self::without_port(Principal::ANONYMOUS, None, Source::NODE))
     }
 
-    /// Keeps the permit for a large answer until the answer begins, because it takes much memory.
+    /// Holds the permit until the response starts, because building a large response takes a lot of
+    /// memory.
     pub fn keep_until_answered(&self, permit: Permit) {
         if let Some(call) = &self.call {
             call.answer.lock().permit = Some(permit);
         }
     }
 
-    /// Waits for a permit to build a large answer. Also waits until the client has read the earlier
-    /// answers of its connection, because answers that nobody reads are wasted work.
+    /// Waits for a permit to build a large response. Also waits until the client has read the
+    /// earlier responses of its connection, because responses that nobody reads are wasted work.
     ///
     /// # Errors
-    /// Those of [`FairSemaphore::acquire`].
-    pub async fn permit_to_answer(&self, answers: &FairSemaphore) -> Result<Permit, Fault> {
+    /// See [`FairSemaphore::acquire`].
+    pub async fn acquire_response_permit(&self, answers: &FairSemaphore) -> Result<Permit, Fault> {
         loop {
             let permit = answers.acquire(self.source).await?;
-            let Some(call) = self.call.as_ref().filter(|call| call.slot.has_much_unread()) else {
+            let Some(call) = self.call.as_ref().filter(|call| call.slot.exceeds_unread_limit())
+            else {
                 return Ok(permit);
             };
             drop(permit);
-            call.slot.until_read().await;
+            call.slot.wait_until_read().await;
         }
     }
 
-    /// Protects the client's connection for 30 s, because the client has shown a live claim. When
+    /// Protects the connection from eviction for 30 s, because its client has a live claim. When
     /// the port is full, it closes the other connections first.
     pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
@@ -274,7 +277,7 @@ impl CallInfo {
             .is_some_and(|it| it.is_ended() || it.slot.is_closed.load(Ordering::Acquire))
     }
 
-    /// Counts memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
+    /// Charges memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
     ///
     /// # Errors
     /// [`Fault::QueueFull`] if the caller or the port has no room, and no connection is larger.
@@ -283,51 +286,51 @@ impl CallInfo {
         added.map_err(|Full(limit)| limit.exceeded())
     }
 
-    /// Counts commands or renewed claims as work of the client's address. One alone is a part of
-    /// the work for its message, which the port has counted.
+    /// Charges commands or renewed claims as work to the client's address. A single item is free,
+    /// because the port has already charged for its message.
     pub fn add_work(&self, items: usize) {
         if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
             call.slot.work().add(items * ITEM_WORK);
         }
     }
 
-    /// Whether the client's address has had its share of work, so that other tasks must run first.
+    /// Whether the client's address has used up its work budget and must yield to other tasks.
     pub fn is_bursting(&self) -> bool {
         self.call.as_ref().is_some_and(|call| call.slot.work().is_bursting())
     }
 
-    /// Waits until the client's address is not bursting, unless the connection has `items` free.
-    /// Meanwhile `bytes` count as its memory.
+    /// Waits until the client's address is back within its work budget, unless the connection's
+    /// free allowance covers `items`. While waiting, `bytes` are charged to the connection.
     ///
     /// # Errors
-    /// [`Fault::OutcomeUnknown`] if the port has no room for them, or has closed the connection.
+    /// [`Fault::OutcomeUnknown`] if the port has no room for `bytes`, or has closed the connection.
     pub async fn wait_out_burst(&self, items: usize, bytes: usize) -> Result<(), Fault> {
         let waits =
             |slot: &ConnectionSlot| slot.work().is_bursting() && !slot.free_items.take(items);
         let Some(call) = self.call.as_ref().filter(|call| waits(&call.slot)) else { return Ok(()) };
         call.slot.wait_out_burst(bytes).await.map_err(|Full(limit)| {
-            let why = format!("the answer was dropped: {}", limit.reached());
+            let why = format!("the response was dropped: {}", limit.reached());
             Fault::OutcomeUnknown { why }
         })
     }
 
-    /// Counts bytes that wait to be sent, until the returned value is dropped.
+    /// Charges unsent bytes to the connection until the returned value is dropped.
     ///
     /// # Errors
-    /// The problem to end the call with, if its client does not read.
+    /// Fails if the client does not read its responses. End the call with the returned error.
     pub fn hold(&self, bytes: usize) -> Result<HeldBytes, Problem> {
         match &self.call {
-            Some(call) => call.hold_answer(bytes).map_err(|Full(limit)| not_read(limit)),
+            Some(call) => call.hold_answer(bytes).map_err(|Full(limit)| slow_reader_error(limit)),
             None => Ok(HeldBytes { call: None, bytes }),
         }
     }
 }
 
-/// The error for a client that does not read its answers. The outcome is unknown, because the
+/// The error for a client that does not read its responses. The outcome is unknown, because the
 /// request may have been applied.
-pub(crate) fn not_read(limit: &Limit) -> Problem {
+pub(crate) fn slow_reader_error(limit: &Limit) -> Problem {
     let reached = limit.reached();
-    let why = format!("the client did not read its answers, so the call was ended: {reached}");
+    let why = format!("the client did not read its responses, so the call was ended: {reached}");
     Fault::OutcomeUnknown { why }.into()
 }
 
@@ -343,7 +346,7 @@ mod tests {
     use crate::accept::slot::tests::source;
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_answer_is_made_once_earlier_ones_were_read_and_unread_ones_end_one_by_one() {
+    async fn a_large_response_waits_until_earlier_ones_are_read_or_time_out() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let unread = [OpenCall::new(&slot), OpenCall::new(&slot)];
         let answers = unread.each_ref().map(|call| call.hold_answer(3 << 20).expect("room"));
@@ -353,13 +356,13 @@ mod tests {
         };
         let semaphore = FairSemaphore::new(1, READS_WAITING);
         let seconds = Duration::from_secs;
-        let entered = timeout(seconds(4), next.permit_to_answer(&semaphore)).await;
+        let entered = timeout(seconds(4), next.acquire_response_permit(&semaphore)).await;
         assert!(entered.is_err(), "6 MiB are unread");
         let ended = || unread.iter().filter(|call| call.is_ended()).count();
         assert_eq!(ended(), 0);
-        assert!(timeout(seconds(9), next.permit_to_answer(&semaphore)).await.is_err());
+        assert!(timeout(seconds(9), next.acquire_response_permit(&semaphore)).await.is_err());
         assert_eq!(ended(), 1);
         drop(answers);
-        assert!(next.permit_to_answer(&semaphore).await.is_ok());
+        assert!(next.acquire_response_permit(&semaphore).await.is_ok());
     }
 }

@@ -14,19 +14,19 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::accept::frames::{FrameCounts, Http2Frames};
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
-use crate::accept::work::{FREE_WORK, ROUND_WORK, work_of_frames};
+use crate::accept::work::{FREE_WORK, ROUND_WORK, frame_work};
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
 /// the client is alive. A client that begins with other bytes speaks HTTP/1.1.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
+/// How many bytes are read at a time, beyond the current frame. This is enough for 40 calls.
 const READ_BYTES: usize = 640;
 const BURST_READ_BYTES: usize = 32;
-/// HTTP/1.1 reads as much as an HTTP/2 frame has, because it starts only one call at a time.
+/// The read size for HTTP/1.1. It can be large, because HTTP/1.1 starts only one call at a time.
 const HTTP1_READ_BYTES: usize = 16 << 10;
-/// A protected connection reads this many times more, its bytes count as many times less, and it
-/// waits for as many times fewer rounds.
+/// The scheduling weight of a protected connection. It multiplies the read size, and divides the
+/// cost of each byte and the number of rounds to wait.
 const PROTECTED_FACTOR: usize = 8;
 
 /// The byte stream of an accepted connection, which may still be in its TLS handshake.
@@ -68,7 +68,7 @@ pub(crate) struct Connection {
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-/// The work and the memory that a client's bytes cause.
+/// Accounts for the CPU work and memory that a client's input causes.
 ///
 /// The HTTP/2 library reads all available input before it starts any call. So a connection reads
 /// only a little at a time, and lets other tasks run after each [`ROUND_WORK`].
@@ -78,17 +78,17 @@ struct Input {
     preface: &'static [u8],
     /// `None` for HTTP/1.1, whose calls count their work themselves.
     frames: Option<Http2Frames>,
-    /// The work since the last turn ended.
+    /// The estimated CPU cost of the input since the connection last yielded.
     work: usize,
-    /// The work for the frames since the last pause. Their bytes do not count, so that a holder can
-    /// send a large renewal.
+    /// The estimated CPU cost of the frames since the last pause. Payload bytes do not count, so
+    /// that a holder can send a large renewal.
     without_pause: usize,
     last_turn: Instant,
     /// The memory of all DATA frames so far.
     data_bytes: usize,
-    /// The most memory that unread frames have taken. It stays counted, because HTTP/2 does not
-    /// shrink its buffer. Frames for a call that has ended count as unread, too. `None` on a port
-    /// for members, which reads no message of a stranger.
+    /// The peak memory of unread frames, including frames of finished calls. It stays charged,
+    /// because HTTP/2 does not shrink its buffer. `None` on the peer port, which reads no messages
+    /// from unauthenticated clients.
     buffered_max: Option<usize>,
 }
 
@@ -107,7 +107,7 @@ impl Input {
             slot.add_overhead(buffered.saturating_sub(*max));
             *max = buffered.max(*max);
         }
-        let work = work_of_frames(&counts, slot.charged());
+        let work = frame_work(&counts, slot.charged());
         self.without_pause += work;
         let work = work + data.len() / factor;
         slot.work().add(work);
@@ -127,7 +127,7 @@ impl Input {
 }
 
 /// The conditions that a new client must meet before the timer ends: show which version of HTTP it
-/// speaks and, on a port for members, make a call that is accepted.
+/// speaks and, on the peer port, make a call that is accepted.
 #[derive(Debug)]
 struct Probation {
     needs_accepted_call: bool,
@@ -135,7 +135,7 @@ struct Probation {
 }
 
 /// The time limit for the head of an HTTP/1.1 request, from its first byte. The library's own limit
-/// would also close idle connections, and so would break requests that are on their way.
+/// would also close idle connections, and so would break in-flight requests.
 #[derive(Debug, Default)]
 struct HeadTimeout {
     has_begun: bool,
@@ -300,8 +300,8 @@ impl AsyncWrite for Connection {
         self.socket.poll_with(context, |it, cx| it.poll_flush(cx))
     }
 
-    /// Discards the rest of an unread request, for as long as a head may take. Closing at once
-    /// would reset the connection, and a client that still sends would never see its answer.
+    /// Discards the rest of an unread request, for at most the header timeout. Closing immediately
+    /// would reset the connection, and a client that still sends would never see its response.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx)))?;
         while self.slot.has_unread_body.load(Ordering::Relaxed) {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_does_not_finish_its_preface_is_left() {
+    async fn a_client_that_does_not_finish_its_preface_is_disconnected() {
         let (mut client, mut connection) = connection(false);
         client.write_all(&PREFACE[..23]).await.expect("sent");
         assert_eq!(read(&mut connection).await.expect("half a preface"), 23);
@@ -356,8 +356,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_has_sent_its_preface_may_be_silent_and_a_stranger_among_members_may_not()
-    {
+    async fn a_client_may_idle_after_its_preface_but_an_unauthenticated_peer_may_not() {
         for needs_accepted_call in [false, true] {
             let (mut client, mut connection) = connection(needs_accepted_call);
             client.write_all(PREFACE).await.expect("sent");
@@ -368,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_takes_nothing_is_left() {
+    async fn a_client_that_never_reads_is_disconnected() {
         let (_client, mut connection) = connection(false);
         let written = timeout(HOUR, connection.write_all(&[1; 2_000])).await;
         let error = written.expect("within an hour").expect_err("nobody reads");
@@ -376,7 +375,12 @@ mod tests {
     }
 
     /// Sends frames of one byte, of the type DATA (0), HEADERS (1) or SETTINGS (4), and reads them.
-    async fn pass(client: &mut DuplexStream, connection: &mut Connection, kind: u8, count: usize) {
+    async fn send_and_read_frames(
+        client: &mut DuplexStream,
+        connection: &mut Connection,
+        kind: u8,
+        count: usize,
+    ) {
         let mut frame = [0, 0, 1, kind, 0, 0, 0, 0, 1, 9];
         for _ in 0..count {
             client.write_all(&frame).await.expect("sent");
@@ -385,16 +389,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_round_of_calls_or_of_many_more_frames_a_read_waits_for_the_ready_tasks() {
+    async fn a_connection_yields_after_its_budget_of_calls_or_frames() {
         for (kind, count) in [(1, 30), (0, 443)] {
             let (mut client, mut connection) = connection(false);
             skip_preface(&mut connection);
-            pass(&mut client, &mut connection, kind, count - 1).await;
+            send_and_read_frames(&mut client, &mut connection, kind, count - 1).await;
             assert!(!connection.slot.has_read());
-            pass(&mut client, &mut connection, kind, 1).await;
+            send_and_read_frames(&mut client, &mut connection, kind, 1).await;
             assert!(connection.slot.has_read());
             let other = tokio::spawn(async {});
-            pass(&mut client, &mut connection, kind, 1).await;
+            send_and_read_frames(&mut client, &mut connection, kind, 1).await;
             assert!(other.is_finished());
         }
     }
@@ -424,17 +428,17 @@ mod tests {
             let (mut client, mut connection) = connection(false);
             skip_preface(&mut connection);
             connection.slot.add_overhead(streams * 4_000);
-            pass(&mut client, &mut connection, 4, 1).await;
+            send_and_read_frames(&mut client, &mut connection, 4, 1).await;
             assert_eq!(connection.slot.has_read(), ends_turn);
         }
     }
 
     #[tokio::test]
-    async fn the_most_frames_that_were_unread_at_one_time_count_as_memory() {
+    async fn the_peak_of_unread_frames_counts_as_memory() {
         let (mut client, mut connection) = connection(false);
         skip_preface(&mut connection);
         for count in [10, 100, 50] {
-            pass(&mut client, &mut connection, 0, count).await;
+            send_and_read_frames(&mut client, &mut connection, 0, count).await;
             connection.slot.consumed.fetch_add(count * 257, Ordering::Relaxed);
         }
         assert_eq!(connection.slot.charged(), 100 * 257);

@@ -1,13 +1,13 @@
 //! Finds the frames in a stream of bytes: those of HTTP/2, and gRPC messages.
 //!
-//! The HTTP/2 library keeps each DATA frame until the service reads it, and does not say how many
-//! it keeps. A frame of one byte takes as much memory as 256 bytes. So the connection counts the
-//! frames that arrive, and each request body counts those that it reads.
+//! The HTTP/2 library keeps each DATA frame until the service reads it, and does not report how
+//! many it keeps. A frame of one byte takes as much memory as 256 bytes. So the connection counts
+//! the frames that arrive, and each request body counts those that it reads.
 
 /// The memory of a buffered DATA frame, without its payload.
 const DATA_FRAME_BYTES: usize = 256;
 
-/// The memory of a buffered DATA frame. Empty ones have a limit in the library.
+/// The memory of a buffered DATA frame. The HTTP/2 library itself limits empty frames.
 pub(crate) fn data_frame_bytes(payload: usize) -> usize {
     if payload == 0 { 0 } else { DATA_FRAME_BYTES + payload }
 }
@@ -52,7 +52,7 @@ impl<const N: usize> Framing<N> {
     }
 
     /// The bytes of the unfinished frame that have arrived.
-    pub(crate) fn begun_bytes(&self) -> usize {
+    pub(crate) fn partial_frame_bytes(&self) -> usize {
         match self.missing {
             0 => self.header_length,
             missing => N + self.length - missing,
@@ -70,19 +70,19 @@ impl Messages {
     }
 
     pub(crate) fn is_between_messages(&self) -> bool {
-        self.begun_bytes() == 0
+        self.partial_frame_bytes() == 0
     }
 }
 
 /// HTTP/2 frames. The header begins with the length in three bytes, and the type (RFC 9113, 4.1).
 pub(crate) type Http2Frames = Framing<9>;
 
-/// The HTTP/2 frames that begin in some bytes.
+/// Totals for the HTTP/2 frames that start in one chunk of input.
 #[derive(Debug, Default)]
 pub(crate) struct FrameCounts {
     pub(crate) frames: usize,
     pub(crate) calls: usize,
-    /// The length of the frames with headers. One byte can stand for a whole header.
+    /// The total length of header frames. With HPACK, one byte can encode a whole header.
     pub(crate) header_bytes: usize,
     /// The frames for which the library visits every open stream.
     pub(crate) for_all_streams: usize,

@@ -1,4 +1,4 @@
-//! Serves HTTP/1.1 with small requests and whole answers: for metrics, probes and the page.
+//! Serves HTTP/1.1 with small requests and buffered responses, for metrics, probes and the web UI.
 
 use std::io;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use leasehold_limits::table::{HTTP_CONNECTIONS, HTTP_REQUEST_BYTES};
 use tokio::task::JoinSet;
 
 use crate::accept::connection::Socket;
-use crate::accept::serve::{AFTER_ERROR, Accepted, Incoming};
-use crate::accept::source::source_of_new;
+use crate::accept::serve::{ACCEPT_BACKOFF, AcceptedConnection, Incoming};
+use crate::accept::source::new_connection_source;
 
 /// A connection without a request is closed after this time, which is longer than the usual
 /// interval between two scrapes.
 const IDLE_MAX: Duration = Duration::from_secs(90);
 
-/// Makes the answer to a request.
+/// Handles one HTTP request.
 pub type HttpHandler =
     Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> + Send + Sync>;
 
@@ -35,23 +35,24 @@ pub fn serve_http(connections: Incoming, handler: HttpHandler) -> BoxFuture<'sta
         let (pool, mut tasks) = (Pool::new(HTTP_CONNECTIONS, HTTP_CONNECTIONS), JoinSet::new());
         let mut connections = connections.0.enumerate();
         while let Some((number, accepted)) = connections.next().await {
-            let Ok(Accepted { socket, address, .. }) = accepted
+            let Ok(AcceptedConnection { socket, address, .. }) = accepted
                 .inspect_err(|error| tracing::warn!(%error, "could not accept a connection"))
             else {
-                tokio::time::sleep(AFTER_ERROR).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            let (permit, handler) = (pool.take(source_of_new(address, number)), handler.clone());
+            let (permit, handler) =
+                (pool.take(new_connection_source(address, number)), handler.clone());
             tasks.spawn(async move {
                 let mut permit = permit;
                 tokio::select! {
                     _ = &mut permit.evicted => {}
                     served = serve_connection(socket, handler) => if let Err(error) = served {
-                        tracing::debug!(%error, "a connection broke");
+                        tracing::debug!(%error, "a connection failed");
                     },
                 }
             });
-            // Evicted connections must close their files before the next one comes.
+            // Lets evicted connections close their sockets before the next accept.
             tokio::task::yield_now().await;
             while tasks.try_join_next().is_some() {}
         }

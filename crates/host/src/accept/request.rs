@@ -30,7 +30,7 @@ pub(crate) struct RequestBody<B> {
     body: B,
     message_bytes_max: Limit,
     framing: Messages,
-    /// Whether the body is one message without a header. It is withheld until its end.
+    /// Whether the body is one message without a gRPC prefix. It is buffered until it is complete.
     is_one_message: bool,
     idle_timeout: IdleTimeout,
     /// The error that ends the body, after the complete messages that came in the same frame.
@@ -38,10 +38,11 @@ pub(crate) struct RequestBody<B> {
     received: usize,
     /// The bytes since the last complete message was passed on.
     undecoded: usize,
-    /// The size of the decoder's buffer, which never shrinks. It is overhead of a stream.
+    /// The size of the decoder's buffer, which never shrinks. It is charged as stream overhead.
     buffer_bytes: usize,
-    /// The end of a unary request, until its body ends. Otherwise the service would keep a decoded
-    /// message meanwhile, which can be 40 times as large. `None`: nothing is withheld any more.
+    /// The tail of a unary request, held back until the body ends. Otherwise the service would hold
+    /// the decoded message in the meantime, which can be 40 times as large. `None` once data passes
+    /// straight through.
     withheld: Option<Vec<u8>>,
 }
 
@@ -63,19 +64,20 @@ impl<B> RequestBody<B> {
         }
     }
 
-    /// For a service that reads a stream before it answers, as a member reads a snapshot.
-    pub(crate) fn pass_on_at_once(&mut self) {
+    /// Stops holding data back. Needed by services that read a stream before they respond, such as
+    /// snapshot transfer.
+    pub(crate) fn stop_withholding(&mut self) {
         self.withheld = None;
     }
 
-    /// For a protocol without the headers that gRPC puts before each message.
+    /// Treats the body as a single message, for protocols without gRPC's length prefix.
     pub(crate) fn read_as_one_message(&mut self) {
         self.is_one_message = true;
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
     /// but only after the service has begun to answer.
-    fn is_owed(&self) -> bool {
+    fn is_data_expected(&self) -> bool {
         !self.framing.is_between_messages() || !self.call.is_answered()
     }
 
@@ -90,7 +92,7 @@ impl<B> RequestBody<B> {
     fn on_data(&mut self, data: &[u8], announced: usize) -> Result<(), Status> {
         self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
         self.received += data.len();
-        self.idle_timeout.reward(data.len());
+        self.idle_timeout.extend_for_bytes(data.len());
         self.undecoded += data.len();
         if self.withheld.is_none() && self.framing.missing <= data.len() {
             self.charge_decoding();
@@ -132,7 +134,7 @@ where
         }
         while this.withheld.is_some() && !this.call.is_answered() {
             let Some(frame) = ready!(this.poll_counted(context)).transpose()? else { break };
-            let has_message = this.received > this.framing.begun_bytes();
+            let has_message = this.received > this.framing.partial_frame_bytes();
             let (true, Some(data), Some(withheld)) =
                 (has_message, frame.data_ref(), &mut this.withheld)
             else {
@@ -172,15 +174,15 @@ where
         let next = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(next) => next.map(|it| it.map_err(|why| Status::from_error(why.into()))),
             Poll::Pending => {
-                if !self.is_owed() {
+                if !self.is_data_expected() {
                     self.idle_timeout.renew();
                     return Poll::Pending;
                 }
-                ready!(self.idle_timeout.poll_over(context));
+                ready!(self.idle_timeout.poll_expired(context));
                 if !self.call.slot.is_protected() {
                     self.call.slot.close();
                 }
-                return Poll::Ready(Some(Err(too_slow())));
+                return Poll::Ready(Some(Err(too_slow_status())));
             }
         };
         self.idle_timeout.pause();
@@ -191,7 +193,7 @@ where
             && let Some(data) = frame.data_ref()
             && let Err(status) = self.on_data(data, self.body.size_hint().lower() as usize)
         {
-            let complete = data.len().saturating_sub(self.framing.begun_bytes());
+            let complete = data.len().saturating_sub(self.framing.partial_frame_bytes());
             if complete == 0 || self.is_one_message {
                 return Poll::Ready(Some(Err(status)));
             }
@@ -215,14 +217,14 @@ impl From<Full> for Status {
     }
 }
 
-fn too_slow() -> Status {
+fn too_slow_status() -> Status {
     Status::deadline_exceeded(format!(
         "the request arrived too slowly: a message may not pause for {SILENCE_MAX:?}, and needs \
          at least {BYTES_PER_SECOND_MIN} bytes a second"
     ))
 }
 
-/// The time that a silent client has left. It passes only while the service waits for data.
+/// The timeout for a client that stops sending. It runs only while the service waits for data.
 #[derive(Debug)]
 struct IdleTimeout {
     left: Duration,
@@ -245,12 +247,12 @@ impl IdleTimeout {
         }
     }
 
-    fn reward(&mut self, bytes: usize) {
+    fn extend_for_bytes(&mut self, bytes: usize) {
         let earned = Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND_MIN as f64);
         self.left = SILENCE_MAX.min(self.left + earned);
     }
 
-    fn poll_over(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let over = *self.waits_since.get_or_insert_with(Instant::now) + self.left;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
         if timer.deadline() != over {
@@ -272,9 +274,9 @@ mod tests {
     use crate::accept::slot::tests::source;
     use crate::accept::slot::{ConnectionSlot, SlotTable};
 
-    struct Sent(mpsc::UnboundedReceiver<Bytes>);
+    struct ChannelBody(mpsc::UnboundedReceiver<Bytes>);
 
-    impl http_body::Body for Sent {
+    impl http_body::Body for ChannelBody {
         type Data = Bytes;
         type Error = Status;
 
@@ -286,7 +288,7 @@ mod tests {
         }
     }
 
-    type Request = (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<Sent>);
+    type Request = (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<ChannelBody>);
 
     fn request() -> Request {
         request_on(&SlotTable::new(2).take(source(1, 1)))
@@ -297,13 +299,13 @@ mod tests {
         let call = OpenCall::new(slot);
         let body = RequestBody::new(
             call.clone(),
-            Sent(sent),
+            ChannelBody(sent),
             leasehold_limits::table::MESSAGE_BYTES.with(16 << 20),
         );
         (sender, call, body)
     }
 
-    async fn next(body: &mut RequestBody<Sent>) -> Option<Result<Frame<Bytes>, Status>> {
+    async fn next(body: &mut RequestBody<ChannelBody>) -> Option<Result<Frame<Bytes>, Status>> {
         poll_fn(|context| http_body::Body::poll_frame(Pin::new(&mut *body), context)).await
     }
 
@@ -311,7 +313,7 @@ mod tests {
     const BEGINNING: &[u8] = &[0, 0, 0, 3, 232, 1, 2, 3];
 
     #[test]
-    fn messages_are_followed_however_they_are_cut() {
+    fn message_boundaries_are_tracked_across_any_chunking() {
         let messages: Vec<u8> =
             [0, 3, 300, 0, 70_000].iter().fold(Vec::new(), |mut all, length: &u32| {
                 all.push(0);
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_message_ends_after_five_seconds_and_one_byte_now_and_then_does_not_help() {
+    async fn a_partial_message_times_out_even_if_bytes_trickle_in() {
         let (sender, call, mut body) = request();
         let started = Instant::now();
         sender.send(BEGINNING.into()).expect("it reads");

@@ -1,4 +1,4 @@
-//! Finds the service for a call.
+//! Routes calls to services.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -14,12 +14,12 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
 use tonic::server::NamedService;
 
-/// The answer to a call.
+/// The response to a call.
 pub type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 
-/// The generated gRPC services of a port, by name. tonic's own router costs a tenth of a unary
-/// call, because it is made for web pages with parameters in their paths.
+/// The generated gRPC services of a port, by name. tonic's own router takes 10% of a unary call's
+/// time, because it supports path parameters.
 #[derive(Clone, Default)]
 pub struct Routes(Vec<(&'static str, Handler)>);
 
@@ -57,7 +57,7 @@ impl Routes {
     }
 }
 
-/// For calls that come through no port.
+/// Serves in-process calls.
 impl Service<Request<Body>> for Routes {
     type Response = Response<Body>;
     type Error = Infallible;

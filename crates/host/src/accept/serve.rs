@@ -1,4 +1,4 @@
-//! Serves a port for clients, for cluster members, or for the users of a store.
+//! Serves a gRPC port: a node's client port or peer port, or the port of a store.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -19,7 +19,7 @@ use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use leasehold_limits::table::COMMON_MESSAGE_BYTES;
-use leasehold_net::Reloaded;
+use leasehold_net::Reloadable;
 use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -28,44 +28,44 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response, Version, header};
 use tonic::transport::server::Connected;
 
-use crate::accept::answer::AnswerBody;
+use crate::accept::answer::ResponseBody;
 use crate::accept::call::{CallInfo, OpenCall, STREAM_BYTES};
 use crate::accept::connection::{Connection, Socket};
 use crate::accept::request::RequestBody;
 use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
-use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
+use crate::accept::source::{ConnectionInfo, Remote, new_connection_source};
 use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::gzip;
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
 
-/// The largest headers of a request. Normal ones have a few hundred bytes.
+/// The maximum size of a request's headers. A few hundred bytes are typical.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// The memory of an open call, and that of each of its headers without the text.
+/// The memory overhead of an open call, and of each header excluding its content.
 const CALL_BYTES: usize = 3 << 10;
 const HEADER_BYTES: usize = 128;
-/// The start of the paths for health checks and reflection. Libraries serve them, and count no
-/// memory themselves.
+/// The path prefix of health checks and reflection. The libraries that serve them do no memory
+/// accounting.
 const COMMON_PATHS: &str = "/grpc.";
 /// The memory of a reflection stream, which queues descriptors even if its client reads nothing.
 const REFLECTION_BYTES: usize = 256 << 10;
-/// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an
+/// The backoff after a failed accept. The usual cause is a lack of free file descriptors, so an
 /// immediate retry would fail too.
-pub(super) const AFTER_ERROR: Duration = Duration::from_millis(50);
+pub(super) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The incoming connections of a port. They have one type on every network, so that the HTTP
-/// server is compiled only once.
-pub struct Incoming(pub(super) BoxStream<'static, io::Result<Accepted>>, Arc<PortStatus>);
+/// The incoming connections of a port. The stream is type-erased, so that the HTTP server is
+/// compiled only once.
+pub struct Incoming(pub(super) BoxStream<'static, io::Result<AcceptedConnection>>, Arc<PortStatus>);
 
-/// What a port shows to the monitor of its daemon.
+/// The state of a port, as exposed to the daemon's monitor.
 #[derive(Default)]
 pub struct PortStatus {
     /// The number of open connections.
     pub connections: AtomicUsize,
     /// `None` for a port without TLS.
     pub tls: Option<TlsServer>,
-    /// Gets the path of each call that is refused before a service sees it.
+    /// Called with the path of each call that is refused before a service sees it.
     pub on_refusal: OnceLock<OnRefusal>,
 }
 
@@ -78,26 +78,30 @@ impl PortStatus {
 
 type OnRefusal = Box<dyn Fn(&str, &Problem) + Send + Sync>;
 
-pub(super) struct Accepted {
+pub(super) struct AcceptedConnection {
     pub(super) socket: Socket,
     pub(super) address: Option<IpAddr>,
     principal: Arc<OnceLock<Principal>>,
 }
 
 impl Incoming {
-    /// Takes the connections from `accepted`.
+    /// Wraps a stream of accepted connections.
     pub fn new<C>(accepted: impl Stream<Item = io::Result<C>> + Send + 'static) -> Self
     where
         C: AsyncRead + AsyncWrite + Connected<ConnectInfo: Remote> + Send + Unpin + 'static,
     {
         let accept = |stream: C| {
             let address = stream.connect_info().address();
-            Accepted { socket: Socket::Open(Box::new(stream)), address, principal: Arc::default() }
+            AcceptedConnection {
+                socket: Socket::Open(Box::new(stream)),
+                address,
+                principal: Arc::default(),
+            }
         };
         Self(accepted.map(move |accepted| accepted.map(accept)).boxed(), Arc::default())
     }
 
-    /// Takes TCP connections, which begin with a TLS handshake.
+    /// Wraps a stream of TCP connections that begin with a TLS handshake.
     pub fn with_tls(
         accepted: impl Stream<Item = io::Result<TcpStream>> + Send + 'static,
         server: TlsServer,
@@ -107,7 +111,7 @@ impl Incoming {
             let address = stream.peer_addr().ok().map(|address| address.ip());
             let principal = Arc::new(OnceLock::new());
             let handshake = handshake(stream, server.clone(), address, principal.clone());
-            Accepted { socket: Socket::Handshake(handshake.boxed()), address, principal }
+            AcceptedConnection { socket: Socket::Handshake(handshake.boxed()), address, principal }
         };
         Self(accepted.map(move |accepted| accepted.map(&accept)).boxed(), status)
     }
@@ -127,12 +131,12 @@ impl fmt::Debug for Incoming {
 /// The limits of a port.
 #[derive(Clone, Debug)]
 pub struct PortOptions {
-    /// Connections at one time. One caller has at most half of them.
+    /// The maximum number of concurrent connections. One caller may use at most half.
     pub connections_max: usize,
-    /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays
-    /// further calls.
+    /// The maximum number of concurrent calls per connection. The client learns this limit through
+    /// HTTP/2 and delays further calls.
     pub streams_per_connection_max: usize,
-    /// The largest message of a request.
+    /// The maximum size of a request message.
     pub message_bytes_max: Limit,
     /// A connection that is silent for this long is pinged.
     pub keepalive: Duration,
@@ -141,16 +145,16 @@ pub struct PortOptions {
     /// Whether this port is only for cluster members. Then a connection is closed after five
     /// seconds unless one of its calls was accepted or is still open.
     pub members_only: bool,
-    /// The access file, which knows the bearer tokens. Without it, they are ignored.
-    pub access: Option<Reloaded<Rules>>,
+    /// The access file, which lists the bearer tokens. Without it, they are ignored.
+    pub access: Option<Reloadable<Rules>>,
 }
 
-/// Answers a request that is not gRPC. Its body has the port's limits, and its extensions have the
-/// [`CallInfo`]. If the port has refused the request, the status stands in place of the body.
+/// Handles a non-gRPC request. The body is subject to the port's limits, and the extensions contain
+/// the [`CallInfo`]. If the port has refused the request, the body is replaced by the error status.
 pub type Gateway = Arc<dyn Fn(Request<Result<Body, Status>>) -> Answer + Send + Sync>;
 
-/// Serves these connections until `shutdown` resolves and the calls under way are done. Ends early
-/// if `connections` ends. With a `gateway`, the port also accepts HTTP/1.1.
+/// Serves these connections until `shutdown` resolves and in-flight calls are done. Ends early if
+/// `connections` ends. With a `gateway`, the port also accepts HTTP/1.1.
 pub fn serve(
     routes: Routes,
     gateway: Option<Gateway>,
@@ -161,7 +165,7 @@ pub fn serve(
     let window = if options.members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
     let http = auto::Builder::new(TokioExecutor::new());
     let mut http = if gateway.is_some() { http } else { http.http2_only() };
-    // With `writev`, an answer is not copied, so its bytes count until they are written.
+    // With `writev`, a response is not copied, so its bytes count until they are written.
     http.http1().max_buf_size(HEADER_BYTES_MAX as usize).writev(true).auto_date_header(false);
     http.http2()
         .timer(TokioTimer::new())
@@ -171,7 +175,7 @@ pub fn serve(
         .keep_alive_interval(options.keepalive)
         .keep_alive_timeout(options.keepalive_timeout)
         .max_header_list_size(HEADER_BYTES_MAX)
-        // This limit would count over the whole life of a connection.
+        // Disabled, because this limit is cumulative over a connection's lifetime.
         .max_local_error_reset_streams(None)
         .auto_date_header(false);
     let status = connections.status();
@@ -182,11 +186,13 @@ pub fn serve(
             let connection = Connection::new(socket, info.slot.clone(), options.members_only);
             status.connections.fetch_add(1, Ordering::Relaxed);
             let (routes, options, status) = (routes.clone(), options.clone(), status.clone());
-            let calls = Calls { routes, gateway: gateway.clone(), options, info, status };
+            let calls = CallHandler { routes, gateway: gateway.clone(), options, info, status };
             let service = service_fn(move |request| calls.answer(request));
             let served = http.serve_connection(TokioIo::new(connection), service).into_owned();
             let served = all.watch(served);
-            tokio::spawn(served.inspect_err(|error| tracing::debug!(%error, "a connection broke")));
+            tokio::spawn(
+                served.inspect_err(|error| tracing::debug!(%error, "a connection failed")),
+            );
             ready(())
         });
         accept.await;
@@ -205,22 +211,22 @@ fn with_slots(
     stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
             let (number, accepted) = connections.next().await?;
-            let Accepted { socket, address, principal } = match accepted {
+            let AcceptedConnection { socket, address, principal } = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "could not accept a connection");
-                    tokio::time::sleep(AFTER_ERROR).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
-            // Other tasks run after a few connections, because a burst of connections must not
-            // delay renewals and heartbeats. Connections that just lost their slots can then close
-            // their files. With one at a time, newcomers would wait for minutes on a busy node.
+            // Yields after every few connections, so that a burst cannot delay renewals and
+            // heartbeats, and evicted connections can close their sockets. Yielding after each one
+            // would make new clients wait for minutes on a busy node.
             if number % together == 0 {
                 tokio::task::yield_now().await;
             }
             let info = ConnectionInfo {
-                slot: slots.take(source_of_new(address, number)),
+                slot: slots.take(new_connection_source(address, number)),
                 address,
                 principal,
             };
@@ -230,7 +236,7 @@ fn with_slots(
 }
 
 /// Answers the calls of one connection, and counts the memory that each of them uses.
-struct Calls {
+struct CallHandler {
     routes: Arc<Routes>,
     gateway: Option<Gateway>,
     options: PortOptions,
@@ -238,7 +244,7 @@ struct Calls {
     status: Arc<PortStatus>,
 }
 
-impl Drop for Calls {
+impl Drop for CallHandler {
     fn drop(&mut self) {
         self.status.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -249,7 +255,7 @@ impl Drop for Calls {
 fn authenticate(
     headers: &HeaderMap,
     connection: &ConnectionInfo,
-    access: Option<&Reloaded<Rules>>,
+    access: Option<&Reloadable<Rules>>,
 ) -> Result<CallInfo, AccessRefusal> {
     let certified = connection.principal.get();
     let bearer = access.and_then(|access| Some((access, headers.get("authorization")?)));
@@ -258,16 +264,14 @@ fn authenticate(
         Some((access, header)) => {
             let refuse = |why: &str| AccessRefusal::NotAuthenticated { why: why.to_owned() };
             if certified.is_none() {
-                return Err(refuse(
-                    "it came over a connection without TLS; replace it by a new one",
-                ));
+                return Err(refuse("it was sent over a connection without TLS; rotate it"));
             }
             let token =
                 header.as_bytes().strip_prefix(b"Bearer ").filter(|token| !token.is_empty());
             let token = token.ok_or_else(|| refuse("the header is not \"Bearer TOKEN\""))?;
             let token = BearerHash::of(token);
             let owner = access.get().owner_of(&token).cloned();
-            let owner = owner.ok_or_else(|| refuse("the server's access file does not have it"))?;
+            let owner = owner.ok_or_else(|| refuse("the server's access file does not list it"))?;
             (owner, Some(token))
         }
     };
@@ -277,7 +281,7 @@ fn authenticate(
 
 /// The client's time limit for a call, from the header `grpc-timeout`: a number and a unit. A
 /// malformed header is ignored.
-fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
+fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {
@@ -292,7 +296,7 @@ fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
-/// gRPC needs HTTP/2. Over HTTP/1.1, a web page could reach the calls for operators.
+/// gRPC needs HTTP/2. Over HTTP/1.1, a web page could reach the admin API.
 fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let suffix = content_type.and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
@@ -313,17 +317,18 @@ fn overhead_of<B>(request: &Request<B>) -> usize {
     CALL_BYTES + stream + headers.chain(texts.map(str::len)).sum::<usize>()
 }
 
-impl Calls {
-    /// Counts the call at once, because its task may run only after thousands of others.
+impl CallHandler {
+    /// Charges the call's memory immediately, because its task may run only after thousands of
+    /// others.
     fn answer(
         &self,
         request: Request<hyper::body::Incoming>,
-    ) -> impl Future<Output = Result<Response<AnswerBody>, Infallible>> + use<> {
-        // Before anything is refused, because each call counts for its connection.
+    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
+        // Registered before any check, because refused calls are charged to the connection too.
         let call = OpenCall::new(&self.info.slot);
         let gateway = self.gateway.as_ref().filter(|_| !is_grpc(&request));
         let (is_grpc, members_only) = (gateway.is_none(), self.options.members_only);
-        let timeout = timeout_in(request.headers()).filter(|_| is_grpc);
+        let timeout = parse_grpc_timeout(request.headers()).filter(|_| is_grpc);
         let is_http1 = request.version() != Version::HTTP_2;
         if is_http1 {
             let has_body = !http_body::Body::is_end_stream(request.body());
@@ -339,7 +344,8 @@ impl Calls {
                         slot.begin_http1_call().await;
                     }
                     let mut answer = gateway(Request::from_parts(head, body)).await?;
-                    // The rest of the body hides the next request, so the connection must end.
+                    // The next request cannot be parsed after an unread body, so close the
+                    // connection.
                     if is_http1 && slot.has_unread_body.load(Ordering::Relaxed) {
                         let close = HeaderValue::from_static("close");
                         answer.headers_mut().insert(header::CONNECTION, close);
@@ -362,10 +368,10 @@ impl Calls {
             if members_only {
                 match answer.headers().contains_key("grpc-status") {
                     true => call.slot.refuse(),
-                    false => call.slot.protect_for_ever(),
+                    false => call.slot.protect_forever(),
                 }
             }
-            Ok(answer.map(|body| AnswerBody::new(call, body, is_grpc)))
+            Ok(answer.map(|body| ResponseBody::new(call, body, is_grpc)))
         }
     }
 
@@ -388,12 +394,12 @@ impl Calls {
         request.map(|body| {
             let mut body = RequestBody::new(Arc::clone(call), body, max);
             if self.options.members_only {
-                body.pass_on_at_once();
+                body.stop_withholding();
                 return Ok(Body::new(body));
             } else if is_one_message {
                 body.read_as_one_message();
             }
-            gzip::inflated(Body::new(body), encoding, call, max)
+            gzip::inflate_body(Body::new(body), encoding, call, max)
         })
     }
 
@@ -419,7 +425,7 @@ mod tests {
     fn a_timeout_is_read_in_each_unit_and_a_malformed_one_is_ignored() {
         let read = |text: &str| {
             let header = ("grpc-timeout".parse().expect("a name"), text.parse().expect("a value"));
-            timeout_in(&HeaderMap::from_iter([header]))
+            parse_grpc_timeout(&HeaderMap::from_iter([header]))
         };
         for text in ["2H", "120M", "7200S", "7200000m"] {
             assert_eq!(read(text), Some(Duration::from_secs(7_200)), "{text}");

@@ -4,11 +4,11 @@
 //! for a new one ([`choose_victims`]). A connection is *protected* for some time after it has shown
 //! a live claim ([`crate::CallInfo::protect_connection`]).
 //!
-//! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for
+//! A connection uses memory for its unfinished requests and unread responses: the bytes *held* for
 //! it. Above the limit of one connection, the call that uses the most memory is ended, so that a
 //! slow watch does not cost the client its renewals. Its open calls and the buffers that never
-//! shrink are its *overhead*. Both count for the limits of a caller and of the port. Above these, a
-//! large connection is closed.
+//! shrink are its *overhead*. Both count towards the limits of a caller and of the port. Above
+//! these, a large connection is closed.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -28,37 +28,38 @@ use tokio::time::{Instant, timeout};
 
 use crate::accept::work::{CallerWork, FreeItems, HTTP1_CALL_WORK, requeue};
 
-/// How long a client may pause within a message, or leave its answers unread.
+/// How long a client may pause within a message, or leave its responses unread.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// While the unread answers of a connection take more bytes than this, the server creates no
-/// further large answer for it.
+/// While the unread responses of a connection take more bytes than this, the server creates no
+/// further large response for it.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
-/// After this many refused calls, a port for members closes a connection, unless an earlier call
-/// was accepted.
+/// After this many refused calls, the peer port closes a connection, unless an earlier call was
+/// accepted.
 const REFUSALS_MAX: usize = 8;
 
 /// For how many seconds a connection is protected. A holder with a long ttl can lose its connection
 /// between two renewals, and has enough time for a new one.
 const PROTECTION_SECONDS: u64 = 30;
 
-/// A connection with one quiet session has fewer bytes. Small connections and callers are closed
-/// last, because they cannot have caused a lack of memory.
+/// The threshold for a small connection; one idle session stays below it. Small connections and
+/// callers are evicted last, because they cannot have caused the memory pressure.
 const SMALL_CONNECTION_BYTES: usize = 24 << 10;
 const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
 /// Of two connections, a protected one is closed first only if it is this many times larger.
 const PROTECTED_WEIGHT: usize = 16;
-/// What HTTP/2 keeps for each of the most calls that a connection ever had at one time.
+/// The memory that HTTP/2 retains per call, up to the connection's peak number of concurrent calls.
 const CALL_ENTRY_BYTES: usize = 512;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
-const YOUTH: Duration = Duration::from_secs(1);
+const FIRST_CALL_GRACE: Duration = Duration::from_secs(1);
 
-/// Replaces the byte count of a connection that was closed to free memory.
+/// The sentinel byte count of a connection that was closed to free memory.
 const EVICTED: usize = usize::MAX;
 
-/// The bytes do not fit. No other call or connection holds more, so none is ended to make room.
+/// A memory limit was reached. The requester is itself the largest user, so nothing was evicted to
+/// make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full(pub(crate) &'static Limit);
 
@@ -69,7 +70,7 @@ const CALLER_BYTES: Limit = PORT_BYTES.share();
 /// A call that holds bytes and can be ended.
 pub(crate) trait MemoryUser: std::fmt::Debug + Send + Sync {
     fn bytes(&self) -> usize;
-    /// The part of [`Self::bytes`] that belongs to unread answers.
+    /// The part of [`Self::bytes`] that belongs to unread responses.
     fn unread(&self) -> usize;
     fn is_ended(&self) -> bool;
     fn end(&self);
@@ -79,11 +80,11 @@ pub(crate) trait MemoryUser: std::fmt::Debug + Send + Sync {
 pub(crate) struct SlotTable {
     max: usize,
     bytes: AtomicUsize,
-    taken: Mutex<Taken>,
+    taken: Mutex<OccupiedSlots>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct OccupiedSlots {
     /// The slots of open connections, by connection number. Newer connections have larger numbers.
     slots: HashMap<u64, Arc<ConnectionSlot>>,
     callers: HashMap<Caller, Arc<Usage>>,
@@ -106,9 +107,9 @@ pub(crate) struct ConnectionSlot {
     /// The held bytes and the overhead of this connection, or [`EVICTED`].
     bytes: AtomicUsize,
     held: AtomicUsize,
-    /// What the services have read from HTTP/2, counted as in [`super::frames`].
+    /// The bytes that the services have read from HTTP/2, counted as in [`super::frames`].
     pub(crate) consumed: AtomicUsize,
-    /// The part of `held` that belongs to unread answers.
+    /// The part of `held` that belongs to unread responses.
     unread: AtomicUsize,
     /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were
     /// unread.
@@ -176,7 +177,7 @@ impl SlotTable {
     /// Closes the largest connections until the caller of `asking` and the port are within
     /// their limits. `Full` if `asking` itself is the largest connection.
     ///
-    /// It frees a 64th of the port's memory at a time, because each search visits all connections.
+    /// Frees 1/64 of the port's memory at a time, because each search visits all connections.
     fn close_largest(&self, asking: &ConnectionSlot) -> Result<(), Full> {
         loop {
             let only_of = match asking.caller.bytes() > CALLER_BYTES.value {
@@ -187,8 +188,10 @@ impl SlotTable {
             let taken = self.taken.lock();
             let now = Instant::now();
             let own = asking.memory_rank(now);
-            let slots =
-                taken.slots.values().filter(|it| it.is_of(only_of) && it.source != asking.source);
+            let slots = taken
+                .slots
+                .values()
+                .filter(|it| it.matches_caller(only_of) && it.source != asking.source);
             let ranked = slots.map(|slot| (slot.memory_rank(now), slot.source.connection));
             let mut larger: BinaryHeap<_> = ranked.filter(|(rank, _)| *rank > own).collect();
             let (mut victims, mut freed) = (Vec::new(), 0);
@@ -215,10 +218,10 @@ impl SlotTable {
     }
 }
 
-impl Taken {
+impl OccupiedSlots {
     fn make_room(&mut self, only_of: Option<Caller>) {
         let now = Instant::now();
-        let slots = self.slots.iter().filter(|(_, slot)| slot.is_of(only_of));
+        let slots = self.slots.iter().filter(|(_, slot)| slot.matches_caller(only_of));
         let candidates = slots.map(|(number, slot)| (slot.source, slot.priority(now), *number));
         for number in choose_victims(candidates.collect()) {
             let victim = self.slots[&number].clone();
@@ -254,8 +257,8 @@ impl ConnectionSlot {
         self.protected_until.store(until, Ordering::Relaxed);
     }
 
-    /// Protects the connection of a member. One of its calls can last for days.
-    pub(crate) fn protect_for_ever(&self) {
+    /// Protects a peer's connection permanently, because a peer call can last for days.
+    pub(crate) fn protect_forever(&self) {
         self.protected_until.store(u64::MAX, Ordering::Relaxed);
     }
 
@@ -266,7 +269,7 @@ impl ConnectionSlot {
     fn priority(&self, now: Instant) -> Priority {
         match now - self.since {
             age if age.as_secs() < self.protected_until.load(Ordering::Relaxed) => Priority::Holder,
-            age if age < YOUTH || self.has_calls() => Priority::Busy,
+            age if age < FIRST_CALL_GRACE || self.has_calls() => Priority::Busy,
             _ => Priority::Idle,
         }
     }
@@ -277,26 +280,26 @@ impl ConnectionSlot {
         (
             bytes > SMALL_CONNECTION_BYTES,
             self.caller.bytes() > SMALL_CALLER_BYTES,
-            !is_protected && now - self.since >= YOUTH,
+            !is_protected && now - self.since >= FIRST_CALL_GRACE,
             if is_protected { bytes / PROTECTED_WEIGHT } else { bytes },
             std::cmp::Reverse(self.source.connection),
         )
     }
 
-    /// The work of all connections of this caller.
+    /// The CPU accounting shared by all connections of this caller.
     pub(crate) fn work(&self) -> &Arc<CallerWork> {
         &self.caller.work
     }
 
-    /// Waits until the caller is not bursting, and counts `bytes` meanwhile.
+    /// Waits until the caller is back within its work budget. Charges `bytes` while waiting.
     pub(crate) async fn wait_out_burst(&self, bytes: usize) -> Result<(), Full> {
-        struct Charged<'a>(&'a ConnectionSlot, usize);
-        impl Drop for Charged<'_> {
+        struct ChargeGuard<'a>(&'a ConnectionSlot, usize);
+        impl Drop for ChargeGuard<'_> {
             fn drop(&mut self) {
                 self.0.refund(self.1);
             }
         }
-        let _charged = self.charge(bytes).map(|()| Charged(self, bytes))?;
+        let _charged = self.charge(bytes).map(|()| ChargeGuard(self, bytes))?;
         while self.work().is_bursting() {
             requeue().await;
             // The bytes of a closed connection do not count any more, so they must be freed.
@@ -305,8 +308,8 @@ impl ConnectionSlot {
         Ok(())
     }
 
-    /// Waits for the turn of an HTTP/1.1 call, and counts its work. Four calls a second do not
-    /// wait, as in HTTP/2.
+    /// Waits for the turn of an HTTP/1.1 call, and counts its work. Four calls per second are
+    /// exempt from waiting, as in HTTP/2.
     pub(crate) async fn begin_http1_call(&self) {
         if self.work().is_bursting() && !self.free_items.take(BURST_ITEMS.value / 4) {
             while self.work().is_bursting() {
@@ -343,16 +346,16 @@ impl ConnectionSlot {
         self.calls_open.load(Ordering::Relaxed) > 0
     }
 
-    fn is_of(&self, only: Option<Caller>) -> bool {
+    fn matches_caller(&self, only: Option<Caller>) -> bool {
         only.is_none_or(|caller| caller == self.source.caller)
     }
 
-    /// The bytes held for this connection.
+    /// The bytes buffered for this connection's requests and responses.
     pub(crate) fn bytes(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// The held bytes and the overhead.
+    /// The total memory charged to this connection: buffered bytes plus overhead.
     pub(crate) fn charged(&self) -> usize {
         Some(self.bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != EVICTED).unwrap_or(0)
     }
@@ -398,7 +401,7 @@ impl ConnectionSlot {
         drop(call);
     }
 
-    /// Counts further bytes of `call`. If they do not fit, ends the largest call or connection.
+    /// Charges additional bytes to `call`. If they do not fit, ends the largest call or connection.
     pub(crate) fn hold(&self, call: &dyn MemoryUser, bytes: usize) -> Result<(), Full> {
         let room = match self.held.fetch_add(bytes, Ordering::Relaxed) + bytes {
             held if held > CONNECTION_BYTES.value => self.end_largest(call.bytes() + bytes),
@@ -414,15 +417,15 @@ impl ConnectionSlot {
         self.refund(bytes);
     }
 
-    /// Counts overhead that only the end of the connection frees. If it does not fit, closes the
-    /// largest connection, which can be this one.
+    /// Charges overhead that is freed only when the connection closes. If it does not fit, closes
+    /// the largest connection, which can be this one.
     pub(crate) fn add_overhead(&self, bytes: usize) {
         if bytes > 0 && self.charge(bytes).is_err() {
             self.close();
         }
     }
 
-    /// Counts bytes for the caller and the port. If they do not fit, closes larger connections.
+    /// Charges bytes to the caller and the port. If they do not fit, closes larger connections.
     pub(crate) fn charge(&self, bytes: usize) -> Result<(), Full> {
         self.change_bytes(|now| now + bytes).ok_or(Full(&PORT_BYTES))?;
         let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -455,17 +458,17 @@ impl ConnectionSlot {
         }
     }
 
-    pub(crate) fn has_much_unread(&self) -> bool {
+    pub(crate) fn exceeds_unread_limit(&self) -> bool {
         self.unread.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 
     /// Waits until the client has read enough. After each [`SILENCE_MAX`] without reading, ends the
     /// call with the most unread bytes.
-    pub(crate) async fn until_read(&self) {
+    pub(crate) async fn wait_until_read(&self) {
         let _first = self.first_to_answer.lock().await;
         loop {
             let read = self.has_been_read.notified();
-            if !self.has_much_unread() {
+            if !self.exceeds_unread_limit() {
                 return;
             }
             if timeout(SILENCE_MAX, read).await.is_err()
@@ -541,7 +544,7 @@ pub(crate) mod tests {
         let slots = SlotTable::new(6);
         let taken = take(&slots, [(1, 1), (1, 2)]);
         let _call = OpenCall::new(&taken[0]);
-        tokio::time::advance(YOUTH).await;
+        tokio::time::advance(FIRST_CALL_GRACE).await;
         let young = take(&slots, [(1, 3), (1, 4)]);
         assert_eq!((closed(&taken), closed(&young)), (vec![2], vec![]));
         take(&slots, [(1, 5)]);
@@ -565,7 +568,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn large_work_of_one_address_waits_in_order_with_its_memory_and_other_addresses_do_not() {
+    async fn a_bursting_address_waits_in_order_and_does_not_delay_others() {
         let slots = SlotTable::new(100);
         let (done, mut order) = tokio::sync::mpsc::unbounded_channel();
         for slot in take(&slots, [(1, 1), (1, 2), (1, 3), (1, 4), (2, 5)]) {
@@ -603,7 +606,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_connection_gets_memory_although_protected_ones_of_its_address_have_all() {
+    fn a_new_connection_gets_memory_even_if_protected_ones_use_the_whole_share() {
         let slots = SlotTable::new(100);
         let taken = take(&slots, [(1, 1), (1, 2), (1, 3)]);
         for (slot, part) in taken.iter().zip([1, 3]) {
@@ -614,7 +617,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_connection_with_the_most_bytes_is_closed_when_its_caller_has_its_half() {
+    fn the_largest_connection_is_closed_when_its_caller_exceeds_its_share() {
         let slots = SlotTable::new(100);
         let taken: Vec<_> = (1..=6).map(|number| slots.take(source(1, number))).collect();
         let calls: Vec<_> = taken.iter().map(OpenCall::new).collect();

@@ -1,4 +1,4 @@
-//! What is known of a connection: its number, its address, and the name that its client has proven.
+//! A connection's number, remote address and principal.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -9,7 +9,7 @@ use tonic::transport::server::TcpConnectInfo;
 
 use crate::accept::slot::ConnectionSlot;
 
-/// What a network knows about the other end of a connection.
+/// The remote end of a connection.
 pub trait Remote: Clone + Send + Sync + 'static {
     /// The IP address, if there is one.
     fn address(&self) -> Option<IpAddr>;
@@ -38,8 +38,8 @@ pub(crate) struct ConnectionInfo {
 }
 
 /// The source of a new connection from `address`. Each port counts its own connections, because the
-/// numbers reach the replicated state, and a simulation must be repeatable.
-pub(crate) fn source_of_new(address: Option<IpAddr>, accepted_before: usize) -> Source {
+/// numbers reach the replicated state, and a simulation must be deterministic.
+pub(crate) fn new_connection_source(address: Option<IpAddr>, accepted_before: usize) -> Source {
     let caller = address.map_or(Caller::NODE, Caller::from);
     Source { caller, connection: accepted_before as u64 + 1 }
 }

@@ -16,22 +16,22 @@
 //! So the stream window is small, and the connection window is large and computed from it. Memory
 //! is limited by the stream windows, not by the connection window.
 //!
-//! Deliberately absent: windows that adapt to the network path, because the overhead limit would
-//! change with them.
+//! Out of scope: windows that adapt to the network path, because the overhead limit would change
+//! with them.
 
 /// The unread bytes that one stream may have: the initial window of RFC 9113. With it, a megabyte
 /// takes 17 round trips at most.
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 
-/// The same on a port for members, because a leader can send only one window of entries or of a
-/// snapshot in each round trip.
+/// The stream window on the peer port. It is larger, because a leader can send only one window of
+/// entries or of a snapshot in each round trip.
 pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The unread bytes that one connection may have. This is enough for the overhead limit of `h2`
 /// when the windows of `STREAMS_FULL` streams are full of the smallest messages.
 pub const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAMS_FULL * STREAM_OVERHEAD_BYTES;
 
-/// Streams of one connection that may all be full at one moment.
+/// How many streams of one connection may have full windows at the same time.
 const STREAMS_FULL: u32 = 256;
 /// The overhead that `h2` counts for a stream full of the smallest messages.
 const STREAM_OVERHEAD_BYTES: u32 =

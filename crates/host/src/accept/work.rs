@@ -1,4 +1,4 @@
-//! Estimates the processor time that clients cause, so that a port can serve them in turns.
+//! Estimates the CPU time that clients cause, so that a port can serve them in turns.
 //!
 //! The unit of *work* is one received byte. A connection has a turn of [`ROUND_WORK`], and then
 //! waits for a *round*: until all tasks that were ready have run. The connections of a caller also
@@ -16,14 +16,14 @@ use tokio::time::Instant;
 use crate::accept::frames::FrameCounts;
 
 const CALL_WORK: usize = 1 << 10;
-/// An HTTP/1.1 call has system calls of its own, and no frames that count for it.
+/// An HTTP/1.1 call costs more, because it needs its own system calls and is not charged per frame.
 pub(crate) const HTTP1_CALL_WORK: usize = 4 * CALL_WORK;
 const FRAME_WORK: usize = 64;
 const HEADER_BYTE_WORK: usize = 4;
 /// The work for one command of a session or one claim of a renewal.
 pub(crate) const ITEM_WORK: usize = CALL_WORK / 4;
-/// A visit to all streams costs one unit for this many bytes of their memory. The number of calls
-/// would not do, because HTTP/2 keeps a stream after its call, until the answer was read.
+/// Iterating over all streams costs one unit of work per this many bytes of stream memory. Counting
+/// calls would underestimate it, because HTTP/2 keeps a stream until its response has been read.
 const BYTES_PER_VISIT_WORK: usize = 512;
 pub(crate) const DECODED_BYTES_PER_WORK: usize = 4;
 
@@ -32,15 +32,15 @@ pub(crate) const ROUND_WORK: usize = 32 * CALL_WORK;
 /// The work that all connections of a caller may cause before other tasks run. Above it, the caller
 /// is *bursting*.
 pub(crate) const BURST_WORK: usize = 512 * CALL_WORK;
-/// This much work is free in each second, so that a client that only renews never waits behind the
+/// A connection's free work per second, so that a client that only renews never waits behind the
 /// other connections of its address. It is also the turn of a connection whose caller is bursting.
 pub(crate) const FREE_WORK: usize = 4 * CALL_WORK;
-/// The bytes that a call may decode for free. More count as work of its caller, because a client
-/// could save up hundreds of messages and complete them all at once.
+/// The bytes that a call may decode for free. Further bytes are charged to its caller as work,
+/// because a client could save up hundreds of messages and complete them all at once.
 pub(crate) const UNDECODED_FREE: usize = 1 << 10;
 
-/// The work for HTTP/2 frames without their bytes, on a connection that uses `memory` bytes.
-pub(crate) fn work_of_frames(counts: &FrameCounts, memory: usize) -> usize {
+/// The work for HTTP/2 frames excluding their payload, on a connection that uses `memory` bytes.
+pub(crate) fn frame_work(counts: &FrameCounts, memory: usize) -> usize {
     counts.calls * CALL_WORK
         + counts.header_bytes * HEADER_BYTE_WORK
         + counts.frames * FRAME_WORK
@@ -64,7 +64,8 @@ impl CallerWork {
         if (before..before + work).contains(&(BURST_WORK / 4)) {
             let caller = self.clone();
             tokio::spawn(async move {
-                // A runtime with several threads runs a new task first.
+                // Requeues first, because a multi-threaded runtime runs a newly spawned task ahead
+                // of the others.
                 requeue().await;
                 caller.recent.store(0, Ordering::Relaxed);
             });
@@ -88,12 +89,12 @@ impl CallerWork {
     }
 }
 
-/// A leaky bucket of [`BURST_ITEMS`] a second, which saves those of three seconds. So a holder with
-/// few leases never waits behind the other connections of its address.
+/// A leaky bucket with a rate of [`BURST_ITEMS`] per second and a capacity of three seconds. So a
+/// holder with few leases never waits behind the other connections of its address.
 #[derive(Debug)]
 pub(crate) struct FreeItems {
     since: Instant,
-    /// When the items so far are paid for, in ms after `since`.
+    /// When the bucket will have drained, in ms after `since`.
     paid_at: AtomicU64,
 }
 
@@ -102,7 +103,7 @@ impl FreeItems {
         Self { since: Instant::now(), paid_at: AtomicU64::new(0) }
     }
 
-    /// Takes all `items` or none.
+    /// Takes `items` from the allowance. Takes nothing and returns false if too few are left.
     pub(crate) fn take(&self, items: usize) -> bool {
         let now = self.since.elapsed().as_millis() as u64;
         let cost = (items * 1_000 / BURST_ITEMS.value) as u64;

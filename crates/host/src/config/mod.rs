@@ -25,25 +25,25 @@ use variables::{BadVariable, is_leasehold_variable, is_setting, variable_name};
 pub struct ConfigSources {
     /// The config file.
     pub file: Option<PathBuf>,
-    /// Variables such as `LEASEHOLD__TIMING__HEARTBEAT`. They take precedence over the file. Those
-    /// of clients and of Kubernetes are ignored.
+    /// Variables such as `LEASEHOLD__TIMING__HEARTBEAT`. They take precedence over the file. Client
+    /// and Kubernetes variables are ignored.
     pub variables: BTreeMap<String, OsString>,
 }
 
 impl ConfigSources {
-    /// A file, and no variables.
+    /// Uses only this config file, and ignores the environment.
     pub fn file(path: &Path) -> Self {
         Self { file: Some(path.to_owned()), ..Self::default() }
     }
 
-    /// An optional file, and the variables of this process.
+    /// Uses an optional config file and the environment variables of this process.
     pub fn with_environment(file: Option<PathBuf>) -> Self {
         let variables = std::env::vars_os().filter(|(name, _)| is_leasehold_variable(name));
         let variables = variables.map(|(name, value)| (name.to_string_lossy().into(), value));
         Self { file, variables: variables.collect() }
     }
 
-    /// The variable that sets `key`, or else all sources.
+    /// Names the origin of `key` for an error message: its variable if set, otherwise all sources.
     fn origin(&self, key: &str) -> String {
         let variable = variable_name(key);
         match (&self.file, self.variables.is_empty()) {
@@ -61,7 +61,7 @@ impl ConfigSources {
 pub struct ConfigError {
     /// The file or the variable that is wrong.
     pub origin: String,
-    /// What is wrong with it.
+    /// Why the file or variable is invalid.
     #[source]
     pub why: BadConfig,
 }
@@ -117,7 +117,7 @@ where
 
 fn read<Raw: DeserializeOwned>(file: &Path) -> Result<Table, BadConfig> {
     let text = std::fs::read_to_string(file)?;
-    // Only an error from the text has a line number.
+    // Parses the text directly, so that errors have line numbers.
     from_toml::<Raw>(&text)?;
     Ok(from_toml(&text)?)
 }
@@ -148,11 +148,11 @@ pub fn listen_address(field: &'static str, text: &str) -> Result<SocketAddr, Bad
     text.parse().map_err(|_| BadField::new(field, format!("{text:?}"), allowed))
 }
 
-/// The address at which others reach a port: the one that is configured, or else the port's own. A
-/// port that listens on all addresses is reached by the name of this machine.
+/// The advertised address of a port: the configured one, or else the listen address. A wildcard
+/// listen address is replaced by the hostname.
 ///
 /// # Errors
-/// [`BadField`], also if this machine has no name that can be used.
+/// [`BadField`] if the address or the hostname is invalid.
 pub fn public_address(
     field: &'static str,
     configured: Option<&str>,
@@ -167,7 +167,7 @@ pub fn public_address(
     }
 }
 
-/// The name of this machine.
+/// The hostname of this machine.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

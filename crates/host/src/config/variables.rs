@@ -11,10 +11,11 @@ use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use toml::{Table, Value};
 
 const PREFIX: &str = "LEASEHOLD__";
-/// The variables of clients that look like settings. A container has them for its health check.
-const OF_CLIENTS: [&str; 5] = ["ca", "cert", "key", "bearer_file", "cluster_id"];
-/// A variable is meant to protect if one of its words begins like this, as in `LEASEHOLD_TLSCA`.
-const PROTECTING: [&str; 13] = [
+/// Client variables that look like settings. A container sets them for its health check.
+const CLIENT_VARIABLES: [&str; 5] = ["ca", "cert", "key", "bearer_file", "cluster_id"];
+/// A variable is security-related if one of its words has one of these prefixes, as in
+/// `LEASEHOLD_TLSCA`.
+const SECURITY_WORDS: [&str; 13] = [
     "access", "acl", "ca_", "cacert", "cafile", "capath", "cert", "config", "floor", "grant",
     "key", "ssl", "tls",
 ];
@@ -22,13 +23,13 @@ const PROTECTING: [&str; 13] = [
 /// What is wrong with a variable. The error shows no value, because a value can be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum BadVariable {
-    /// The name has a wrong separator or small letters, or names a whole section.
+    /// The name has a wrong separator or lowercase letters, or names a whole section.
     #[error(
-        "this names no setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, with two underscores \
+        "this is not a setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, with two underscores \
          and in capitals, or unset it"
     )]
     Name,
-    /// The client's variable for the CA is set, and the port accepts every client.
+    /// The client-side CA variable is set, but the port does not authenticate clients.
     #[error(
         "only clients read this variable, so this server would ask for no certificates; set \
          {PREFIX}TLS__CA, or {PREFIX}TLS__CERTIFICATE_NEEDED=false if everybody may connect"
@@ -48,30 +49,30 @@ pub fn is_leasehold_variable(name: &OsStr) -> bool {
 }
 
 /// Whether a variable is meant as a setting of `Raw`: it has two underscores, begins with a key or
-/// a section, or has a word of [`PROTECTING`].
+/// a section, or has a word of [`SECURITY_WORDS`].
 pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
     let name = name.to_lowercase().replace(['-', '.'], "_");
     let rest = name.trim_start_matches("leasehold").trim_start_matches('_');
     // Kubernetes sets variables with these words for each Service. No key has them.
     let is_of_service = rest.split('_').any(|word| matches!(word, "port" | "service"));
-    // `LEASEHOLD_STORE_ENGINE` names its daemon before the key.
+    // Strips a daemon name before the key, as in `LEASEHOLD_STORE_ENGINE`.
     let bare = ["store_", "server_", "node_"].iter().find_map(|it| rest.strip_prefix(it));
     let bare = bare.unwrap_or(rest);
     let resembles = |key: &&str| {
         bare.starts_with(&format!("{key}_")) || bare.replace('_', "") == key.replace('_', "")
     };
     let protects = |start: &&str| format!("_{rest}_").contains(&format!("_{start}"));
-    let is_near_miss = keys::<Raw>().iter().any(resembles) || PROTECTING.iter().any(protects);
-    name.contains("__") || is_near_miss && !is_of_service && !OF_CLIENTS.contains(&rest)
+    let is_near_miss = keys::<Raw>().iter().any(resembles) || SECURITY_WORDS.iter().any(protects);
+    name.contains("__") || is_near_miss && !is_of_service && !CLIENT_VARIABLES.contains(&rest)
 }
 
-/// Whether a config has TLS, and says nothing about who may connect.
+/// Whether a config enables TLS without configuring client authentication.
 pub(super) fn lacks_client_ca(config: &Table) -> bool {
     let has = |key| config.get("tls").is_some_and(|tls| tls.get(key).is_some());
     has("certificate") && !has("ca") && !has("certificate_needed") && !config.contains_key("access")
 }
 
-/// The keys and sections of a config. serde tells them only to a deserializer.
+/// The keys and sections of a config. serde exposes them only to a deserializer.
 fn keys<Raw: DeserializeOwned>() -> &'static [&'static str] {
     struct Keys<'a>(&'a mut &'static [&'static str]);
 
@@ -126,16 +127,16 @@ pub(super) fn set<Raw: DeserializeOwned>(
     }
     // A value from a file often ends with a newline.
     let text = text.to_str().ok_or(BadVariable::NotText)?.trim();
-    // Text comes first, because `LEASEHOLD__NAME=7` is a name and not a number.
+    // Tries a string first, because `LEASEHOLD__NAME=7` is a name and not a number.
     let value = try_alone(text.into()).or_else(|error| {
-        other_readings(text).find_map(|value| try_alone(value).ok()).ok_or(error)
+        other_interpretations(text).find_map(|value| try_alone(value).ok()).ok_or(error)
     })?;
     insert(table, &key, value);
     Ok(())
 }
 
-/// The text as a TOML value, and as a list with commas.
-fn other_readings(text: &str) -> impl Iterator<Item = Value> {
+/// Alternative interpretations of the text: a TOML value, and a comma-separated list.
+fn other_interpretations(text: &str) -> impl Iterator<Item = Value> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     let list = (!text.starts_with('[')).then(|| items.collect::<Vec<_>>().into());
     text.parse().ok().into_iter().chain(list)

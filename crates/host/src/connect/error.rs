@@ -46,7 +46,7 @@ pub(super) struct Error {
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// A good request, if the client has sent a bad one.
+    /// An example of a valid request, if the client's was invalid.
     #[serde(skip_serializing_if = "Option::is_none")]
     example: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -89,7 +89,7 @@ impl Error {
     }
 
     /// The error for a request with a bad path, method or header.
-    pub(super) fn of_head(
+    pub(super) fn bad_request_head(
         http_status: StatusCode,
         message: String,
         to: Option<&Method>,
@@ -108,7 +108,8 @@ impl Error {
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
-        let mut response = super::whole("application/json", (self.json() + "\n").into());
+        let mut response =
+            super::buffered_response("application/json", (self.json() + "\n").into());
         *response.status_mut() = self.http_status;
         if self.http_status == StatusCode::METHOD_NOT_ALLOWED {
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));

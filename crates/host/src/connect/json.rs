@@ -1,8 +1,8 @@
 //! Converts between proto3 JSON and protobuf.
 //!
-//! A conversion takes about ten times as long as decoding protobuf. So small ones count as work of
-//! their client. Large ones run on another thread, one at a time and in turns for the clients,
-//! because each would delay all renewals by many milliseconds.
+//! A conversion takes about ten times as long as decoding protobuf. So small ones are charged to
+//! their client as work. Large ones run on another thread, one at a time and round-robin between
+//! clients, because each would delay all renewals by many milliseconds.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::accept::call::CallInfo;
 const SMALL_BYTES_MAX: usize = 4 << 10;
 /// Converting this many bytes is as much work as one item of [`CallInfo::add_work`].
 const BYTES_PER_ITEM: usize = 64;
-/// How much of a bad request its error quotes, in bytes before the mistake.
+/// How many bytes before a parse error the error message quotes.
 const QUOTED_BYTES: usize = 48;
 
 pub(super) struct Converter {
@@ -36,7 +36,7 @@ impl Converter {
     }
 
     /// Converts a request from JSON. Unknown fields are refused, because a misspelled `lockDelay`
-    /// must not vanish.
+    /// must not be silently ignored.
     pub(super) async fn parse(
         &self,
         call: &CallInfo,
@@ -46,7 +46,7 @@ impl Converter {
         Ok(self.run(call, json.len(), move || parse(descriptor, &json)).await??)
     }
 
-    /// Converts an answer to JSON. After an error the outcome is unknown, because the request may
+    /// Converts a response to JSON. After an error the outcome is unknown, because the request may
     /// have been applied.
     pub(super) async fn print(
         &self,
@@ -57,7 +57,7 @@ impl Converter {
         let _held = call.hold(message.len())?;
         let printed = self.run(call, message.len(), move || print(descriptor, message)).await;
         printed.map_err(|fault| fault.to_string()).and_then(|json| json).map_err(|why| {
-            let why = format!("the answer was not converted to JSON: {why}");
+            let why = format!("the response was not converted to JSON: {why}");
             Problem::from(Fault::OutcomeUnknown { why }).into()
         })
     }
@@ -74,7 +74,7 @@ impl Converter {
             return Ok(convert());
         }
         let permit = self.large.acquire(call.source).await?;
-        // The thread keeps the permit, because it goes on if the call is dropped.
+        // The thread keeps the permit, because the conversion continues if the call is dropped.
         let converted = tokio::task::spawn_blocking(move || (convert(), permit).0).await;
         converted.map_err(|_| Fault::ShuttingDown)
     }
@@ -84,7 +84,7 @@ fn parse(descriptor: MessageDescriptor, json: &[u8]) -> Result<Bytes, BadField> 
     let read = || {
         let reader = || serde_json::Deserializer::from_slice(json);
         let mut first = reader();
-        Strict { values: &mut 0 }.deserialize(&mut first)?;
+        StrictVisitor { values: &mut 0 }.deserialize(&mut first)?;
         first.end()?;
         DynamicMessage::deserialize(descriptor.clone(), &mut reader())
     };
@@ -122,18 +122,18 @@ fn print(descriptor: MessageDescriptor, message: Bytes) -> Result<Bytes, String>
     let message = DynamicMessage::decode(descriptor, message).map_err(|it| it.to_string())?;
     serde_json::to_writer(&mut json, &message).map_err(|error| error.to_string())?;
     json.push(b'\n');
-    // The limits for memory count only the length.
+    // The memory limits count the length, not the capacity.
     json.shrink_to_fit();
     Ok(json.into())
 }
 
-/// Reads any JSON and keeps nothing. Refuses what the library would accept with harm: too many
-/// values, a field that replaces an earlier one, and a number that was rounded.
-struct Strict<'a> {
+/// A validation pass over any JSON. It refuses harmful input that the library would accept: too
+/// many values, duplicate fields, and numbers that lose precision.
+struct StrictVisitor<'a> {
     values: &'a mut usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Strict<'_> {
+impl<'de> DeserializeSeed<'de> for StrictVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
@@ -145,7 +145,7 @@ impl<'de> DeserializeSeed<'de> for Strict<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Strict<'_> {
+impl<'de> Visitor<'de> for StrictVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -175,12 +175,14 @@ impl<'de> Visitor<'de> for Strict<'_> {
     fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
         match number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64 {
             true => Ok(()),
-            false => Err(E::custom("this number cannot be exact; send its digits as a string")),
+            false => {
+                Err(E::custom("this number would lose precision; send its digits as a string"))
+            }
         }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        while items.next_element_seed(Strict { values: self.values })?.is_some() {}
+        while items.next_element_seed(StrictVisitor { values: self.values })?.is_some() {}
         Ok(())
     }
 
@@ -193,7 +195,7 @@ impl<'de> Visitor<'de> for Strict<'_> {
             if !seen.insert(name) {
                 return Err(A::Error::custom("this field is sent twice"));
             }
-            fields.next_value_seed(Strict { values: self.values })?;
+            fields.next_value_seed(StrictVisitor { values: self.values })?;
         }
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! The methods that HTTP serves. Sessions, write streams and the calls for operators need gRPC.
+//! The methods that HTTP serves. Sessions, write streams and admin calls need gRPC.
 
 use std::sync::LazyLock;
 
 use leasehold_api::DESCRIPTORS;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-/// The path of each method, and a good request for its errors. No example has a real request id,
-/// because clients that copy one would all hold the same lease.
+/// The path of each method, and an example request for error messages. No example has a real
+/// request id, because clients that copy one would all hold the same lease.
 const EXAMPLES: &[(&str, &str)] = &[
     (
         "/leasehold.lease.v1.LeaseService/Acquire",
@@ -33,16 +33,16 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("/leasehold.store.v1.StoreService/Get", r#"{"resource":"jobs/report","key":"status"}"#),
     ("/leasehold.store.v1.StoreService/List", r#"{"resource":"jobs/report"}"#),
     ("/leasehold.store.v1.StoreService/Status", "{}"),
-    // `buf curl` learns the other methods from these.
+    // `buf curl` discovers the other methods through reflection.
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "{}"),
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", "{}"),
 ];
 
-/// The shape of a method's calls.
+/// Whether a method is unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Calls {
+pub(super) enum CallKind {
     Unary,
-    /// One request, and a stream of answers.
+    /// One request, and a stream of responses.
     Watch,
     /// A stream in each direction, only with protobuf.
     Reflection,
@@ -51,33 +51,33 @@ pub(super) enum Calls {
 pub(super) struct Method {
     pub(super) path: &'static str,
     pub(super) example: &'static str,
-    pub(super) calls: Calls,
+    pub(super) calls: CallKind,
     /// `None` for reflection.
     pub(super) descriptor: Option<MethodDescriptor>,
 }
 
 impl Method {
-    /// The content type for protobuf, then that for JSON.
+    /// The accepted content types: protobuf first, then JSON.
     pub(super) fn content_types(&self) -> &'static [&'static str] {
         match self.calls {
-            Calls::Unary => &["application/proto", "application/json"],
-            Calls::Watch => &["application/connect+proto", "application/connect+json"],
-            Calls::Reflection => &["application/connect+proto"],
+            CallKind::Unary => &["application/proto", "application/json"],
+            CallKind::Watch => &["application/connect+proto", "application/connect+json"],
+            CallKind::Reflection => &["application/connect+proto"],
         }
     }
 }
 
 pub(super) fn all() -> &'static [Method] {
     static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
-        let pool = DescriptorPool::decode(DESCRIPTORS).expect("they are compiled in");
+        let pool = DescriptorPool::decode(DESCRIPTORS).expect("the descriptors are compiled in");
         let method = |&(path, example): &(&'static str, _)| {
             let (service, name) = path[1..].split_once('/').expect("a path has two parts");
             let service = pool.get_service_by_name(service);
             let descriptor = service.and_then(|it| it.methods().find(|it| it.name() == name));
             let calls = match descriptor.as_ref().map(MethodDescriptor::is_server_streaming) {
-                Some(false) => Calls::Unary,
-                Some(true) => Calls::Watch,
-                None => Calls::Reflection,
+                Some(false) => CallKind::Unary,
+                Some(true) => CallKind::Watch,
+                None => CallKind::Reflection,
             };
             Method { path, example, calls, descriptor }
         };

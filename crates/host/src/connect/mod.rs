@@ -1,7 +1,7 @@
 //! HTTP/JSON by the [Connect protocol](https://connectrpc.com/docs/protocol).
 //!
-//! The gateway turns each request into a gRPC call of the same port, and converts the answer back.
-//! So rights, limits, audit and metrics are those of gRPC.
+//! The gateway turns each request into a gRPC call of the same port, and converts the response
+//! back. So permissions, limits, audit and metrics work exactly as for gRPC.
 
 mod error;
 mod json;
@@ -30,7 +30,7 @@ use crate::accept::serve::{Gateway, PortStatus};
 use crate::envelope::{ENVELOPE_BYTES, Messages, check_status, envelope, is_one_message};
 use error::Error;
 use json::Converter;
-use method::{Calls, Method};
+use method::{CallKind, Method};
 
 /// The flag of the last message of a stream.
 const END_STREAM: u8 = 2;
@@ -70,43 +70,47 @@ impl Connect {
         let call = match self.check(&head) {
             Ok(call) => call,
             Err(refusal) => {
-                // The connection stays usable if the body is read. Its own error would say less.
+                // Drains the body so that the connection can be reused. A read error is ignored,
+                // because the first error is more useful.
                 if let Ok(body) = body {
                     drop(body.collect().await);
                 }
                 return refusal.into_response();
             }
         };
-        let answer = until(call.deadline, async { self.forward(call, head, body?).await }).await;
+        let answer =
+            with_deadline(call.deadline, async { self.forward(call, head, body?).await }).await;
         answer.unwrap_or_else(|status| match call.method.calls {
-            Calls::Unary => Error::of(&status, call.method).into_response(),
-            _ => whole(call.content_type(), end_of_stream(call, Some(&status))),
+            CallKind::Unary => Error::of(&status, call.method).into_response(),
+            _ => buffered_response(call.content_type(), end_of_stream(call, Some(&status))),
         })
     }
 
     fn check(&self, head: &Parts) -> Result<Call, Box<Error>> {
-        // Reflection needs the flow control of HTTP/2, because its answers are large.
-        let fits = |it: &&Method| it.calls != Calls::Reflection || head.version == Version::HTTP_2;
+        // Reflection needs the flow control of HTTP/2, because its responses are large.
+        let fits =
+            |it: &&Method| it.calls != CallKind::Reflection || head.version == Version::HTTP_2;
         let served = || method::all().iter().filter(|it| self.routes.serves(it.path)).filter(fits);
         let (path, headers) = (head.uri.path(), &head.headers);
         let Some(method) = served().find(|method| method.path == path) else {
-            let paths = served().filter(|it| it.calls != Calls::Reflection).map(|it| it.path);
+            let paths = served().filter(|it| it.calls != CallKind::Reflection).map(|it| it.path);
             let paths = paths.collect::<Vec<_>>().join(", ");
             let why = format!("this port has no HTTP method {path:.200}; send a POST to {paths}");
-            return Err(Error::of_head(StatusCode::NOT_FOUND, why, served().next()));
+            return Err(Error::bad_request_head(StatusCode::NOT_FOUND, why, served().next()));
         };
-        let refuse = |status, why: String| Err(Error::of_head(status, why, Some(method)));
+        let refuse = |status, why: String| Err(Error::bad_request_head(status, why, Some(method)));
         if head.method != hyper::Method::POST {
             let why = format!("the request is a {:.20}, but must be a POST", head.method.as_str());
             return refuse(StatusCode::METHOD_NOT_ALLOWED, why);
         }
         // Browsers send this header with each POST. The lack of CORS headers would not stop a page
-        // whose own name leads to this port (DNS rebinding).
+        // whose hostname resolves to this server (DNS rebinding).
         if headers.contains_key(header::ORIGIN) {
             let why = "the request has the header Origin, but web pages may not call this port";
             return refuse(StatusCode::FORBIDDEN, why.to_owned());
         }
-        let (got, allowed) = (text(headers, "content-type").unwrap_or(""), method.content_types());
+        let (got, allowed) =
+            (header_text(headers, "content-type").unwrap_or(""), method.content_types());
         let media_type = got.split(';').next().unwrap_or(got).trim();
         let Some(position) = allowed.iter().position(|it| it.eq_ignore_ascii_case(media_type))
         else {
@@ -115,18 +119,18 @@ impl Connect {
             return refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, why);
         };
         for name in ["content-encoding", "connect-content-encoding"] {
-            if let Some(got) = text(headers, name).filter(|got| *got != "identity") {
+            if let Some(got) = header_text(headers, name).filter(|got| *got != "identity") {
                 let why = format!("the request is compressed with {got:.20}; send it uncompressed");
                 return refuse(StatusCode::NOT_IMPLEMENTED, why);
             }
         }
-        // Query parameters must not vanish, like unknown fields.
+        // Like unknown fields, query parameters must not be silently ignored.
         if let Some(query) = head.uri.query() {
-            let why = format!("the address ends in ?{query:.100}, but fields belong into the body");
+            let why = format!("the URL ends in ?{query:.100}, but fields belong in the body");
             return refuse(StatusCode::BAD_REQUEST, why);
         }
         let mut deadline = None;
-        if let Some(got) = text(headers, "connect-timeout-ms") {
+        if let Some(got) = header_text(headers, "connect-timeout-ms") {
             let (Ok(ms), ..=10) = (got.parse(), got.len()) else {
                 let why =
                     format!("Connect-Timeout-Ms is \"{got:.20}\", but must be 1 to 10 digits");
@@ -144,8 +148,8 @@ impl Connect {
         mut body: Body,
     ) -> Result<Response<Body>, Status> {
         let info = head.extensions.get::<CallInfo>().expect("the port adds it").clone();
-        if call.method.calls != Calls::Reflection {
-            // The old body lives until the end of the conversion, because its bytes count so long.
+        if call.method.calls != CallKind::Reflection {
+            // Keeps the original body alive during the conversion, so that its bytes stay charged.
             let message = (&mut body).collect().await?.to_bytes();
             let message = self.decode(call, &info, message).await;
             let count = |problem: &Problem| self.status.count_refusal(call.method.path, problem);
@@ -154,13 +158,17 @@ impl Connect {
         let Ok(answer) = self.routes.start(Request::from_parts(head, body)).await;
         check_status(answer.headers())?;
         let mut messages = Messages::new(answer.into_body());
-        if call.method.calls == Calls::Unary {
+        if call.method.calls == CallKind::Unary {
             let message = messages.next().await?;
             // The status follows the message.
             messages.next().await?;
             drop(messages);
-            let (_, message) = message.ok_or_else(|| Status::internal("the answer is missing"))?;
-            return Ok(whole(call.content_type(), self.encode(call, &info, message).await?));
+            let (_, message) =
+                message.ok_or_else(|| Status::internal("the response is missing"))?;
+            return Ok(buffered_response(
+                call.content_type(),
+                self.encode(call, &info, message).await?,
+            ));
         }
         let frames = self.clone().stream(call, info, messages).map(Frame::data);
         let body = StreamBody::new(frames.map(Ok::<_, Infallible>));
@@ -169,7 +177,7 @@ impl Connect {
 
     /// Converts the body of a request to a protobuf message.
     async fn decode(&self, call: Call, info: &CallInfo, mut body: Bytes) -> Result<Bytes, Problem> {
-        if call.method.calls == Calls::Watch {
+        if call.method.calls == CallKind::Watch {
             if !is_one_message(&body) {
                 let allowed = "a zero byte, the length of the message in four bytes, the message";
                 return Err(BadField::new("body", "no envelope", allowed).into());
@@ -182,7 +190,7 @@ impl Connect {
         }
     }
 
-    /// Converts the protobuf message of an answer to the format of the request.
+    /// Converts the protobuf message of a response to the format of the request.
     async fn encode(&self, call: Call, info: &CallInfo, message: Bytes) -> Result<Bytes, Status> {
         match call.method.descriptor.as_ref().filter(|_| call.is_json) {
             Some(method) => self.converter.print(info, method.output(), message).await,
@@ -190,7 +198,7 @@ impl Connect {
         }
     }
 
-    /// The envelopes of a streamed answer. The last one has the status.
+    /// The envelopes of a streamed response. The last one has the status.
     fn stream(
         self: Arc<Self>,
         call: Call,
@@ -203,7 +211,7 @@ impl Connect {
                 let Some((_, message)) = messages.next().await? else { return Ok(None) };
                 connect.encode(call, &info, message).await.map(Some)
             };
-            Some(match until(call.deadline, next).await {
+            Some(match with_deadline(call.deadline, next).await {
                 Ok(Some(message)) => (envelope(0, &message), Some((connect, info, messages))),
                 end => (end_of_stream(call, end.err().as_ref()), None),
             })
@@ -211,7 +219,7 @@ impl Connect {
     }
 }
 
-async fn until<T>(
+async fn with_deadline<T>(
     deadline: Option<Instant>,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
@@ -221,7 +229,7 @@ async fn until<T>(
 }
 
 /// The value of a header, or `?` if it is not ASCII.
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
@@ -236,7 +244,7 @@ fn response(content_type: &'static str, body: Body) -> Response<Body> {
     response
 }
 
-fn whole(content_type: &'static str, body: Bytes) -> Response<Body> {
+fn buffered_response(content_type: &'static str, body: Bytes) -> Response<Body> {
     let length = body.len().into();
     let mut response = response(content_type, Body::new(Full::new(body)));
     response.headers_mut().insert(header::CONTENT_LENGTH, length);

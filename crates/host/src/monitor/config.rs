@@ -28,15 +28,15 @@ pub struct HttpSection {
 pub struct MonitorConfig {
     /// The address of the HTTP port. `None`: there is no such port.
     pub listen: Option<SocketAddr>,
-    /// The certificate of that port. `None`: plain text.
+    /// The TLS certificate of the HTTP port. `None` means plaintext.
     pub tls: Option<TlsFiles>,
-    /// The groups of resources.
+    /// The prefixes by which metrics group resources.
     pub prefixes: Prefixes,
 }
 
 impl HttpSection {
-    /// Checks the section and the key `prefixes`. `security` is that of the port for clients,
-    /// and `taken` has the addresses of the daemon's other ports.
+    /// Checks the section and the key `prefixes`. `security` belongs to the client port, and
+    /// `taken` has the addresses of the daemon's other ports.
     pub fn checked(
         self,
         mut prefixes: Vec<String>,
@@ -76,7 +76,7 @@ impl From<&MonitorConfig> for HttpSection {
 }
 
 /// The configured prefixes, the longest first. They are the only values of the label `prefix`, so a
-/// client cannot choose one.
+/// client cannot inflate the cardinality.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Prefixes(Vec<String>);
 
@@ -86,7 +86,7 @@ impl Prefixes {
         self.0.clone()
     }
 
-    /// The label of each group of resources.
+    /// The label of each resource group.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(String::as_str).chain([OTHER])
     }
@@ -94,7 +94,7 @@ impl Prefixes {
     /// The position of a resource's group among the [`labels`](Self::labels).
     #[inline]
     pub fn group_of(&self, resource: &str) -> usize {
-        // The first byte saves most calls of `memcmp`.
+        // Comparing the first byte avoids most calls to `memcmp`.
         let first = resource.bytes().next();
         let has = |prefix: &String| prefix.bytes().next() == first && resource.starts_with(prefix);
         self.0.iter().position(has).unwrap_or(self.0.len())

@@ -16,7 +16,7 @@ use super::scrape::Scrape;
 use super::{Monitor, MonitorError};
 use crate::accept::http::{HttpHandler, serve_http};
 use crate::os::{self, Usage};
-use crate::port::listen_now;
+use crate::port::listen_sync;
 use crate::stderr::lines_lost;
 use crate::tls::server::TlsServer;
 
@@ -26,9 +26,9 @@ pub const HTTP_THREAD: &str = "leasehold-http";
 /// `/livez` fails if a thread is stuck for this long.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 /// The pause before each scrape, and before each check of the readiness. These requests need no
-/// right, so they must not keep the daemon or its database busy.
+/// permission, so they must not keep the daemon or its database busy.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The format of metrics. It is also right for the other answers, which are plain text.
+/// The content type of metrics. The other responses are plain text, so they use it too.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Serves the port until the returned sender is dropped.
@@ -44,7 +44,7 @@ pub(super) fn open(
     let ((stop, stopped), (report, bound)) = (oneshot::channel(), std::sync::mpsc::channel());
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let serve = async move |report: &std::sync::mpsc::Sender<_>| {
-        let (address, connections) = listen_now("http.listen", address, tls)?;
+        let (address, connections) = listen_sync("http.listen", address, tls)?;
         drop(report.send(Ok(address)));
         tokio::select! {
             () = serve_http(connections, handler) => {}
@@ -84,7 +84,8 @@ async fn answer(
         (_, None) => probe(Err("it has stopped".into())),
         ("/livez", Some(monitor)) => probe(monitor.check_live()),
         ("/readyz", Some(monitor)) => {
-            // The turn ends first, because a database that hangs must not queue up the probes.
+            // Releases the permit before the check, so that probes do not queue up behind a hung
+            // database.
             drop(turn(0).await);
             probe(monitor.check_ready().await)
         }
@@ -115,44 +116,59 @@ impl Monitor {
         let export = async {
             let Some(daemon) = &daemon else { return };
             daemon.export(&mut scrape).await;
-            let help = "The time of a write to the disk or the database, with its sync";
+            let help =
+                "Latency of a durable write to the disk or the database, including the fsync";
             scrape.histogram("sync_seconds", help, &daemon.syncs().histogram);
         };
         let (report, ready, ()) = tokio::join!(self.report(), self.check_ready(), export);
         self.requests.export(self.kind, &mut scrape);
         scrape.gauges("build_info", "Always 1", ["version"], [([&*report.version], 1.0)]);
-        scrape.gauge("ready", "Whether /readyz succeeds", ready.is_ok().into());
-        let help = "The lateness of a timer, because the process was paused or is overloaded";
+        scrape.gauge("ready", "1 if /readyz succeeds, otherwise 0", ready.is_ok().into());
+        let help = "Delay of a periodic timer; high if the process is paused or overloaded";
         scrape.histogram("pause_seconds", help, &self.pauses.histogram);
         let limits = || report.limits.iter();
         let used = limits().map(|it| ([&*it.name], it.used as f64));
-        scrape.gauges("limit_used", "How much of a limit is in use", ["limit"], used);
+        scrape.gauges("limit_used", "Current usage of each limit", ["limit"], used);
         let max = limits().map(|it| ([&*it.name], it.max as f64));
-        scrape.gauges("limit_max", "The value of a limit", ["limit"], max);
+        scrape.gauges("limit_max", "Effective maximum of each limit", ["limit"], max);
         let free = report.disk_free_bytes.map(|bytes| ([], bytes as f64));
-        scrape.gauges("disk_free_bytes", "Free space for the data directory", [], free);
+        scrape.gauges("disk_free_bytes", "Free space on the data volume", [], free);
         let certificates = || report.certificates.iter();
         let ends = certificates().map(|it| ([&*it.file], it.end_ms as f64 / 1e3));
-        let help = "When a certificate ends, as unix time";
+        let help = "Expiry time of each certificate, as a Unix timestamp";
         scrape.gauges("certificate_end_timestamp_seconds", help, ["file"], ends);
-        let left = certificates().map(|it| ([&*it.file], it.left_ratio(report.time_ms)));
-        let help = "The part of a certificate's life that is left";
+        let left =
+            certificates().map(|it| ([&*it.file], it.remaining_lifetime_ratio(report.time_ms)));
+        let help = "Fraction of each certificate's lifetime that remains";
         scrape.gauges("certificate_left_ratio", help, ["file"], left);
         let files = self.files();
         let invalid = files.iter().map(|(file, error)| ([&**file], error.is_some().into()));
-        scrape.gauges("file_invalid", "Whether a changed file cannot be used", ["file"], invalid);
+        scrape.gauges(
+            "file_invalid",
+            "1 if reloading the file failed, otherwise 0",
+            ["file"],
+            invalid,
+        );
         let raw = self.clock.read().raw.as_secs_f64();
         scrape.gauge("clock_raw_seconds", "CLOCK_MONOTONIC_RAW, to compare clock rates", raw);
-        scrape.counter("log_lines_lost", "Lines that stderr did not take", lines_lost() as f64);
+        scrape.counter(
+            "log_lines_lost",
+            "Log lines dropped because stderr was blocked or failed",
+            lines_lost() as f64,
+        );
         self.export_process(&mut scrape);
         scrape
     }
 
     fn export_process(&self, scrape: &mut Scrape) {
         let started = self.started.1 as f64 / 1e3;
-        scrape.gauge("process_start_time_seconds", "When the process started", started);
+        scrape.gauge(
+            "process_start_time_seconds",
+            "Process start time, as a Unix timestamp",
+            started,
+        );
         let Some(Usage { cpu_seconds, resident_bytes: bytes }) = os::usage() else { return };
-        scrape.counter("process_cpu_seconds", "Processor time of the process", cpu_seconds);
+        scrape.counter("process_cpu_seconds", "CPU time used by the process", cpu_seconds);
         scrape.gauge("process_resident_memory_bytes", "Resident memory of the process", bytes);
     }
 }

@@ -1,7 +1,8 @@
-//! What operators see of a daemon: its metrics, its probes, and its answer to `Diagnose`.
+//! Observability of a daemon: metrics, health probes and `Diagnose`.
 //!
-//! The [`Monitor`] has what nodes and stores share, and asks the [`Daemon`] for the rest. It exists
-//! before the daemon has read its disk, so that probes are answered during a long start.
+//! The [`Monitor`] collects the data common to nodes and stores, and asks the [`Daemon`] for the
+//! rest. It exists before the daemon has read its disk, so that probes are answered during a long
+//! start.
 
 pub(crate) mod config;
 pub(crate) mod http;
@@ -14,11 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use leasehold_access::{Principal, Right, rpcs};
+use leasehold_access::{Permission, Principal, rpcs};
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_clock::Clock;
 use leasehold_limits::Limit;
-use leasehold_net::{LoadError, Reloaded};
+use leasehold_net::{LoadError, Reloadable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -31,10 +32,10 @@ use config::{MonitorConfig, Prefixes};
 use requests::Requests;
 use scrape::{Scrape, Timer};
 
-/// The interval of the timer whose lateness shows pauses.
+/// The interval of the timer that detects process pauses.
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_MINUTE: u32 = 600;
-/// The interval between two looks at the free disk space.
+/// How often free disk space is polled.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The two kinds of daemons.
@@ -46,17 +47,17 @@ pub enum DaemonKind {
     Store,
 }
 
-/// The parts of a running daemon that its [`Monitor`] shows. Each method returns within a second or
-/// two, also if the disk or the database hangs.
+/// The parts of a running daemon that its [`Monitor`] reports on. Each method returns within a
+/// second or two, even if the disk or the database hangs.
 #[tonic::async_trait]
 pub trait Daemon: Send + Sync {
-    /// The access file and the keys.
+    /// The daemon's access rules and grant keys.
     fn protection(&self) -> &Protection;
 
-    /// The durations of the syncs.
+    /// The fsync latencies.
     fn syncs(&self) -> Timer;
 
-    /// Fails with the reason if clients should not be sent here.
+    /// The readiness check. The error says why the daemon is not ready.
     async fn check_ready(&self) -> Result<(), String>;
 
     /// The main limits, and how much of each is in use.
@@ -65,7 +66,7 @@ pub trait Daemon: Send + Sync {
     /// Adds the metrics that only this kind of daemon has.
     async fn export(&self, scrape: &mut Scrape);
 
-    /// Is called twice a second, and after each long pause of the process.
+    /// Called twice a second, and after each long pause of the process.
     fn on_tick(&self, _lateness: Duration) {}
 }
 
@@ -83,21 +84,21 @@ pub enum MonitorError {
     Thread(#[from] std::io::Error),
 }
 
-/// A port, its limit of connections if it serves clients, and the host that it announces.
+/// A port, its limit of connections if it serves clients, and the host that it advertises.
 type WatchedPort = (Arc<PortStatus>, Option<Limit>, Option<String>);
 
 /// The metrics and the probes of one daemon. Dropping it closes the HTTP port.
 pub struct Monitor {
-    /// The groups of resources in metrics.
+    /// The resource groups in metrics.
     pub prefixes: Prefixes,
     /// The clocks of the daemon.
     pub clock: Arc<dyn Clock>,
     kind: DaemonKind,
-    /// `CLOCK_BOOTTIME` and the time of day at the start.
+    /// `CLOCK_BOOTTIME` and the wall-clock time at the start.
     started: (Duration, u64),
     requests: Requests,
     pauses: Timer,
-    /// The name and the last tick of each thread that must not be stuck.
+    /// The name and the last tick of each thread that `/livez` checks.
     threads: Mutex<Vec<(&'static str, Instant)>>,
     ports: Mutex<Vec<WatchedPort>>,
     disk_free_bytes: Mutex<Option<u64>>,
@@ -115,10 +116,11 @@ impl fmt::Debug for Monitor {
 }
 
 impl Monitor {
-    /// Creates a monitor that counts, but has no thread and no port. That is all for a simulator.
+    /// Creates a monitor that collects metrics, without starting a thread or opening a port. The
+    /// simulator needs no more.
     pub fn new(kind: DaemonKind, prefixes: Prefixes, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
-            started: (clock.read().boot, clock.time_of_day_ms()),
+            started: (clock.read().boot, clock.wall_clock_ms()),
             requests: Requests::new(kind),
             prefixes,
             clock,
@@ -135,7 +137,7 @@ impl Monitor {
     }
 
     /// Opens the HTTP port if one is configured, and begins to watch the free space of `data_dir`.
-    /// That has a thread of its own, because a disk that hangs must not delay a probe.
+    /// The disk is polled on a separate thread, because a disk that hangs must not delay a probe.
     pub fn start(
         self: &Arc<Self>,
         config: &MonitorConfig,
@@ -157,8 +159,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Reports the certificates of a port. With `connections_max`, it is the port for clients. Then
-    /// its connections and its refused bearer tokens are counted, too.
+    /// Reports the certificates of a port. Pass `connections_max` for the client port, so that its
+    /// connections and its refused bearer tokens are counted, too.
     pub fn watch_port(
         self: &Arc<Self>,
         port: &Incoming,
@@ -175,14 +177,15 @@ impl Monitor {
         self.ports.lock().push((status, connections_max, announced_host.map(str::to_owned)));
     }
 
-    /// Ticks for ever, so that `/livez` notices if the thread of this task is stuck. On the first
+    /// Ticks forever, so that `/livez` notices if the thread of this task is stuck. On the first
     /// thread that is watched, the lateness of the ticks counts as pauses.
     pub fn watch_thread(self: &Arc<Self>, name: &'static str) -> impl Future<Output = ()> + use<> {
         let (monitor, mut threads) = (self.clone(), self.threads.lock());
         let index = threads.len();
         threads.push((name, Instant::now()));
         async move {
-            // Each tick reads the clock only once, because a pause between two readings is lost.
+            // Each tick reads the clock only once, because a pause between two readings would go
+            // unnoticed.
             let mut now = Instant::now();
             for tick in (0..TICKS_PER_MINUTE).cycle() {
                 let due = now + TICK;
@@ -196,8 +199,8 @@ impl Monitor {
         }
     }
 
-    /// The ticks that a pause has prevented count too, because otherwise a pause of a minute would
-    /// be a single outlier (coordinated omission).
+    /// Also records the ticks missed during a pause, because otherwise a pause of a minute would be
+    /// a single outlier (coordinated omission).
     fn on_tick(&self, lateness: Duration, tick: u32) {
         if tick == TICKS_PER_MINUTE - 1 {
             self.pauses.begin_minute();
@@ -210,7 +213,7 @@ impl Monitor {
         missed.take(TICKS_PER_MINUTE as usize).for_each(|late| self.pauses.observe(late));
     }
 
-    /// Shows a daemon that has started.
+    /// Attaches the daemon once it has started.
     pub fn attach(&self, daemon: Weak<dyn Daemon>) {
         drop(self.daemon.set(daemon));
     }
@@ -224,7 +227,7 @@ impl Monitor {
         self.daemon.get()?.upgrade()
     }
 
-    /// Fails with the reason if clients should not be sent here.
+    /// The readiness check. The error says why the daemon is not ready.
     pub async fn check_ready(&self) -> Result<(), String> {
         match self.daemon() {
             _ if self.is_stopping.load(Ordering::Relaxed) => Err("it is stopping".into()),
@@ -233,46 +236,47 @@ impl Monitor {
         }
     }
 
-    /// The unix time of the start, in milliseconds.
+    /// The Unix time of the start, in milliseconds.
     pub fn started_ms(&self) -> u64 {
         self.started.1
     }
 
     /// Notes that a client has just saved a backup.
     pub fn record_backup(&self) {
-        self.last_backup_ms.store(self.clock.time_of_day_ms(), Ordering::Relaxed);
+        self.last_backup_ms.store(self.clock.wall_clock_ms(), Ordering::Relaxed);
     }
 
     /// Adds the time of the last [`Self::record_backup`] to the metrics.
     pub fn export_last_backup(&self, scrape: &mut Scrape) {
         let seconds = self.last_backup_ms.load(Ordering::Relaxed) / 1_000;
-        let help = "When a client last reported a complete backup; 0 if none has since the start";
+        let help =
+            "Unix time when a client last reported a complete backup; 0 if none since startup";
         scrape.gauge("last_backup_timestamp_seconds", help, seconds as f64);
     }
 
-    /// The two clocks in the answer to `Diagnose`.
+    /// A `Diagnose` response with the daemon's two clock readings.
     pub fn clocks(&self) -> pb::DiagnoseResponse {
         let clock_raw_ns = self.clock.read().raw.as_nanos() as u64;
-        let (time_ms, started_ms) = (self.clock.time_of_day_ms(), self.started_ms());
+        let (time_ms, started_ms) = (self.clock.wall_clock_ms(), self.started_ms());
         pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, ..Default::default() }
     }
 
-    /// The fields in the answer to `Diagnose` that both daemons fill in the same way.
+    /// The fields in the response to `Diagnose` that both daemons fill in the same way.
     pub async fn diagnose(&self, context: &Context) -> pb::DiagnoseResponse {
         let report = self.report().await;
-        let is_operator = context.may(Right::Admin, "") || context.may(Right::Force, "");
+        let is_operator = context.may(Permission::Admin, "") || context.may(Permission::Force, "");
         let ports = self.ports.lock();
         let for_clients = ports.iter().filter(|(_, limit, _)| limit.is_some() && is_operator);
         let tls = for_clients.filter_map(|(port, ..)| port.tls.as_ref());
         pb::DiagnoseResponse {
             principal: context.call.principal.to_string(),
             limit_refusals: self.limit_refusals(context, is_operator),
-            client_certificates: tls.flat_map(|it| it.ending.list(report.time_ms)).collect(),
+            client_certificates: tls.flat_map(|it| it.expiring.list(report.time_ms)).collect(),
             ..report
         }
     }
 
-    /// What `Diagnose` and `/metrics` both show.
+    /// The data shared by `Diagnose` and `/metrics`.
     async fn report(&self) -> pb::DiagnoseResponse {
         let mut report = pb::DiagnoseResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -297,7 +301,7 @@ impl Monitor {
                 .certificates
                 .extend(port.tls.iter().flat_map(|it| it.certificates(host.as_deref())));
         }
-        // Two ports can share a file.
+        // Removes duplicates, because two ports can share a certificate file.
         report.certificates.sort_by_key(|it| (it.file.clone(), it.missing_name.is_empty()));
         report.certificates.dedup_by_key(|it| it.file.clone());
         let invalid = self.files().into_iter().filter_map(|(file, error)| Some((file, error?)));
@@ -312,15 +316,15 @@ impl Monitor {
         pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, limits, ..report }
     }
 
-    /// The files that are read again when they change, each with the reason if that has failed.
+    /// The hot-reloaded files, each with its reload error, if any.
     fn files(&self) -> Vec<(String, Option<String>)> {
         let ports = self.ports.lock();
         let mut files: Vec<_> =
             ports.iter().filter_map(|(port, ..)| Some(port.tls.as_ref()?.file_status())).collect();
         if let Some(daemon) = self.daemon() {
             let Protection { rules, grant_keys, .. } = daemon.protection();
-            files.extend(rules.iter().map(Reloaded::status));
-            files.extend(grant_keys.iter().map(Reloaded::status));
+            files.extend(rules.iter().map(Reloadable::status));
+            files.extend(grant_keys.iter().map(Reloadable::status));
         }
         files.sort_by_key(|(file, error)| (file.clone(), error.is_none()));
         files.dedup_by_key(|(file, _)| file.clone());

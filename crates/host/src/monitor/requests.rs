@@ -25,7 +25,7 @@ const OUTCOMES: [&str; 3] = ["ok", "refused", "fault"];
 const REFUSALS_MAX: usize = 64;
 const REFUSALS_KEPT_MS: u64 = 15 * 60_000;
 
-/// A client as people know it: by its principal, or else by its address.
+/// Identifies a client in reports: by its principal, or else by its address.
 pub(super) type Client = (Principal, Option<IpAddr>);
 
 pub(super) struct Requests {
@@ -37,7 +37,7 @@ pub(super) struct Requests {
 struct Problems {
     by_reason: BTreeMap<&'static str, u64>,
     by_limit: BTreeMap<Cow<'static, str>, u64>,
-    /// With their number and the time of the last one. The most recent is last.
+    /// Refusals per client and limit, with their count and latest time. The most recent is last.
     refusals: VecDeque<(Client, LimitReached, u64, u64)>,
 }
 
@@ -69,16 +69,16 @@ impl Requests {
             let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));
             OUTCOMES.map(|outcome| [name, outcome]).into_iter().zip(counts)
         });
-        let help = "Answered requests, also those inside streams";
+        let help = "Completed requests, including requests on streams";
         scrape.counters("requests", help, ["method", "outcome"], counts);
         let durations = methods.map(|(name, (_, seconds))| ([name], seconds.clone()));
-        let help = "The time to answer a request, without waiting for the resource";
+        let help = "Request latency, excluding time spent waiting for the resource";
         scrape.add("request_seconds", help, ["method"], durations);
         let Problems { by_reason, by_limit, .. } = &*self.problems.lock();
         let reasons = by_reason.iter().map(|(reason, count)| ([*reason], *count));
-        scrape.counters("problems", "Refusals and faults", ["reason"], reasons);
+        scrape.counters("problems", "Failed requests, by error reason", ["reason"], reasons);
         let limits = by_limit.iter().map(|(name, count)| ([&**name], *count));
-        scrape.counters("limit_reached", "Requests that a limit has refused", ["limit"], limits);
+        scrape.counters("limit_reached", "Requests refused because of a limit", ["limit"], limits);
     }
 }
 
@@ -101,14 +101,14 @@ impl Monitor {
         self.requests.methods[rpc.index].0[outcome].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the position of the outcome. A client's own mistake counts as a refusal, because
-    /// otherwise any client could wake an operator.
+    /// Returns the index into [`OUTCOMES`]. A client's own mistake counts as a refusal, because
+    /// otherwise any client could trigger an alert.
     fn count_problem(&self, client: (&Principal, Option<IpAddr>), problem: &Problem) -> usize {
         let Problems { by_reason, by_limit, refusals } = &mut *self.requests.problems.lock();
         *by_reason.entry(problem.reason()).or_default() += 1;
         if let Some(reached) = problem.limit() {
             *by_limit.entry(reached.name.clone()).or_default() += 1;
-            let (client, now) = (client_of(client), self.clock.time_of_day_ms());
+            let (client, now) = (client_of(client), self.clock.wall_clock_ms());
             let known = refusals.iter().rposition(|it| it.0 == client && it.1.name == reached.name);
             let earlier = known.and_then(|at| refusals.remove(at));
             let earlier = earlier.filter(|(.., last)| last + REFUSALS_KEPT_MS > now);
@@ -123,9 +123,9 @@ impl Monitor {
         }
     }
 
-    /// The recent refusals for limits. Other clients are named only to an operator.
+    /// The recent refusals caused by limits. Only operators see the names of other clients.
     pub(super) fn limit_refusals(&self, context: &Context, is_operator: bool) -> Vec<LimitRefusal> {
-        let (own, now) = (client_of(context.client()), self.clock.time_of_day_ms());
+        let (own, now) = (client_of(context.client()), self.clock.wall_clock_ms());
         let problems = self.requests.problems.lock();
         let recent = problems.refusals.iter().filter(|(.., last)| last + REFUSALS_KEPT_MS > now);
         let to_wire = |(client, reached, count, time_ms): &(Client, LimitReached, u64, u64)| {

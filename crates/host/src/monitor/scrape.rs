@@ -1,7 +1,7 @@
-//! Histograms, and the text of one scrape.
+//! Histograms, and the Prometheus text encoding of a scrape.
 //!
 //! There is no global registry, because a test or a simulator runs many daemons in one process.
-//! Each component owns its numbers, and adds them to a [`Scrape`] when Prometheus asks.
+//! Each component owns its metrics, and adds them to a [`Scrape`] when Prometheus asks.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,8 +21,8 @@ const SAMPLES_MAX: usize = 1_024;
 
 /// A histogram of durations. Clones share it.
 ///
-/// That of the library takes a lock and 100 instructions for a sample, which is too much for the
-/// four samples of each acquire and release (`tests/cost/README.md`).
+/// The Prometheus library's histogram takes a lock and 100 instructions per sample, which is too
+/// much for the four samples of each acquire and release (`tests/cost/README.md`).
 #[derive(Clone, Debug)]
 pub struct Histogram(Arc<Buckets>);
 
@@ -30,18 +30,18 @@ pub struct Histogram(Arc<Buckets>);
 struct Buckets {
     /// The upper bounds, in microseconds.
     bounds: [u64; 11],
-    /// The last one has no upper bound.
+    /// The count per bucket. The last bucket has no upper bound.
     counts: [AtomicU64; 12],
     sum_us: AtomicU64,
 }
 
 impl Histogram {
-    /// For requests, syncs and round trips: from 1 ms to 5 s.
+    /// Buckets for requests, fsyncs and round trips: from 1 ms to 5 s.
     pub fn short() -> Self {
         Self::new([0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0])
     }
 
-    /// For waits and leases: from 10 ms to a day.
+    /// Buckets for wait times and lease durations: from 10 ms to a day.
     pub fn long() -> Self {
         Self::new([0.01, 0.1, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0, 3600.0, 21600.0, 86400.0])
     }
@@ -81,11 +81,11 @@ impl EncodeMetric for Histogram {
     }
 }
 
-/// A histogram of durations, which also knows their recent 99th percentile. Clones share it.
+/// A histogram of durations, which also tracks their recent 99th percentile. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Timer {
     pub(super) histogram: Histogram,
-    /// The last microseconds of this minute, and those of the minute before.
+    /// The latest samples of the current and the previous minute, in microseconds.
     recent: Arc<Mutex<[VecDeque<u32>; 2]>>,
 }
 
@@ -121,7 +121,7 @@ impl Timer {
     }
 }
 
-/// The metrics of one answer to `/metrics`.
+/// The metrics of one response to `/metrics`.
 ///
 /// A name gets the prefix `leasehold_`, unless it begins with `process_`. The name of a counter
 /// gets the suffix `_total`. Each series has one value for each of the `labels`.

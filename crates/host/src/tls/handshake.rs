@@ -16,7 +16,7 @@ use crate::tls::server::TlsServer;
 /// The first byte of a TLS connection. One without TLS begins with a letter.
 const HANDSHAKE: u8 = 0x16;
 
-/// The answer to HTTP/1.1 without TLS. curl would report a TLS alert as "HTTP/0.9".
+/// The response to HTTP/1.1 without TLS. curl would report a TLS alert as "HTTP/0.9".
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 401 Unauthorized\r\ncontent-type: application/json\r\n\
     connection: close\r\n\r\n\
     {\"code\":\"unauthenticated\",\"message\":\"this port needs TLS: use https://\"}\n";
@@ -26,7 +26,7 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 401 Unauthorized\r\ncontent-type: applicatio
 const HANDSHAKE_BYTES_MAX: u64 = 16 << 10;
 
 /// Performs the handshake and sets `principal`, unless client and server both use plain text.
-/// Writes a refusal to the audit.
+/// Writes a refusal to the audit log.
 pub(crate) async fn handshake(
     mut stream: TcpStream,
     server: TlsServer,
@@ -47,7 +47,7 @@ pub(crate) async fn handshake(
         let refusal = refuse(io::Error::other("the client sent HTTP without TLS"));
         stream.write_all(NEEDS_TLS).await?;
         stream.shutdown().await?;
-        // Closing a socket with unread data resets the connection, which can discard the answer.
+        // Closing a socket with unread data resets the connection, which can discard the response.
         copy(&mut stream.take(HANDSHAKE_BYTES_MAX), &mut sink()).await?;
         return Err(refusal);
     }
@@ -57,26 +57,26 @@ pub(crate) async fn handshake(
     let accepted = acceptor.accept(limited).into_fallible().await;
     let mut stream = accepted.map_err(|(error, limited)| match limited.reader().limit() {
         0 => refuse(io::Error::other("the handshake is too long")),
-        // A client drops its other connections when one node has answered. That is no refusal.
+        // A client drops its other connections when one node has answered. That is not a refusal.
         _ if error.kind() != io::ErrorKind::InvalidData => error,
         _ => refuse(error),
     })?;
     let (limited, session) = stream.get_mut();
     limited.reader_mut().set_limit(u64::MAX);
-    // Nothing else sets it.
+    // Cannot fail, because only the handshake sets the principal.
     let _ = principal.set(allowed_principal(session, &server).map_err(refuse)?);
     Ok(Box::new(stream))
 }
 
 fn allowed_principal(session: &ServerConnection, server: &TlsServer) -> io::Result<Principal> {
     let certificate = session.peer_certificates().and_then(<[_]>::first);
-    let principal = certificate.map(Principal::of_certificate).transpose();
+    let principal = certificate.map(Principal::from_certificate).transpose();
     let principal = principal.map_err(io::Error::other)?.unwrap_or(Principal::ANONYMOUS);
     if let Some(allowed) = &server.allowed
         && !allowed.iter().any(|pattern| pattern.matches(&principal))
     {
-        return Err(io::Error::other(format!("{principal} is not in the list of this port")));
+        return Err(io::Error::other(format!("{principal} is not in this port's `allowed` list")));
     }
-    certificate.inspect(|certificate| server.ending.note(&principal, certificate));
+    certificate.inspect(|certificate| server.expiring.note(&principal, certificate));
     Ok(principal)
 }

@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use leasehold_access::Pattern;
 use leasehold_api::pb::admin::v1::Certificate;
-use leasehold_net::{BadTls, LoadError, LoadedTls, Reloaded, TlsFiles, load_tls, tls_provider};
+use leasehold_net::{BadTls, LoadError, LoadedTls, Reloadable, TlsFiles, load_tls, tls_provider};
 use rustls_pki_types::ServerName;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 
-use crate::tls::dates::{EndingCertificates, certificate_dates};
+use crate::tls::dates::{ExpiringCertificates, certificate_dates};
 
 const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
-/// How a port for TLS accepts connections.
+/// The TLS acceptor of a port.
 #[derive(Clone, Debug)]
 pub struct TlsServer {
-    pub(crate) config: Reloaded<LoadedTls<ServerConfig>>,
+    pub(crate) config: Reloadable<LoadedTls<ServerConfig>>,
     pub(crate) allowed: Option<Arc<[Pattern]>>,
-    /// The certificates of clients that end soon.
-    pub ending: EndingCertificates,
+    /// Client certificates that expire soon.
+    pub expiring: ExpiringCertificates,
     pub(crate) plain_text: bool,
 }
 
@@ -47,7 +47,8 @@ impl TlsServer {
         Self::for_protocols(&TlsFiles { ca: None, ..files.clone() }, false, &[HTTP1])
     }
 
-    /// The certificates in use. `announced` is the host that the server's own one must name.
+    /// The certificates in use. `announced` is the advertised host, which the server's certificate
+    /// must cover.
     pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
         let loaded = self.config.get();
         let own = loaded.certificates.chain.as_ref().and_then(|(_, chain)| chain.first());
@@ -63,7 +64,7 @@ impl TlsServer {
         dates
     }
 
-    /// As [`Reloaded::status`].
+    /// See [`Reloadable::status`].
     pub fn file_status(&self) -> (String, Option<String>) {
         self.config.status()
     }
@@ -95,6 +96,6 @@ impl TlsServer {
             config.send_tls13_tickets = 0;
             Ok(config)
         })?;
-        Ok(Self { config, allowed: None, ending: Default::default(), plain_text: false })
+        Ok(Self { config, allowed: None, expiring: Default::default(), plain_text: false })
     }
 }

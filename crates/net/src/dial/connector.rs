@@ -1,4 +1,4 @@
-//! How clients and peers make connections.
+//! Connectors, which open the connections of clients and peers.
 
 use std::fmt::Debug;
 use std::future::ready;
@@ -19,13 +19,13 @@ use tower::ServiceExt;
 use tower::util::{BoxCloneSyncService, BoxService};
 
 use crate::dial::names;
-use crate::dial::tcp::Dial;
-use crate::reloaded::{LoadError, Reloaded};
+use crate::dial::tcp::Dialer;
+use crate::reload::{LoadError, Reloadable};
 use crate::stream::ByteStream;
 use crate::tls::config::{CertificatesInUse, TlsClient, TlsFiles};
 
 /// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which
-/// grows after each such failure. The look-up of a name does not count. The connection is pinged at
+/// grows after each such failure. The lookup of a name does not count. The connection is pinged at
 /// intervals of `keepalive`, idle or not, and closed if a ping is not answered within the same
 /// time.
 pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> Endpoint {
@@ -38,8 +38,8 @@ pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> En
         .keep_alive_while_idle(true)
 }
 
-/// A connection for gRPC calls. Clones share it. It has one type on every network, so that clients
-/// are compiled only once.
+/// A connection for gRPC calls. Clones share it. It is type-erased, so that clients are compiled
+/// only once.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, ChannelError>;
 
 /// The connection could not be made, or it broke.
@@ -48,13 +48,13 @@ pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>
 pub struct ChannelError(StdError);
 
 impl ChannelError {
-    /// Wraps the error of a network.
+    /// Wraps a transport error.
     pub fn new(error: impl Into<StdError>) -> Self {
         Self(error.into())
     }
 }
 
-/// Makes a [`Channel`] of a service that carries gRPC calls.
+/// Wraps a gRPC service in a [`Channel`].
 pub fn channel<S>(service: S) -> Channel
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error: Into<StdError>>
@@ -67,12 +67,11 @@ where
     BoxCloneSyncService::new(service.map_err(ChannelError::new))
 }
 
-/// The header in which a call names the lease cluster that it is for.
+/// The header that carries the id of the cluster that the client expects.
 pub const CLUSTER_ID_HEADER: &str = "leasehold-cluster-id";
 
-/// Names a cluster in each call on this channel, so that the nodes of other clusters refuse the
-/// call. The check is in each call, because a channel connects again by itself, and another node
-/// may answer then.
+/// Adds the cluster id to every call on this channel, so that other clusters refuse the call. The
+/// check is per call, because the channel may reconnect to a different node.
 pub fn for_cluster(inner: Channel, cluster_id: Option<&ClusterId>) -> Channel {
     let Some(cluster_id) = cluster_id else { return inner };
     let id = HeaderValue::from_bytes(cluster_id.as_str().as_bytes())
@@ -83,13 +82,13 @@ pub fn for_cluster(inner: Channel, cluster_id: Option<&ClusterId>) -> Channel {
     }))
 }
 
-/// A connection being made.
+/// A future that resolves to a connection.
 pub type Connecting = BoxFuture<'static, Result<Channel, ChannelError>>;
 
-/// A byte stream being opened.
+/// A future that resolves to a byte stream.
 pub type Opening = BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>>;
 
-/// Makes connections: a [`TcpConnector`] or a [`TlsConnector`].
+/// Opens connections: a [`TcpConnector`] or a [`TlsConnector`].
 ///
 /// Do not implement it outside Leasehold, because its hidden methods can change with any version.
 pub trait Connector: Debug + Send + Sync + 'static {
@@ -107,14 +106,14 @@ pub trait Connector: Debug + Send + Sync + 'static {
         ready(Err(std::io::ErrorKind::Unsupported.into())).boxed()
     }
 
-    /// The addresses that an endpoint stands for. A name with several IP addresses gives one for
-    /// each, written `name@ip:port`. Pass each to [`endpoint`] and connect with this connector,
-    /// which checks the certificate against the name. Any other endpoint gives itself, also if its
-    /// look-up fails: connecting then gives the error.
+    /// Resolves an endpoint. A name with several IP addresses yields one address per IP, written
+    /// `name@ip:port`. Pass each to [`endpoint`] and connect with this connector, which checks the
+    /// certificate against the name. Any other endpoint is returned unchanged, even if its lookup
+    /// fails. Connecting then reports the error.
     ///
-    /// Waits without a time limit for the first look-up of a name, and is ready at once afterwards.
-    /// The look-up goes on if the future is dropped. [`no_answer`](crate::no_answer) has the error
-    /// text for that case.
+    /// Waits without a time limit for the first lookup of a name, and is ready immediately
+    /// afterwards. The lookup continues if the future is dropped. [`no_answer`](crate::no_answer)
+    /// has the error text for that case.
     #[doc(hidden)]
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         ready(vec![endpoint.clone()]).boxed()
@@ -142,12 +141,12 @@ impl Connector for TcpConnector {
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let (endpoint, dial) = with_dial(endpoint, None);
+        let (endpoint, dial) = prepare_dialer(endpoint, None);
         channel(endpoint.connect_with_connector_lazy(dial))
     }
 
     fn open(&self, endpoint: &Endpoint) -> Opening {
-        let dial = Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), None);
+        let dial = Dialer::new(endpoint.uri(), endpoint.get_connect_timeout(), None);
         async move { dial.open().await }.boxed()
     }
 
@@ -167,20 +166,20 @@ fn connect(
     ) -> BoxFuture<'_, Result<tonic::transport::Channel, tonic::transport::Error>> {
         endpoint.connect_with_connector(dial).boxed()
     }
-    let (endpoint, dial) = with_dial(endpoint, tls);
+    let (endpoint, dial) = prepare_dialer(endpoint, tls);
     async move { boxed(&endpoint, dial).await.map_err(ChannelError::new) }.boxed()
 }
 
 type DialService = BoxService<Uri, TokioIo<Box<dyn ByteStream>>, std::io::Error>;
 
-/// Prepares the endpoint for a [`Dial`], and returns the service that opens its connections.
-fn with_dial(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, DialService) {
-    let dial = Arc::new(Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), tls));
-    // tonic's own timeout would include the look-up.
+/// Prepares the endpoint for a [`Dialer`], and returns the service that opens its connections.
+fn prepare_dialer(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, DialService) {
+    let dial = Arc::new(Dialer::new(endpoint.uri(), endpoint.get_connect_timeout(), tls));
+    // tonic's own connect timeout would include the DNS lookup.
     let endpoint = endpoint.origin(dial.origin()).connect_timeout(Duration::MAX);
     let service = tower::service_fn(move |_| {
-        // A task, because tonic polls this future only while a call waits. Dropping the set ends
-        // the task.
+        // Spawn a task, because tonic polls this future only while a call waits. Dropping the set
+        // aborts the task.
         let (dial, mut task) = (Arc::clone(&dial), JoinSet::new());
         task.spawn(async move { dial.open().await.map(TokioIo::new) });
         async move { task.join_next().await.expect("the set has a task")? }
@@ -188,16 +187,20 @@ fn with_dial(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, DialServi
     (endpoint, BoxService::new(service))
 }
 
-/// Connects over TLS. Certificates and bearer tokens are read again when their files change, for
-/// new connections and new requests.
+/// Connects over TLS. Certificates and bearer tokens are reloaded when their files change, for new
+/// connections and new requests.
 #[derive(Clone, Debug)]
 pub struct TlsConnector {
     tls: TlsClient,
-    bearer: Option<Reloaded<HeaderValue>>,
+    bearer: Option<Reloadable<HeaderValue>>,
 }
 
 impl TlsConnector {
     /// Reads the files. `bearer` is a file with a bearer token, which is sent with every request.
+    ///
+    /// # Errors
+    /// [`LoadError`] if a file is unreadable or malformed, the CA is missing, or only one of
+    /// certificate and key is given.
     pub fn load(files: &TlsFiles, bearer: Option<PathBuf>) -> Result<Self, LoadError> {
         let header = |contents: &[Vec<u8>]| {
             let value = [b"Bearer ", contents[0].trim_ascii()].concat();
@@ -206,11 +209,11 @@ impl TlsConnector {
                 value
             })
         };
-        let bearer = bearer.map(|file| Reloaded::load(vec![file], header)).transpose()?;
+        let bearer = bearer.map(|file| Reloadable::load(vec![file], header)).transpose()?;
         Ok(Self { tls: TlsClient::load(files)?, bearer })
     }
 
-    /// The same connector, which sends this header `Authorization` with every request.
+    /// Returns a clone that sends this `Authorization` header with every request.
     #[must_use]
     #[doc(hidden)]
     pub fn with_authorization(&self, mut header: HeaderValue) -> Self {
@@ -219,9 +222,8 @@ impl TlsConnector {
         Self { tls: self.tls.clone(), bearer: Some(fixed.into()) }
     }
 
-    /// Connects without TLS if the other side does not speak it. Only for members of a cluster
-    /// while TLS is switched on, because an attacker on the network could pretend that the other
-    /// side does not speak it.
+    /// Falls back to plaintext if the peer does not support TLS. Use it only between members during
+    /// a migration to TLS, because it allows downgrade attacks.
     #[must_use]
     #[doc(hidden)]
     pub fn or_plain_text(mut self, plain_text: bool) -> Self {
@@ -245,13 +247,13 @@ impl Connector for TlsConnector {
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let (endpoint, dial) = with_dial(endpoint, Some(self.tls.clone()));
+        let (endpoint, dial) = prepare_dialer(endpoint, Some(self.tls.clone()));
         self.channel(endpoint.connect_with_connector_lazy(dial))
     }
 
     fn open(&self, endpoint: &Endpoint) -> Opening {
         let dial =
-            Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), Some(self.tls.clone()));
+            Dialer::new(endpoint.uri(), endpoint.get_connect_timeout(), Some(self.tls.clone()));
         async move { dial.open().await }.boxed()
     }
 

@@ -1,4 +1,4 @@
-//! Makes connections: looks up a name, and dials its addresses.
+//! Opens connections: resolves a host name, and dials its addresses.
 
 pub(crate) mod connector;
 pub(crate) mod names;

@@ -1,8 +1,8 @@
-//! The look-ups of host names, with a cache that the whole process shares.
+//! DNS lookups with a process-wide cache.
 //!
-//! A name has at most one running look-up, and no timeout ends it. The last known addresses stay in
-//! use while a new look-up is slow or fails. Each look-up has a thread of its own, because a tokio
-//! runtime waits for its blocking pool when it shuts down.
+//! A name has at most one running lookup, which never times out. The last known addresses stay in
+//! use while a new lookup is slow or fails. Each lookup has its own thread, because a tokio runtime
+//! waits for its blocking pool when it shuts down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,44 +14,45 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// The result of a look-up is used for this long, before a new connection starts another look-up.
-const FRESH: Duration = Duration::from_secs(1);
-/// A new connection waits this long for a running look-up, before it uses the last known addresses.
-const QUICK: Duration = Duration::from_millis(50);
-/// A look-up that takes this long is named in the log and in errors.
-const SLOW: Duration = Duration::from_millis(500);
+/// How long a cached result is fresh. After that, a new connection triggers another lookup.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+/// A new connection waits this long for a running lookup, before it uses the last known addresses.
+const REFRESH_WAIT: Duration = Duration::from_millis(50);
+/// A lookup that takes this long is reported in the log and in errors.
+const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// The shortest time between two warnings about one name.
 const WARNING_GAP: Duration = Duration::from_secs(60);
 /// Maximum number of names. A full cache is cleared.
 const NAMES_MAX: usize = 1_024;
-/// Further addresses of one name are ignored.
+/// Maximum number of addresses per name.
 const ADDRESSES_MAX: usize = 32;
 
-static NAMES: Mutex<BTreeMap<(u32, String), Name>> = Mutex::new(BTreeMap::new());
+static NAMES: Mutex<BTreeMap<(u32, String), DnsEntry>> = Mutex::new(BTreeMap::new());
 
-/// The key has the process id, because a forked child lacks the threads of its parent's look-ups.
+/// The cache key. It includes the process id, because a forked child does not inherit the lookup
+/// threads.
 fn key(host: &str) -> (u32, String) {
     (std::process::id(), host.to_owned())
 }
 
 /// The cache entry of one host name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Name(watch::Sender<State>);
+pub(crate) struct DnsEntry(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// From the last look-up that succeeded, with port 0.
+    /// The addresses from the last successful lookup, with port 0.
     known: Vec<SocketAddr>,
     error: Option<String>,
     running_since: Option<Instant>,
-    /// When the last look-up ended, and how long it took.
+    /// When the last lookup ended, and how long it took.
     last: Option<(Instant, Duration)>,
     warned_at: Option<Instant>,
     dials: usize,
 }
 
-impl Name {
-    pub(crate) fn of(host: &str) -> Self {
+impl DnsEntry {
+    pub(crate) fn for_host(host: &str) -> Self {
         let mut names = NAMES.lock();
         if names.len() >= NAMES_MAX && !names.contains_key(&key(host)) {
             names.clear();
@@ -59,18 +60,18 @@ impl Name {
         names.entry(key(host)).or_default().clone()
     }
 
-    /// Starts a look-up, unless one is running or has just ended.
+    /// Starts a lookup, unless one is running or has just ended.
     pub(crate) fn refresh(&self, host: &str) {
         let starts = self.0.send_if_modified(|state| {
-            let is_fresh = state.last.is_some_and(|(ended, _)| ended.elapsed() < FRESH);
+            let is_fresh = state.last.is_some_and(|(ended, _)| ended.elapsed() < CACHE_TTL);
             let starts = state.running_since.is_none() && !is_fresh;
             state.running_since = state.running_since.or(starts.then(Instant::now));
             starts
         });
         if starts {
             let (name, owned) = (self.clone(), host.to_owned());
-            let look_up = move || name.finish(&owned, ask_system(&owned));
-            if let Err(error) = std::thread::Builder::new().name("look-up".into()).spawn(look_up) {
+            let look_up = move || name.finish(&owned, resolve(&owned));
+            if let Err(error) = std::thread::Builder::new().name("lookup".into()).spawn(look_up) {
                 self.finish(host, Err(error));
             }
         }
@@ -81,9 +82,11 @@ impl Name {
         self.0.send_modify(|state| {
             let took = state.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             state.last = Some((Instant::now(), took));
-            state.error =
-                found.as_ref().err().map(|error| format!("the look-up of {host} failed: {error}"));
-            // The old order stays, because name servers rotate their answers, and clients remember
+            state.error = found
+                .as_ref()
+                .err()
+                .map(|error| format!("the DNS lookup of {host} failed: {error}"));
+            // Keep the old order, because name servers rotate their responses, and clients remember
             // an address by its position.
             if let Ok(found) = found {
                 state.known.retain(|old| found.contains(old));
@@ -97,7 +100,7 @@ impl Name {
                 let failure = state.error.as_ref().filter(|_| !state.known.is_empty());
                 let failure =
                     failure.map(|error| format!("{error}; the last known addresses are used"));
-                warning = failure.or_else(|| state.slowness(host));
+                warning = failure.or_else(|| state.describe_slowness(host));
                 state.warned_at = warning.as_ref().map(|_| Instant::now());
             }
         });
@@ -106,17 +109,19 @@ impl Name {
         }
     }
 
-    async fn finished(&self) {
+    async fn wait_for_lookup(&self) {
         // Cannot fail, because `self` is the sender.
         let _ = self.0.subscribe().wait_for(|state| state.running_since.is_none()).await;
     }
 
     /// Prepares a new connection. Returns the position of the address to begin with. The addresses
-    /// take turns, because one of them may accept connections and then hang.
+    /// are used round-robin, because one of them may accept connections and then hang.
     pub(crate) async fn begin_dial(&self, host: &str) -> io::Result<usize> {
         self.refresh(host);
-        if timeout(QUICK, self.finished()).await.is_err() && self.known().is_empty() {
-            self.finished().await;
+        if timeout(REFRESH_WAIT, self.wait_for_lookup()).await.is_err()
+            && self.cached_addresses().is_empty()
+        {
+            self.wait_for_lookup().await;
         }
         let mut first = Ok(0);
         self.0.send_modify(|state| {
@@ -127,29 +132,29 @@ impl Name {
         first
     }
 
-    pub(crate) fn known(&self) -> Vec<SocketAddr> {
+    pub(crate) fn cached_addresses(&self) -> Vec<SocketAddr> {
         self.0.borrow().known.clone()
     }
 }
 
 impl State {
-    fn slowness(&self, host: &str) -> Option<String> {
+    fn describe_slowness(&self, host: &str) -> Option<String> {
         let running = self.running_since.map(|since| ("is still running after", since.elapsed()));
         let mut times = [running, self.last.map(|(_, took)| ("took", took))];
-        // With known addresses, no connection waits for the running look-up.
+        // With known addresses, no connection waits for the running lookup.
         times.rotate_left(usize::from(!self.known.is_empty()));
-        let (how, time) = times.into_iter().flatten().find(|(_, time)| *time >= SLOW)?;
-        Some(format!("the look-up of {host} {how} {time:.1?}; check the name servers"))
+        let (how, time) = times.into_iter().flatten().find(|(_, time)| *time >= SLOW_LOOKUP)?;
+        Some(format!("the DNS lookup of {host} {how} {time:.1?}; check the name servers"))
     }
 }
 
 #[cfg(not(test))]
-fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     std::net::ToSocketAddrs::to_socket_addrs(&(host, 0)).map(Iterator::collect)
 }
 
 #[cfg(test)]
-use crate::dial::tcp::tests::ask_system;
+use crate::dial::tcp::tests::resolve;
 
 /// See [`Connector::addresses`](crate::Connector::addresses).
 pub(crate) async fn addresses(address: Address) -> Vec<Address> {
@@ -157,27 +162,27 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
     if host.parse::<IpAddr>().is_ok() || address.is_pinned() {
         return vec![address];
     }
-    let name = Name::of(host);
-    if name.known().is_empty() {
+    let name = DnsEntry::for_host(host);
+    if name.cached_addresses().is_empty() {
         name.refresh(host);
-        name.finished().await;
+        name.wait_for_lookup().await;
     }
-    match name.known().as_slice() {
+    match name.cached_addresses().as_slice() {
         [] | [_] => vec![address],
-        // Most likely one machine, of which one address does not work, as with `localhost`.
+        // Probably one dual-stack host, such as `localhost`, where only one address may work.
         [one, other] if one.is_ipv4() != other.is_ipv4() => vec![address],
         several => several.iter().map(|one| address.pinned_to(one.ip())).collect(),
     }
 }
 
-/// Describes the look-up of this address, with its duration, if it is or was slow.
-pub fn slow_look_up(address: &Address) -> Option<String> {
+/// Describes the lookup of this address, with its duration, if it is or was slow.
+pub fn describe_slow_lookup(address: &Address) -> Option<String> {
     let names = NAMES.lock();
-    names.get(&key(address.host()))?.0.borrow().slowness(address.host())
+    names.get(&key(address.host()))?.0.borrow().describe_slowness(address.host())
 }
 
-/// The error text for an address that has not answered in time. Names a slow look-up.
+/// The error text for an address that has not answered in time. Mentions a slow lookup.
 pub fn no_answer(address: &Address) -> String {
-    let cause = slow_look_up(address).map(|slowness| format!(": {slowness}"));
+    let cause = describe_slow_lookup(address).map(|slowness| format!(": {slowness}"));
     format!("{address} did not answer in time{}", cause.unwrap_or_default())
 }

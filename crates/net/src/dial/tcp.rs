@@ -1,7 +1,7 @@
-//! Opens the byte stream of a connection: the look-up, TCP, and perhaps TLS.
+//! Opens the byte stream of a connection: the lookup, TCP, and optionally TLS.
 //!
-//! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): a slow attempt starts the
-//! next one, and goes on.
+//! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): if an attempt is slow, the
+//! next one starts concurrently.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,32 +14,32 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::Uri;
 
-use crate::dial::names::Name;
+use crate::dial::names::DnsEntry;
 use crate::stream::ByteStream;
 use crate::tls::config::TlsClient;
 
 /// The head start of each address over the next one.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// A shorter connect timeout grows up to this time.
+/// Upper limit for doubling the connect timeout.
 const CONNECT_CEILING: Duration = Duration::from_secs(5);
 /// Time limit for a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// Opens the connections of one channel.
 #[derive(Debug)]
-pub(crate) struct Dial {
-    /// The host that the certificate must name.
+pub(crate) struct Dialer {
+    /// The host name to verify the certificate against.
     name: String,
     /// The only address to try, if the URI has one.
     ip: Option<IpAddr>,
     port: u16,
     tls: Option<TlsClient>,
     connect_timeout: Duration,
-    /// How often the connect timeout is doubled.
+    /// How many times the connect timeout is doubled.
     doublings: AtomicU32,
 }
 
-impl Dial {
+impl Dialer {
     pub(crate) fn new(uri: &Uri, connect: Option<Duration>, tls: Option<TlsClient>) -> Self {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let pinned = uri.authority().and_then(|authority| authority.as_str().split_once('@'));
@@ -53,7 +53,7 @@ impl Dial {
         }
     }
 
-    /// The URI that requests name. Proxies need the right scheme and the host's name.
+    /// The origin URI of requests. Proxies need the correct scheme and host name.
     pub(crate) fn origin(&self) -> Uri {
         let Self { name, port, .. } = self;
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -64,18 +64,18 @@ impl Dial {
     pub(crate) async fn open(&self) -> io::Result<Box<dyn ByteStream>> {
         if let Some(ip) = self.ip {
             if self.name.parse::<IpAddr>().is_err() {
-                // So the client notices when the name has moved.
-                Name::of(&self.name).refresh(&self.name);
+                // Refresh the cache, so that the client notices DNS changes.
+                DnsEntry::for_host(&self.name).refresh(&self.name);
             }
             return self.open_at(SocketAddr::new(ip, 0)).await;
         }
-        let name = Name::of(&self.name);
+        let name = DnsEntry::for_host(&self.name);
         let first = name.begin_dial(&self.name).await?;
         let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
         let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
         loop {
-            // Read in each round, because a slow look-up may have found new addresses.
-            let mut known = name.known();
+            // Reread the cache in each round, because a slow lookup may have found new addresses.
+            let mut known = name.cached_addresses();
             let start = first.checked_rem(known.len()).unwrap_or(0);
             known.rotate_left(start);
             if let Some(next) = known.into_iter().find(|one| !tried.contains(one)) {
@@ -84,7 +84,7 @@ impl Dial {
             }
             match timeout(HEAD_START, attempts.next()).await {
                 Ok(Some(Ok(stream))) => return Ok(stream),
-                // A refused certificate says more than a dead address.
+                // Keep a certificate error, because it is more useful than a connection error.
                 Ok(Some(Err(new))) if error.kind() != io::ErrorKind::InvalidData => error = new,
                 Ok(None) => return Err(error),
                 Ok(Some(Err(_))) | Err(_) => {}
@@ -94,26 +94,26 @@ impl Dial {
 
     async fn open_at(&self, mut address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
         address.set_port(self.port);
-        let stream = self.tcp(address).await?;
+        let stream = self.connect_tcp(address).await?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
         let handshake = timeout(HANDSHAKE_MAX, tls.connect(&self.name, stream)).await;
-        match handshake.map_err(|_| late("TLS handshake", HANDSHAKE_MAX))? {
+        match handshake.map_err(|_| timeout_error("TLS handshake", HANDSHAKE_MAX))? {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) if tls.plain_text && speaks_no_tls(&error) => {
-                Ok(Box::new(self.tcp(address).await?))
+            Err(error) if tls.plain_text && indicates_plaintext_peer(&error) => {
+                Ok(Box::new(self.connect_tcp(address).await?))
             }
             Err(error) => Err(error),
         }
     }
 
     /// Each timeout doubles the next one, until a connection is made within the configured time.
-    async fn tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
+    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let (began, doublings) = (Instant::now(), self.doublings.load(Ordering::Relaxed));
         let doubled = self.connect_timeout.saturating_mul(2_u32.saturating_pow(doublings));
         let limit = doubled.min(CONNECT_CEILING).max(self.connect_timeout);
         let Ok(stream) = timeout(limit, TcpStream::connect(address)).await else {
             self.doublings.store(doublings.saturating_add(1), Ordering::Relaxed);
-            return Err(late("connection", limit));
+            return Err(timeout_error("connection", limit));
         };
         let stream = stream?;
         if began.elapsed() < self.connect_timeout {
@@ -124,12 +124,13 @@ impl Dial {
     }
 }
 
-fn late(what: &str, limit: Duration) -> io::Error {
+fn timeout_error(what: &str, limit: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("no {what} within {limit:?}"))
 }
 
-/// Whether this error shows that the other side does not speak TLS. A refused certificate does not.
-fn speaks_no_tls(error: &io::Error) -> bool {
+/// Whether this error shows that the other side does not speak TLS. False for a rejected
+/// certificate.
+fn indicates_plaintext_peer(error: &io::Error) -> bool {
     use tokio_rustls::rustls::Error::InvalidMessage;
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(InvalidMessage(_)))
@@ -153,19 +154,19 @@ pub(crate) mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
     const SHORT: Duration = Duration::from_millis(20);
 
-    /// The answers for each name. A look-up takes one, and waits if there is none.
+    /// The responses for each name. A lookup takes one, and waits if there is none.
     static ANSWERS: Mutex<BTreeMap<String, mpsc::Receiver<&str>>> = Mutex::new(BTreeMap::new());
 
-    pub(crate) fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
-        let answers = ANSWERS.lock().remove(host).expect("one look-up at a time");
+    pub(crate) fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
+        let answers = ANSWERS.lock().remove(host).expect("one lookup at a time");
         let answer = answers.recv().unwrap_or_default();
         ANSWERS.lock().insert(host.to_owned(), answers);
         let found = answer.split(' ').map(|ip| ip.parse().map(|ip| SocketAddr::new(ip, 0)));
         found.collect::<Result<_, _>>().map_err(|_| io::Error::other("no such name"))
     }
 
-    /// A name with the port of a new listener on 127.0.0.1, and the sender of the name server's
-    /// answers.
+    /// Returns an address for `host`, its listener on 127.0.0.1, and a sender for fake DNS
+    /// responses.
     async fn name(host: &str) -> (Address, TcpListener, mpsc::Sender<&'static str>) {
         let (answer, answers) = mpsc::channel();
         ANSWERS.lock().insert(host.to_owned(), answers);
@@ -174,8 +175,8 @@ pub(crate) mod tests {
         (Address::new("address", &format!("{host}:{port}")).unwrap(), listener, answer)
     }
 
-    fn dial(address: &Address, connect_timeout: Duration) -> Dial {
-        Dial::new(&format!("http://{address}").parse().unwrap(), Some(connect_timeout), None)
+    fn dial(address: &Address, connect_timeout: Duration) -> Dialer {
+        Dialer::new(&format!("http://{address}").parse().unwrap(), Some(connect_timeout), None)
     }
 
     /// A port of 127.0.0.2 that drops new connections, because its backlog is full.
@@ -190,11 +191,11 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_look_up_is_named_and_outlasts_the_connect_timeout_and_the_calls_that_wait() {
+    async fn a_slow_dns_lookup_is_reported_and_survives_timeouts() {
         let (address, listener, answer) = name("slow").await;
         let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, TIMEOUT));
         let calls = async {
-            while !no_answer(&address).contains("the look-up of slow is still running after") {
+            while !no_answer(&address).contains("the DNS lookup of slow is still running after") {
                 let call = channel.clone().oneshot(Request::default());
                 assert!(timeout(SHORT, call).await.is_err(), "the call waits");
             }
@@ -202,11 +203,11 @@ pub(crate) mod tests {
         timeout(TIMEOUT, calls).await.unwrap();
         answer.send("127.0.0.1").unwrap();
         timeout(TIMEOUT, listener.accept()).await.expect("without another call").unwrap();
-        assert!(no_answer(&address).contains("the look-up of slow took"));
+        assert!(no_answer(&address).contains("the DNS lookup of slow took"));
     }
 
     #[test]
-    fn a_look_up_that_never_ends_does_not_keep_the_runtime_from_shutting_down() {
+    fn a_hung_dns_lookup_does_not_block_runtime_shutdown() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (address, _listener, _answer) = runtime.block_on(name("endless"));
         let look_up = async { timeout(SHORT, TcpConnector.addresses(&address)).await };
@@ -216,7 +217,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "only Linux has 127.0.0.2")]
-    async fn the_last_known_address_is_used_until_a_look_up_finds_another() {
+    async fn the_last_known_address_is_used_until_a_dns_lookup_finds_another() {
         let (address, old, answer) = name("moving").await;
         let new = TcpListener::bind(("127.0.0.2", old.local_addr().unwrap().port())).await.unwrap();
         let dial = dial(&address, TIMEOUT);

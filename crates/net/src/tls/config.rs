@@ -1,4 +1,4 @@
-//! TLS for both sides of a connection. Certificates, keys and CAs are read again when their files
+//! TLS for both sides of a connection. Certificates, keys and CAs are reloaded when their files
 //! change.
 //!
 //! Only TLS 1.3 is used. Sessions are not resumed, because a resumed one would not be checked
@@ -17,30 +17,30 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
-use crate::reloaded::{LoadError, Reloaded};
-use crate::tls::dates::{keep_valid_ca, keep_valid_chain};
+use crate::reload::{LoadError, Reloadable};
+use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate that this side presents, followed by those between it and the CA. A server
+    /// The certificate that this side presents, followed by any intermediate certificates. A server
     /// needs one.
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The certificates of the CAs that the other side's certificate must come from. A client needs
-    /// them. A server without them asks for no certificate.
+    /// The CA certificates for verifying the other side. Required for a client. Without them, a
+    /// server does not request client certificates.
     pub ca: Option<PathBuf>,
 }
 
-/// Files that cannot be used for TLS.
+/// Why the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTls {
-    /// A file has no certificate or no key, or is damaged.
+    /// A file has no certificate or no key, or is malformed.
     #[error("{what} is not in PEM format, or is missing in its file")]
-    // Without the cause, which can have parts of the file in it.
+    // The source error is omitted, because it could leak file contents.
     Pem {
-        /// What was looked for.
+        /// The expected item, such as "the private key".
         what: &'static str,
     },
     /// A certificate or key cannot be used.
@@ -54,7 +54,7 @@ pub enum BadTls {
     Missing(&'static str),
 }
 
-/// The config of one side, and what operators should know about its certificates.
+/// A client or server TLS configuration, with its certificates for diagnostics.
 pub struct LoadedTls<T> {
     /// The settings for rustls.
     pub config: Arc<T>,
@@ -74,7 +74,7 @@ pub struct CertificatesInUse {
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsClient {
-    pub(crate) config: Reloaded<LoadedTls<ClientConfig>>,
+    pub(crate) config: Reloadable<LoadedTls<ClientConfig>>,
     /// Whether to connect without TLS if the server does not speak it.
     pub(crate) plain_text: bool,
 }
@@ -97,7 +97,7 @@ impl TlsClient {
         Ok(Self { config, plain_text: false })
     }
 
-    /// Shakes hands on an open connection. The server's certificate must name `host`.
+    /// Performs the TLS handshake. The server's certificate must be valid for `host`.
     pub(crate) async fn connect<S>(&self, host: &str, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -109,12 +109,12 @@ impl TlsClient {
     }
 }
 
-/// The cryptography of TLS. It is named everywhere, because a program with two providers must
-/// choose one for the whole process otherwise.
+/// The rustls crypto provider. It is always passed explicitly, so that an application with two
+/// providers need not install a process-wide default.
 pub fn provider() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
-        reason = "it has no keys that resist quantum computers; leases are no lasting secrets"
+        reason = "ring has no post-quantum key exchange, but leases are not long-lived secrets"
     )]
     Arc::new(ring::default_provider())
 }
@@ -125,7 +125,7 @@ type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 pub fn load_tls<T: Send + Sync + 'static>(
     files: &TlsFiles,
     make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
-) -> Result<Reloaded<LoadedTls<T>>, LoadError> {
+) -> Result<Reloadable<LoadedTls<T>>, LoadError> {
     let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
         let source = BadTls::Missing("the certificate of this key, or the key of this certificate");
@@ -144,12 +144,12 @@ pub fn load_tls<T: Send + Sync + 'static>(
         let config = Arc::new(make(pair, trusted.map(roots).transpose()?)?);
         Ok::<_, BadTls>(LoadedTls { config, certificates })
     };
-    Reloaded::load_guarded(files, read, move |old, new| {
+    Reloadable::load_guarded(files, read, move |old, new| {
         if has_pair {
-            keep_valid_chain(&old[0], &new[0])?;
+            check_chain_replacement(&old[0], &new[0])?;
         }
         let ca = old.last().zip(new.last()).filter(|_| has_ca);
-        ca.map_or(Ok(()), |(old, new)| keep_valid_ca(old, new))
+        ca.map_or(Ok(()), |(old, new)| check_ca_replacement(old, new))
     })
 }
 
@@ -161,7 +161,7 @@ fn pair_from_pem(certificates: &[u8], key: &[u8]) -> Result<Pair, BadTls> {
 /// The certificates in a PEM file.
 ///
 /// # Errors
-/// [`BadTls`] if there is none, or one is damaged.
+/// [`BadTls`] if there is none, or one is malformed.
 pub fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BadTls> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     read.ok().filter(|all| !all.is_empty()).ok_or(BadTls::Pem { what: "a certificate" })

@@ -1,6 +1,7 @@
 //! Keeps a valid certificate in use when its successor is expired or not yet valid.
 //!
-//! Files that are invalid themselves are always replaced, because the clock may be wrong.
+//! If the current certificate is also invalid, it is always replaced, because the clock may be
+//! wrong.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,7 +9,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
-/// For each certificate in a file, the error if it is not valid now. Damage is reported elsewhere.
+/// For each certificate in a file, the error if it is not valid now. Parse errors are reported
+/// elsewhere.
 fn errors(pem: &[u8]) -> impl Iterator<Item = Option<String>> {
     CertificateDer::pem_slice_iter(pem).map_while(Result::ok).map(|der| date_error(&der))
 }
@@ -35,13 +37,13 @@ fn date_error(der: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// Refuses a chain whose first invalid certificate comes earlier than in the old chain.
-pub(crate) fn keep_valid_chain(old: &[u8], new: &[u8]) -> Result<(), String> {
+pub(crate) fn check_chain_replacement(old: &[u8], new: &[u8]) -> Result<(), String> {
     let valid = errors(old).position(|error| error.is_some()).unwrap_or(usize::MAX);
     errors(new).take(valid).flatten().next().map_or(Ok(()), Err)
 }
 
 /// Refuses a PEM file without a valid CA, if the old file has one.
-pub fn keep_valid_ca(old: &[u8], new: &[u8]) -> Result<(), String> {
+pub fn check_ca_replacement(old: &[u8], new: &[u8]) -> Result<(), String> {
     let error = |pem| errors(pem).reduce(Option::and).flatten();
     error(new).filter(|_| error(old).is_none()).map_or(Ok(()), Err)
 }
@@ -80,11 +82,11 @@ mod tests {
             ("e", "v", true, true),
             ("f", "f", true, true),
         ] {
-            let (story, old, new) = ((old, new), pem(old), pem(new));
-            assert_eq!(keep_valid_chain(&old, &new).is_ok(), as_chain, "{story:?}");
-            assert_eq!(keep_valid_ca(&old, &new).is_ok(), as_ca, "{story:?}");
+            let (case, old, new) = ((old, new), pem(old), pem(new));
+            assert_eq!(check_chain_replacement(&old, &new).is_ok(), as_chain, "{case:?}");
+            assert_eq!(check_ca_replacement(&old, &new).is_ok(), as_ca, "{case:?}");
         }
-        let refusal = keep_valid_chain(&pem("v"), &pem("e")).unwrap_err();
+        let refusal = check_chain_replacement(&pem("v"), &pem("e")).unwrap_err();
         assert!(refusal.contains("expired at 2020-01-01T00:00:00Z"), "{refusal}");
     }
 }

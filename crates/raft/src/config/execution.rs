@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-/// Where blocking work runs: disk syncs, and the encoding and decoding of snapshots.
+/// Where blocking work runs: disk fsyncs, and the encoding and decoding of snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Execution {
     /// On separate threads, for production.
@@ -14,7 +14,7 @@ pub enum Execution {
     /// On the runtime's tasks, for a deterministic simulator without threads. Each piece of work
     /// takes the simulated time `sync`.
     Tasks {
-        /// Simulated duration of a sync.
+        /// Simulated duration of an fsync.
         sync: Duration,
     },
 }

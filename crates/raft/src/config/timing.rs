@@ -1,12 +1,12 @@
 //! All timeouts and intervals of a node.
 //!
 //! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election
-//! bounds. They are the values for quick machines. The node adds a multiple of the latency that it
+//! bounds. These are base values for fast machines. The node adds a multiple of the latency that it
 //! measures, so slow disks and links need no other settings. No timeout decides whether a lease has
 //! ended, because leases end by lease time.
 //!
 //! The interval between stamps is not here. It is a replicated setting, so that every leader uses
-//! the same.
+//! the same value.
 
 use std::time::Duration;
 
@@ -29,17 +29,17 @@ pub struct Timing {
     pub probe: Duration,
     /// Timeout for connecting to a peer.
     pub connect: Duration,
-    /// Interval between pings on a connection to a peer, and the timeout for their answers. So a
+    /// Interval between pings on a connection to a peer, and the timeout for their responses. So a
     /// connection that broke silently is replaced within twice this time. Failovers do not wait for
     /// it.
     pub keepalive: Duration,
-    /// The longest wait for the answer to a vote, a probe or a heartbeat. The next attempt does not
-    /// wait for it.
+    /// Timeout of a vote, a probe or a heartbeat. A retry can start before it expires.
     pub answer_max: Duration,
-    /// First timeout for sending a snapshot to a peer and installing it there.
+    /// Initial timeout for sending a snapshot to a peer and installing it there.
     pub snapshot_whole: Duration,
-    /// How long a leader continues although no majority answers. Four times `election_max`, because
-    /// a disk that stalls for half a second is no reason to elect another leader.
+    /// How long a leader keeps serving without responses from a majority. Four times
+    /// `election_max`, because a disk that stalls for half a second is no reason to elect another
+    /// leader.
     pub quorum_timeout: Duration,
     /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times
     /// `election_max`: long enough to hide an ordinary failover from clients, and short enough that
@@ -54,7 +54,7 @@ pub struct Timing {
     /// How long a leader that hands over waits for its successor. Then it steps down.
     pub hand_over: Duration,
     /// How long a member must be silent before the leader replaces it by a node on an empty disk
-    /// that has the same name and address. Zero: never.
+    /// that has the same name and address. Zero disables this.
     pub replace_emptied: Duration,
 }
 
@@ -83,20 +83,19 @@ impl Timing {
     }
 
     /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A
-    /// failover after silence takes about half a second. Ten minutes with saturated processors
-    /// caused no election (tests/comparison/limits). An unnecessary election would cost no lease.
+    /// failover after silence takes about half a second. Ten minutes with saturated CPUs caused no
+    /// election (tests/comparison/limits.py). No lease is lost in a spurious election.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }
 
-    /// How long a silent leader, or a leader's silent majority, is trusted at this latency of the
-    /// majority.
+    /// How long a silent leader or majority still counts as alive, given the majority's latency.
     pub(crate) fn trust(&self, latency: Duration) -> Duration {
         self.election_max + latency * 2
     }
 
-    /// [`Timing::quorum_timeout`] at this latency of the majority. The leader then stays quiet for
-    /// the same time, which is long enough for its followers to begin an election.
+    /// [`Timing::quorum_timeout`] adjusted for the majority's latency. The leader then stays quiet
+    /// for the same time, which is long enough for its followers to begin an election.
     pub(crate) fn quorum_timeout_at(&self, latency: Duration) -> Duration {
         self.quorum_timeout + latency * 4
     }
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn election_bounds_must_leave_room_for_chance() {
+    fn election_bounds_must_leave_room_for_jitter() {
         let ms = Duration::from_millis;
         let narrow = Timing::new(ms(50), ms(300), ms(300));
         assert_eq!(narrow.check().expect_err("no room").field, "timing.election_min");

@@ -1,11 +1,12 @@
 //! Notices that the leader's process has died, without waiting for a timeout.
 //!
-//! The machine of a dead process closes its connections, and refuses new ones. A follower suspects
+//! When a process dies, the OS closes its connections, and refuses new ones. A follower suspects
 //! its leader only if it sees both, because a proxy can close a connection to a healthy leader.
 //!
-//! A firewall can cause both, too. The follower's pre-vote then fails, because the other nodes still
-//! trust the leader. Refusals count only for a moment after the close. So this follower soon trusts
-//! the heartbeats again, and does not support the pre-votes of others.
+//! A firewall can cause both, too. The follower's pre-vote then fails, because the other nodes
+//! still trust the leader. A refused connection counts as evidence only shortly after the old
+//! connection closed. So this follower soon trusts the heartbeats again, and does not support the
+//! pre-votes of others.
 
 use std::future::pending;
 
@@ -35,8 +36,9 @@ pub(super) async fn run<RT: AsyncRuntime>(replica: &Replica<RT>, refusals: &Noti
     }
 }
 
-/// Reports several refusals for one crash. The first pre-vote can come too early for another
-/// follower, and the dead leader's last entries can arrive late and restore the trust.
+/// Notifies `refusals` of each refused connection, so several times per crash. The first pre-vote
+/// may come before another follower has noticed the crash, and late appends can make the dead
+/// leader look alive again.
 async fn watch<RT: AsyncRuntime>(
     replica: &Replica<RT>,
     leader: Option<&MemberRecord>,

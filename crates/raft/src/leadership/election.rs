@@ -1,4 +1,4 @@
-//! Starts elections, and decides whether this node takes part in those of others.
+//! Starts elections, and decides how to respond to other candidates.
 //!
 //! The consensus library counts the votes, but its timers are off, because they cannot follow the
 //! measured latencies. An election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a node
@@ -8,12 +8,12 @@
 //! * A round of pre-votes does not end the rounds before it. A late majority still counts.
 //! * A node that is voting refuses pre-votes and asks for none, for as long as an election takes at
 //!   the measured latency.
-//! * Of two nodes that ask at the same time, the one with the shorter log or the smaller id yields.
-//!   It does so only once, because the other may be unable to win.
+//! * If two nodes request pre-votes concurrently, the one with the shorter log or the smaller id
+//!   yields. It does so only once, because the other may be unable to win.
 //!
-//! A node waits for a random time before it asks, unless its leader has crashed.
+//! A node waits for a random delay before its pre-vote, unless its leader has crashed.
 //!
-//! None of this matters for safety.
+//! These rules affect only liveness, not safety.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -32,15 +32,14 @@ use super::crash_detector;
 use crate::config::timing::Timing;
 use crate::library::types::{Vote, VoteRequest, VoteResponse, is_majority};
 use crate::library::wire;
-use crate::peer::failure_detector::Silence;
+use crate::peer::failure_detector::SilenceTimer;
 use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::quorum_gate::Majority;
 use crate::peer::transport::{Lane, rpc};
 use crate::replica::Replica;
 
-/// An election takes this many latencies: the candidate and the voters each write a vote, and three
-/// messages travel.
+/// The duration of an election, as a multiple of the latency: two vote writes and three messages.
 const LATENCIES_PER_ELECTION: u32 = 4;
 
 pub(crate) struct Elections<RT: AsyncRuntime> {
@@ -48,12 +47,12 @@ pub(crate) struct Elections<RT: AsyncRuntime> {
     candidacy: Mutex<Candidacy<RT::Instant>>,
 }
 
-/// What this node does towards becoming the leader.
+/// The election state of this node.
 #[derive(Debug)]
 struct Candidacy<I> {
     phase: Phase,
     /// The time in this phase, or since the last round of pre-votes.
-    since: Silence<I>,
+    since: SilenceTimer<I>,
     /// Whether this node has yielded since it last was a candidate or had a leader.
     has_yielded: bool,
     /// The last term whose leader this node knows.
@@ -65,26 +64,26 @@ struct Candidacy<I> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// It has a leader, or waits for a random time before it asks for pre-votes.
+    /// The node has a leader, or is in the random delay before a pre-vote.
     Waiting,
-    /// It has asked for pre-votes.
-    Asking,
-    /// It leaves the next election to another node.
+    /// The node has requested pre-votes.
+    PreVoting,
+    /// The node leaves the next election to another node.
     Yielding,
-    /// It is a candidate, or was asked for its vote.
+    /// The node is a candidate, or was asked for its vote.
     Voting,
 }
 
 impl<I: Instant> Candidacy<I> {
     fn enter(&mut self, phase: Phase) {
-        (self.phase, self.since) = (phase, Silence::since(I::now()));
+        (self.phase, self.since) = (phase, SilenceTimer::since(I::now()));
     }
 }
 
 impl<RT: AsyncRuntime> Elections<RT> {
     pub(crate) fn new(replica: Arc<Replica<RT>>) -> Self {
         let now = RT::Instant::now();
-        let (since, abstains_until) = (Silence::since(now), now + replica.timing.election_min);
+        let (since, abstains_until) = (SilenceTimer::since(now), now + replica.timing.election_min);
         let candidacy = Candidacy {
             phase: Phase::Waiting,
             since,
@@ -121,7 +120,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
                 }
             };
             match self.advance(won, wait) {
-                Some(Phase::Asking) => {
+                Some(Phase::PreVoting) => {
                     rounds.push(self.pre_vote());
                     delay = self.random_delay();
                 }
@@ -129,7 +128,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
                 Some(Phase::Voting) => drop(self.replica.raft.trigger().elect(false).await),
                 _ => {}
             }
-            if self.candidacy.lock().phase != Phase::Asking {
+            if self.candidacy.lock().phase != Phase::PreVoting {
                 rounds.clear();
             }
         }
@@ -155,29 +154,31 @@ impl<RT: AsyncRuntime> Elections<RT> {
     /// Enters the next phase and returns it, if it is time. `won` says that a round of pre-votes
     /// has just succeeded.
     fn advance(&self, won: bool, delay: Duration) -> Option<Phase> {
-        let (may_stand, is_alone) = self.may_stand();
-        let latency = self.replica.latencies.majority().max(self.replica.latencies.own_sync());
+        let (may_campaign, is_alone) = self.may_campaign();
+        let latency =
+            self.replica.latencies.majority().max(self.replica.latencies.max_sync_latency());
         let election = self.replica.timing.election_min + latency * LATENCIES_PER_ELECTION;
-        // A node with a lower priority would have to hand over again, so the others go first.
+        // A node with a lower priority would have to transfer leadership, so it lets the others
+        // campaign first.
         let is_first = self.replica.latencies.own_priority() == Priority::HIGH;
         let delay = if is_first { delay } else { (delay + election) * 2 };
         let vote = self.replica.leader_view.metrics.borrow_watched().vote;
         let mut candidacy = self.candidacy.lock();
-        // An election is over when it has a winner. That leader can crash in the next moment.
+        // Reset as soon as an election has a winner, because the new leader may crash right away.
         if vote.committed && vote.leader_id.term > candidacy.decided_term {
             (candidacy.decided_term, candidacy.has_yielded) = (vote.leader_id.term, false);
             candidacy.enter(Phase::Waiting);
         }
-        let lasted = candidacy.since.lasted(RT::Instant::now(), self.replica.timing.heartbeat);
+        let lasted = candidacy.since.elapsed(RT::Instant::now(), self.replica.timing.heartbeat);
         let next = match candidacy.phase {
             Phase::Yielding | Phase::Voting if lasted < election => return None,
             Phase::Yielding | Phase::Voting => Phase::Waiting,
-            _ if !may_stand => Phase::Waiting,
-            Phase::Asking if won => Phase::Voting,
-            _ if lasted >= delay || is_alone => Phase::Asking,
+            _ if !may_campaign => Phase::Waiting,
+            Phase::PreVoting if won => Phase::Voting,
+            _ if lasted >= delay || is_alone => Phase::PreVoting,
             _ => return None,
         };
-        candidacy.has_yielded &= may_stand && next != Phase::Voting;
+        candidacy.has_yielded &= may_campaign && next != Phase::Voting;
         candidacy.enter(next);
         Some(next)
     }
@@ -185,14 +186,15 @@ impl<RT: AsyncRuntime> Elections<RT> {
     /// Whether this node may stand for election, and whether it is the only voter. A removed voter
     /// may stand until its removal is committed, because it may have the only log that can complete
     /// the change.
-    fn may_stand(&self) -> (bool, bool) {
+    fn may_campaign(&self) -> (bool, bool) {
         let leader_view = &self.replica.leader_view;
         let leads = matches!(leader_view.now(), LeaderView::Leading { .. });
         let now = leader_view.metrics.borrow_watched();
         let mut voters =
             now.membership_config.voter_ids().chain(now.committed_membership_config.voter_ids());
-        let may_stand = voters.any(|id| id == now.id) && !leads && !leader_view.detector.trusts();
-        (may_stand, now.membership_config.voter_ids().eq([now.id]))
+        let may_campaign =
+            voters.any(|id| id == now.id) && !leads && !leader_view.detector.trusts();
+        (may_campaign, now.membership_config.voter_ids().eq([now.id]))
     }
 
     /// Asks all voters whether they would vote for this node. True as soon as a majority would.
@@ -235,9 +237,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         VoteResponse::new(now.vote, last, grants)
     }
 
-    /// Prepares a request for a vote for the consensus library. The library refuses it while its
-    /// own, endless trust in the leader lasts, unless this leader has asked for the election. So
-    /// this function marks the request in that way, too, if this node has no leader.
+    /// Prepares a vote request for the consensus library. The library's leader lease is configured
+    /// never to expire, so it grants votes only for a leadership transfer. If this node has no live
+    /// leader, the request is therefore marked as a transfer.
     pub(crate) fn admit_vote(&self, request: &mut VoteRequest<RT>, is_transfer: bool) {
         if is_transfer || !self.has_leader() {
             let own_vote = self.replica.leader_view.metrics.borrow_watched().vote;

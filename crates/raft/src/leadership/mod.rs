@@ -1,4 +1,5 @@
-//! Decides which node leads: elections, and the hand-over of a leader that cannot serve.
+//! Decides which node leads: elections, and leadership transfer away from a leader that cannot
+//! serve.
 
 mod crash_detector;
 pub(crate) mod election;

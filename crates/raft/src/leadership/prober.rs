@@ -1,9 +1,9 @@
-//! The prober task: calls every other member at intervals, and measures the answers.
+//! The prober task: calls every other member at intervals, and measures the round trips.
 //!
 //! Heartbeats go only from the leader to its followers. The probes add the other directions. They
 //! measure every link, keep the connections open that a failover needs, and show which member can
 //! call which. A leader that the majority cannot call gets no forwarded requests, so it hands over
-//! to a member that is better connected. So does a leader whose disk hangs.
+//! to a member that is better connected. A leader whose disk hangs also transfers leadership.
 
 use std::sync::Arc;
 
@@ -20,11 +20,10 @@ use crate::replica::Replica;
 use crate::status::NodeFailure;
 
 /// A leader hands over when this many rounds in a row found a better member. After an outage the
-/// answers return one by one, so a single round can mislead.
+/// responses return one by one, so a single round can mislead.
 const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 
-/// Runs until the node stops. A probe that is not answered in one interval goes on beside the next
-/// ones.
+/// Runs until the node stops. A slow probe stays in flight while the next ones start.
 pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc<Sealer<RT>>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
     let (mut handed_over_in, mut next_warm_up) = (None, next_round);
@@ -46,14 +45,14 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
         probes.push(probe_disk(&replica, &sealer).boxed());
         let better = better_leader(&replica);
         rounds = if better.is_some() { rounds + 1 } else { 0 };
-        // Only once in a term, because a second successor would split the votes.
+        // Transfer at most once per term, because a second successor would split the votes.
         let term = Some(replica.metrics().current_term);
         let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && handed_over_in != term;
         if let Some(successor) = better.filter(|_| is_due) {
             handed_over_in = term;
             tracing::warn!(
                 %successor,
-                "the majority cannot call this leader, or its disk hangs: it hands over"
+                "transferring leadership: a majority cannot reach this leader, or its disk hangs"
             );
             replica.hand_over(successor);
         }
@@ -64,7 +63,7 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
 /// trips.
 async fn warm_up<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let call = |lane| replica.introduce_to(&peer, lane);
-    // The probes report a peer that does not answer.
+    // Errors are ignored, because the probes already report unreachable peers.
     let _ = tokio::join!(call(Lane::Log), call(Lane::Forward));
 }
 
@@ -80,8 +79,8 @@ async fn probe_disk<RT: AsyncRuntime>(replica: &Replica<RT>, sealer: &Sealer<RT>
 
 async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let (id, sent) = (peer.node_id(), RT::Instant::now());
-    // The leader is probed on the connection that forwarded requests use, because this one must
-    // work.
+    // The leader is probed on the connection that forwarded requests use, because clients depend on
+    // that connection.
     let lane = match replica.leader_view.now() {
         LeaderView::Following { leader } if leader.node_id() == id => Lane::Forward,
         _ => Lane::Urgent,
@@ -89,12 +88,12 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let reply = match replica.introduce_to(&peer, lane).await {
         Ok(reply) => reply,
         Err(fault) => {
-            // Another node may answer at an address that the peer's name no longer has.
+            // The peer's host name may resolve to a new address by now.
             if let PeerFault::Rejected { .. } | PeerFault::AnswerRejected { .. } = fault {
                 replica.peers.reconnect(id);
             }
-            replica.latencies.failed(id, fault.to_string());
-            // Members that have exchanged their addresses find each other by this call.
+            replica.latencies.record_probe_failure(id, fault.to_string());
+            // This call lets two members that have swapped addresses find each other.
             if let PeerFault::Misdirected { node_id, address } = fault
                 && let Some(moved) = replica.others().into_iter().find(|it| it.node_id() == node_id)
             {
@@ -104,9 +103,9 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
             return;
         }
     };
-    replica.latencies.answered(id, sent, &reply);
-    // A list that only lacks this node proves nothing, because the entry that adds this node may be
-    // lost or still to come.
+    replica.latencies.record_probe_response(id, sent, &reply);
+    // Only an explicit removal counts. The peer's membership may lack this node just because the
+    // entry that adds it was lost or has not arrived.
     let own = replica.own().node_id();
     let was_removed = reply.removed_node_ids.contains(&own.0);
     if was_removed && replica.leader_view.now() == LeaderView::Leaderless {

@@ -1,4 +1,4 @@
-//! Tasks and timers of the consensus library's runtime, for code that has no type parameter for it.
+//! Type-erased access to the tasks and timers of the consensus library's runtime.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// `RT` as a [`Runtime`].
 #[derive(Debug)]
 pub(crate) struct Adapter<RT: AsyncRuntime> {
-    /// One moment on both time scales. Only differences of instants have a meaning.
+    /// The same instant on both clocks, for converting between them.
     origin: (RT::Instant, Instant),
 }
 

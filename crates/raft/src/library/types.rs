@@ -21,8 +21,7 @@ use crate::secret::ClusterSecret;
 /// The consensus library's type configuration, for the runtime `RT`.
 pub(crate) type Types<RT> = TypeConfig<PhantomData<fn() -> RT>>;
 
-/// The parameter is a `PhantomData`, because the derives require these traits of it, and a runtime
-/// does not have them.
+/// The parameter is a `PhantomData`, because runtimes do not implement the derived traits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig<P>(P);
 
@@ -72,7 +71,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type ErrorSource = openraft::AnyError;
 }
 
-/// What was decided at the initialisation of a cluster, and never changes.
+/// The immutable data of a cluster, fixed when it is initialised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterKey {
     pub(crate) id: ClusterId,
@@ -83,13 +82,13 @@ pub(crate) struct ClusterKey {
 
 impl ClusterKey {
     /// Returns `None` if there are no members, as in a log without entries.
-    pub(crate) fn of(members: &Membership) -> Option<&Arc<Self>> {
+    pub(crate) fn from_members(members: &Membership) -> Option<&Arc<Self>> {
         members.nodes().next().map(|(_, member)| &member.cluster)
     }
 }
 
-/// A member in the replicated list. Every record also contains the cluster's key and the leavers,
-/// because the library's list has no other place for them.
+/// A member in the replicated list. Every record also contains the cluster's key and its
+/// [`leavers`], because the library's list has no other place for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberRecord {
     pub(crate) member: Member,
@@ -97,15 +96,15 @@ pub(crate) struct MemberRecord {
     pub(crate) leavers: Arc<[Member]>,
 }
 
-/// Whether the voters that fulfil `agrees` are a majority. While the members change, they must be
-/// one in both sets.
+/// Whether the voters for which `agrees` is true form a quorum. During joint consensus, this needs
+/// a majority of both voter sets.
 pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
     let sets = members.get_joint_config();
     sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() > set.len() / 2)
 }
 
-/// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been
-/// removed.
+/// The most recent nodes whose removal was started, oldest first. The removal is complete once the
+/// node is no longer a member.
 pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
     members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
 }
@@ -146,13 +145,14 @@ impl LogData {
         Self { bytes }
     }
 
-    /// Encodes a batch. The bytes are copied, because the log would keep spare capacity for long.
-    pub(crate) fn of(batch: &Batch) -> Self {
+    /// Encodes a batch. The bytes are copied, because the log would otherwise retain the spare
+    /// capacity.
+    pub(crate) fn from_batch(batch: &Batch) -> Self {
         Self::new(Bytes::copy_from_slice(&batch.encode()))
     }
 
-    /// Checks that the bytes are a batch. They are copied, because a slice would keep the whole
-    /// buffer of the connection in the log.
+    /// Checks that the bytes are a batch. They are copied, because a slice would keep the
+    /// connection's whole receive buffer alive.
     pub(crate) fn checked(bytes: &[u8]) -> Result<Self, DecodeError> {
         Batch::check(bytes)?;
         Ok(Self::new(Bytes::copy_from_slice(bytes)))
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_into_the_log_shows_its_size_and_not_its_bytes() {
+    fn log_data_displays_its_size_but_not_its_contents() {
         assert_eq!(LogData::new(Bytes::from_static(b"abc")).to_string(), "batch of 3 bytes");
     }
 }

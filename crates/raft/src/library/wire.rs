@@ -21,10 +21,10 @@ use super::types::{
 use crate::config::Member;
 use crate::secret::ClusterSecret;
 
-/// What to try before [`leasehold_disk::ADVICE`], if stored bytes with a right checksum cannot be
-/// decoded.
-pub(crate) const MAY_BE_NEWER: &str = "its checksum is right, so it may have data that only a \
-    newer version of leasehold reads: start the version that ran here last. If that is this one";
+/// Advice for data that has a valid checksum but cannot be decoded. Printed before
+/// [`leasehold_disk::ADVICE`].
+pub(crate) const MAY_BE_NEWER: &str = "its checksum is valid, so it may have data that only a \
+    newer version of leasehold reads: start the version that ran here last. Failing that";
 
 /// A field of a message is missing or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +75,7 @@ pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<Vote, BadMessage>
 pub(crate) fn membership_to_wire(members: &Membership) -> pb::Membership {
     let voters =
         |set: &BTreeSet<NodeId>| pb::VoterSet { node_ids: set.iter().map(|id| id.0).collect() };
-    let cluster = ClusterKey::of(members);
+    let cluster = ClusterKey::from_members(members);
     pb::Membership {
         voter_sets: members.get_joint_config().iter().map(voters).collect(),
         members: members.nodes().map(|(_, record)| member_to_wire(&record.member)).collect(),
@@ -226,7 +226,7 @@ pub(crate) fn vote_request_to_wire<RT: AsyncRuntime>(request: &VoteRequest<RT>) 
     }
 }
 
-/// Leaves out `leadership_transfer`, because the voter decides what follows from it.
+/// Ignores `leadership_transfer`, which `Elections::admit_vote` handles.
 pub(crate) fn vote_request_from_wire<RT: AsyncRuntime>(
     request: pb::VoteRequest,
 ) -> Result<VoteRequest<RT>, BadMessage> {
@@ -345,15 +345,15 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_do_not_follow_what_they_should_follow_are_refused() {
+    fn non_contiguous_entries_are_refused() {
         let read =
             |request| append_from_wire::<TokioRuntime>(request).map(|read| read.entries.len());
         assert_eq!(read(request(Some(4), &[5, 6])), Ok(2));
         assert_eq!(read(request(None, &[0, 1])), Ok(2));
         assert_eq!(read(request(Some(4), &[])), Ok(0));
-        let hole = BadMessage { field: "entries" };
-        assert_eq!(read(request(Some(4), &[7, 8])), Err(hole));
-        assert_eq!(read(request(Some(4), &[5, 7])), Err(hole));
+        let gap = BadMessage { field: "entries" };
+        assert_eq!(read(request(Some(4), &[7, 8])), Err(gap));
+        assert_eq!(read(request(Some(4), &[5, 7])), Err(gap));
         let beyond = BadMessage { field: "log id" };
         assert_eq!(read(request(Some(u64::MAX), &[u64::MAX])), Err(beyond));
         assert_eq!(read(request(Some(u64::MAX - 1), &[u64::MAX, 0])), Err(beyond));

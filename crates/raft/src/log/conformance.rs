@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_clock::MachineClock;
-use leasehold_disk::{Disk, DiskId, MachineDisk, Reached, StreamOptions};
+use leasehold_disk::{Disk, DiskId, MachineDisk, StreamOptions, SyncedGroup};
 use leasehold_fake_disk::FakeDisk;
 use openraft::StorageError;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -20,18 +20,18 @@ use crate::library::types::{MemberRecord, Types};
 use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::{BadSnapshot, LoadError, SnapshotFile};
 use crate::state_machine::{Outputs, StateMachine};
-use crate::watched::watched;
+use crate::watch::watch_channel;
 
 type Store = LogStore<TokioRuntime>;
 type Machine = StateMachine;
-type Built<G> = Result<(G, Store, Machine), StorageError<Types<TokioRuntime>>>;
+type BuildResult<G> = Result<(G, Store, Machine), StorageError<Types<TokioRuntime>>>;
 
 fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {
     let recovered =
         recover(disk.clone(), StreamOptions::new(DiskId([7; 16]))).expect("an empty disk");
-    let (identity, reached) = (ClusterIdentity::default(), Reached::default());
+    let (identity, reached) = (ClusterIdentity::default(), SyncedGroup::default());
     let (store, _) = LogStore::start(recovered, execution, identity, reached).expect("a writer");
-    let (progress, feed) = (watched(Progress::default()).0, broadcast::channel(16).0);
+    let (progress, feed) = (watch_channel(Progress::default()).0, broadcast::channel(16).0);
     let outputs = Outputs { progress, feed, identity: ClusterIdentity::default() };
     let machine =
         StateMachine::open(SnapshotFile::new(disk), outputs, Arc::new(MachineClock), execution);
@@ -45,23 +45,23 @@ impl Default for MemberRecord {
     }
 }
 
-struct OnFake(Execution);
+struct FakeDiskBuilder(Execution);
 
-impl StoreBuilder<Types<TokioRuntime>, Store, Machine> for OnFake {
-    async fn build(&self) -> Built<()> {
+impl StoreBuilder<Types<TokioRuntime>, Store, Machine> for FakeDiskBuilder {
+    async fn build(&self) -> BuildResult<()> {
         let (store, machine) = build_on(FakeDisk::new(1).mount(), self.0);
         Ok(((), store, machine))
     }
 }
 
-struct OnMachine;
+struct RealDiskBuilder;
 
-impl StoreBuilder<Types<TokioRuntime>, Store, Machine, tempfile::TempDir> for OnMachine {
-    async fn build(&self) -> Built<tempfile::TempDir> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let disk = MachineDisk::open(folder.path()).expect("a data directory");
+impl StoreBuilder<Types<TokioRuntime>, Store, Machine, tempfile::TempDir> for RealDiskBuilder {
+    async fn build(&self) -> BuildResult<tempfile::TempDir> {
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let disk = MachineDisk::open(directory.path()).expect("a data directory");
         let (store, machine) = build_on(Arc::new(disk), Execution::Threads);
-        Ok((folder, store, machine))
+        Ok((directory, store, machine))
     }
 }
 
@@ -76,17 +76,17 @@ fn conforms<G: Send + Sync>(builder: impl StoreBuilder<Types<TokioRuntime>, Stor
 
 #[test]
 fn the_store_conforms_on_a_fake_disk_with_a_writer_thread() {
-    conforms(OnFake(Execution::Threads));
+    conforms(FakeDiskBuilder(Execution::Threads));
 }
 
 #[test]
 fn the_store_conforms_on_a_fake_disk_with_a_writer_task() {
-    conforms(OnFake(Execution::Tasks { sync: std::time::Duration::from_micros(1) }));
+    conforms(FakeDiskBuilder(Execution::Tasks { sync: std::time::Duration::from_micros(1) }));
 }
 
 #[test]
-fn the_store_conforms_on_the_machines_disk() {
-    conforms(OnMachine);
+fn the_store_conforms_on_a_real_disk() {
+    conforms(RealDiskBuilder);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_disk::{DiskId, Reached, StreamOptions};
+use leasehold_disk::{DiskId, StreamOptions, SyncedGroup};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::NodeId;
@@ -26,7 +26,7 @@ type Store = LogStore<SimRuntime>;
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Vote(u64),
-    /// A vote that has won its election.
+    /// Saves a committed vote: one that a majority has granted.
     Won(u64),
     /// The term of the entries, their first index, and the index after the last.
     Append(u64, u64, u64),
@@ -54,15 +54,15 @@ const SCRIPT: [Step; 14] = [
 
 /// The state of a log, for comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Seen {
+struct LogContents {
     vote: Option<Vote>,
     purged: Option<LogId>,
     entries: Vec<LogId>,
 }
 
-fn seen(log: &MemoryLog) -> Seen {
+fn contents(log: &MemoryLog) -> LogContents {
     let entries = log.range(..).map(|entry| entry.log_id).collect();
-    Seen { vote: log.vote, purged: log.purged(), entries }
+    LogContents { vote: log.vote, purged: log.purged(), entries }
 }
 
 fn entry(term: u64, index: u64) -> Entry {
@@ -72,9 +72,9 @@ fn entry(term: u64, index: u64) -> Entry {
 
 /// Returns the state of the log after each record of the script. The second list has one number for
 /// each step: the position of the state in which the step is complete.
-fn history() -> (Vec<Seen>, Vec<usize>) {
+fn history() -> (Vec<LogContents>, Vec<usize>) {
     let mut log = MemoryLog::default();
-    let (mut moments, mut complete) = (vec![seen(&log)], Vec::new());
+    let (mut moments, mut complete) = (vec![contents(&log)], Vec::new());
     for step in SCRIPT {
         match step {
             Step::Vote(term) => log.vote = Some(Vote::new(term, NodeId(1))),
@@ -82,14 +82,14 @@ fn history() -> (Vec<Seen>, Vec<usize>) {
             Step::Append(term, from, to) => {
                 for index in from..to {
                     log.append(entry(term, index)).expect("consecutive");
-                    moments.push(seen(&log));
+                    moments.push(contents(&log));
                 }
             }
             Step::TruncateAfter(term, index) => log.truncate_after(Some(log_id(term, index))),
             Step::Purge(term, index) => log.purge(log_id(term, index)),
             Step::Committed(..) => {}
         }
-        moments.push(seen(&log));
+        moments.push(contents(&log));
         complete.push(moments.len() - 1);
     }
     (moments, complete)
@@ -131,7 +131,7 @@ async fn run_steps(disk: &FakeDisk, steps: &[Step]) -> usize {
     let Ok(recovered) = open(disk) else { return 0 };
     let execution = Execution::Tasks { sync: Duration::from_micros(1) };
     let (mut store, ended) =
-        Store::start(recovered, execution, ClusterIdentity::default(), Reached::default())
+        Store::start(recovered, execution, ClusterIdentity::default(), SyncedGroup::default())
             .expect("a writer");
     let mut durable = 0;
     for (place, step) in steps.iter().copied().enumerate() {
@@ -158,7 +158,7 @@ fn a_crash_at_any_moment_keeps_what_was_acknowledged_and_invents_nothing() {
             let all = durable == SCRIPT.len();
             disk.crash();
             let recovered = open(&disk).unwrap_or_else(|error| panic!("crash at {at}: {error}"));
-            let found = seen(&recovered.memory);
+            let found = contents(&recovered.memory);
             let least = durable.checked_sub(1).map_or(0, |step| complete[step]);
             assert!(
                 moments[least..].contains(&found),
@@ -194,18 +194,18 @@ fn a_vote_outlives_the_segment_it_was_written_to() {
         assert_eq!(run_steps(&disk, &steps[2..]).await, steps.len() - 2);
         assert!(!first(&disk), "it was removed: {:?}", disk.names());
         disk.crash();
-        let recovered = open(&disk).expect("a crash is no damage");
+        let recovered = open(&disk).expect("the log recovers");
         assert_eq!(recovered.memory.vote, Some(Vote::new(7, NodeId(1))));
     });
 }
 
-/// A naive log that makes random steps, as the consensus library may make them.
+/// A reference model of the log. It generates random steps that the consensus library could take.
 #[derive(Default)]
 struct Model {
     random: u64,
     term: u64,
     vote: Option<Vote>,
-    /// The term of each entry, also of the purged ones.
+    /// The term of each entry, including purged ones.
     terms: Vec<u64>,
     /// How many entries are purged.
     purged: u64,
@@ -214,18 +214,18 @@ struct Model {
 }
 
 impl Model {
-    /// A random number from `least` to `most`.
+    /// A random number in `least..=most`.
     fn pick(&mut self, least: u64, most: u64) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         least + (self.random >> 33) % (most - least + 1)
     }
 
-    /// The last of the first `count` entries.
+    /// The id of the last entry in a log prefix of `count` entries.
     fn id(&self, count: u64) -> Option<LogId> {
         count.checked_sub(1).map(|index| log_id(self.terms[index as usize], index))
     }
 
-    /// Makes one step. Kinds below 4 are durable when they return, and so is every step before
+    /// Generates one step. Kinds below 4 are durable when they return, and so is every step before
     /// them.
     fn step(&mut self, kind: u64) -> Step {
         let length = self.terms.len() as u64;
@@ -282,8 +282,9 @@ fn after_random_steps_and_restarts_the_log_is_complete_and_purged_segments_are_g
                 let log = open(&disk.image()).expect(&place).memory;
                 let counts = model.purged + 1..=model.terms.len() as u64;
                 let entries = counts.filter_map(|count| model.id(count)).collect();
-                let expected = Seen { vote: model.vote, purged: model.id(model.purged), entries };
-                assert_eq!(seen(&log), expected, "{place}");
+                let expected =
+                    LogContents { vote: model.vote, purged: model.id(model.purged), entries };
+                assert_eq!(contents(&log), expected, "{place}");
                 assert_eq!(log.committed, model.id(model.committed), "{place}");
             }
             // An installed snapshot purges beyond the end of the log.
@@ -291,9 +292,13 @@ fn after_random_steps_and_restarts_the_log_is_complete_and_purged_segments_are_g
             run_steps(&disk, &[Step::Purge(term, far), Step::Append(term, far + 1, far + 2)]).await;
             disk.crash();
             assert!(disk.names().len() <= 4, "seed {seed}: {:?}", disk.names());
-            let log = open(&disk).expect("a crash is no damage").memory;
+            let log = open(&disk).expect("the log recovers").memory;
             let (purged, entries) = (Some(log_id(term, far)), vec![log_id(term, far + 1)]);
-            assert_eq!(seen(&log), Seen { vote: model.vote, purged, entries }, "seed {seed}");
+            assert_eq!(
+                contents(&log),
+                LogContents { vote: model.vote, purged, entries },
+                "seed {seed}"
+            );
         }
     });
 }
@@ -307,7 +312,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
             open(&disk).expect("an empty disk"),
             execution,
             ClusterIdentity::default(),
-            Reached::default(),
+            SyncedGroup::default(),
         )
         .expect("a writer");
         perform(&mut store, Step::Vote(1)).await.expect("the disk works");

@@ -1,8 +1,8 @@
 //! The log writer: writes records to disk with group commit (DeWitt et al., SIGMOD 1984).
 //!
-//! All records that arrive during a sync form the next group, and share its sync. After a failed
-//! write or sync, every later job fails too and the node stops, because it is unknown which records
-//! are durable.
+//! All records that arrive during an fsync form the next group, and share its fsync. After a failed
+//! write or fsync, every later job fails too and the node stops, because it is unknown which
+//! records are durable.
 //!
 //! In production the writer has a thread of its own. In a simulator, which has no threads, it is a
 //! task.
@@ -10,7 +10,7 @@
 use std::io;
 use std::sync::Arc;
 
-use leasehold_disk::{GroupPosition, OwnedRecord, Reached, RecordRef, RecordStream};
+use leasehold_disk::{GroupPosition, OwnedRecord, RecordRef, RecordStream, SyncedGroup};
 use openraft::storage::IOFlushed;
 use openraft_rt::AsyncRuntime;
 use tokio::sync::{mpsc, oneshot};
@@ -36,9 +36,9 @@ pub(crate) enum Completion<RT: AsyncRuntime> {
     Flushed(IOFlushed<Types<RT>>),
     /// Report to a task that waits for the result.
     Waiter(oneshot::Sender<io::Result<()>>),
-    /// Report to nobody. Records become durable in order, so if a later job succeeds, this one did
+    /// Do not report. Records become durable in order, so if a later job succeeds, this one did
     /// too.
-    Nobody,
+    Ignore,
 }
 
 impl<RT: AsyncRuntime> Completion<RT> {
@@ -48,7 +48,7 @@ impl<RT: AsyncRuntime> Completion<RT> {
             Self::Flushed(callback) => callback.io_completed(result),
             // An error only means that the task has stopped waiting.
             Self::Waiter(waiter) => drop(waiter.send(result)),
-            Self::Nobody => {}
+            Self::Ignore => {}
         }
     }
 }
@@ -70,7 +70,7 @@ fn write_on_a_thread<RT: AsyncRuntime>(
         syncs.begin();
         writer.write(&mut jobs, syncs);
         if queue.is_empty() {
-            writer.prepare();
+            writer.preallocate();
         }
     }
 }
@@ -85,7 +85,7 @@ async fn write_on_a_task<RT: AsyncRuntime>(
     while queue.recv_many(&mut jobs, GROUP_JOBS_MAX).await > 0 {
         syncs.begin();
         RT::sleep(sync).await;
-        // A seal after records needs a sync of its own.
+        // A seal after records needs an fsync of its own.
         if jobs.iter().any(|job| job.seal) && jobs.iter().any(|job| !job.records.is_empty()) {
             RT::sleep(sync).await;
         }
@@ -93,18 +93,18 @@ async fn write_on_a_task<RT: AsyncRuntime>(
     }
 }
 
-/// The writer without its queue and thread.
+/// The state of the log writer.
 pub(super) struct Writer {
     pub(super) stream: RecordStream,
     pub(super) segments: Segments,
     pub(super) summary: Summary,
-    pub(super) reached: Reached,
+    pub(super) reached: SyncedGroup,
     pub(super) stopped: Option<StopReason>,
 }
 
 impl Writer {
     /// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
-    /// returned receiver resolves. The writer raises `reached` after each sync, before it reports
+    /// returned receiver resolves. The writer raises `reached` after each fsync, before it reports
     /// the results.
     pub(super) fn start<RT: AsyncRuntime>(
         self,
@@ -148,7 +148,7 @@ impl Writer {
             return Err(reason.clone());
         }
         self.append(records, seal).inspect_err(|reason| {
-            tracing::error!(%reason, "the log cannot be written; the node stops");
+            tracing::error!(%reason, "the log cannot be written; stopping the node");
             self.stopped = Some(reason.clone());
         })
     }
@@ -185,12 +185,12 @@ impl Writer {
     }
 
     /// Preallocates disk space while no job waits.
-    fn prepare(&mut self) {
+    fn preallocate(&mut self) {
         if self.stopped.is_none()
             && let Err(fault) = self.stream.extend_ahead()
         {
             let reason = stop_reason(fault);
-            tracing::error!(%reason, "the log cannot be extended; the node stops");
+            tracing::error!(%reason, "the log cannot be extended; stopping the node");
             self.stopped = Some(reason);
         }
     }

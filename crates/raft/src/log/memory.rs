@@ -21,7 +21,7 @@ pub(crate) struct MemoryLog {
 /// The error for an entry whose index does not follow that of the last entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("found entry {found} instead of entry {expected}")]
-pub(crate) struct Hole {
+pub(crate) struct IndexGap {
     pub(crate) expected: u64,
     pub(crate) found: u64,
 }
@@ -45,10 +45,10 @@ impl MemoryLog {
     }
 
     /// The index up to which entries must be purged, so that at most `bytes` remain.
-    pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
+    pub(crate) fn purge_index_for(&self, bytes: u64) -> Option<u64> {
         let mut sum = 0;
         let is_beyond = |entry: &&Entry| {
-            sum += weight(entry);
+            sum += entry_bytes(entry);
             sum > bytes
         };
         self.entries.iter().rfind(is_beyond).map(RaftEntry::index)
@@ -60,11 +60,11 @@ impl MemoryLog {
     }
 
     /// Appends an entry. Its index must follow the last one, unless the log never had an entry.
-    pub(crate) fn append(&mut self, entry: Entry) -> Result<(), Hole> {
+    pub(crate) fn append(&mut self, entry: Entry) -> Result<(), IndexGap> {
         if let Some(last) = self.last()
             && entry.log_id.index != last.index + 1
         {
-            return Err(Hole { expected: last.index + 1, found: entry.log_id.index });
+            return Err(IndexGap { expected: last.index + 1, found: entry.log_id.index });
         }
         self.push(entry);
         Ok(())
@@ -78,21 +78,21 @@ impl MemoryLog {
     }
 
     fn push(&mut self, entry: Entry) {
-        self.bytes += weight(&entry);
+        self.bytes += entry_bytes(&entry);
         self.entries.push_back(entry);
     }
 
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
         let keep_below = last.next_index();
         while self.entries.back().is_some_and(|entry| entry.log_id.index >= keep_below) {
-            self.bytes -= self.entries.pop_back().map_or(0, |entry| weight(&entry));
+            self.bytes -= self.entries.pop_back().map_or(0, |entry| entry_bytes(&entry));
         }
     }
 
     /// Removes everything up to and including `upto`, which may lie beyond the end.
     pub(crate) fn purge(&mut self, upto: LogId) {
         while self.entries.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
-            self.bytes -= self.entries.pop_front().map_or(0, |entry| weight(&entry));
+            self.bytes -= self.entries.pop_front().map_or(0, |entry| entry_bytes(&entry));
         }
         self.entries.shrink_to(2 * self.entries.len());
         self.purged = self.purged.max(Some(upto));
@@ -120,17 +120,16 @@ impl MemoryLog {
         self.entries.range(start..end.max(start))
     }
 
-    /// The first entries of `start..end`: as many as fit into `bytes_max`, but at least one.
-    /// Returns no entry if the one at `start` was purged, because the caller expects that entry
-    /// first.
-    pub(crate) fn limited(&self, start: u64, end: u64, bytes_max: u64) -> Vec<Entry> {
+    /// The first entries of `start..end`: as many as fit in `bytes_max`, but at least one. Returns
+    /// no entry if the one at `start` was purged, because the caller expects that entry first.
+    pub(crate) fn read_limited(&self, start: u64, end: u64, bytes_max: u64) -> Vec<Entry> {
         if start < self.first_index() {
             return Vec::new();
         }
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let first = bytes == 0;
-            bytes += weight(entry);
+            bytes += entry_bytes(entry);
             first || bytes <= bytes_max
         };
         self.range(start..end).take_while(fits).cloned().collect()
@@ -138,7 +137,7 @@ impl MemoryLog {
 }
 
 /// Approximate size of an entry in bytes.
-pub(crate) fn weight(entry: &Entry) -> u64 {
+pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     const FRAME: u64 = 64;
     let payload = match &entry.payload {
         EntryPayload::Blank => 0,
@@ -178,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_refused() {
+    fn an_index_gap_is_refused() {
         let mut log = log_of(0..3);
-        assert_eq!(log.append(entry(4)), Err(Hole { expected: 3, found: 4 }));
-        assert_eq!(log.append(entry(2)), Err(Hole { expected: 3, found: 2 }));
+        assert_eq!(log.append(entry(4)), Err(IndexGap { expected: 3, found: 4 }));
+        assert_eq!(log.append(entry(2)), Err(IndexGap { expected: 3, found: 2 }));
     }
 
     #[test]
-    fn a_range_is_answered_with_what_there_is() {
+    fn a_range_is_clamped_to_the_log() {
         let mut log = log_of(0..10);
         log.purge(log_id(1, 3));
         assert_eq!(indexes(&log, ..), vec![4, 5, 6, 7, 8, 9]);
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_and_purge_keep_the_ends_right() {
+    fn truncation_and_purge_update_the_first_and_last_index() {
         let mut log = log_of(0..10);
         log.truncate_after(Some(log_id(1, 6)));
         assert_eq!((log.last(), log.first_index()), (Some(log_id(1, 6)), 0));
@@ -210,27 +209,27 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_purged_entry_is_not_read_in_its_place() {
+    fn a_read_from_a_purged_index_returns_nothing() {
         let mut log = log_of(0..10);
         log.purge(log_id(1, 3));
-        assert_eq!(log.limited(2, 10, 10_000), Vec::new());
-        assert_eq!(log.limited(4, 10, 10_000).len(), 6);
+        assert_eq!(log.read_limited(2, 10, 10_000), Vec::new());
+        assert_eq!(log.read_limited(4, 10, 10_000).len(), 6);
     }
 
     #[test]
     fn a_message_is_bounded_by_bytes_but_never_empty() {
         let log = log_of(0..10);
-        assert_eq!(log.limited(2, 10, 250).len(), 2);
-        assert_eq!(log.limited(2, 10, 1).len(), 1);
-        assert_eq!(log.limited(2, 10, 10_000).len(), 8);
+        assert_eq!(log.read_limited(2, 10, 250).len(), 2);
+        assert_eq!(log.read_limited(2, 10, 1).len(), 1);
+        assert_eq!(log.read_limited(2, 10, 10_000).len(), 8);
     }
 
     #[test]
-    fn a_cut_leaves_the_newest_entries_that_fit() {
+    fn a_purge_by_size_keeps_the_newest_entries_that_fit() {
         let mut log = MemoryLog::default();
         (1..=5).for_each(|index| log.append(entry(index)).expect("it follows"));
         assert_eq!(
-            [0, 200, 299, 500].map(|bytes| log.cut_for(bytes)),
+            [0, 200, 299, 500].map(|bytes| log.purge_index_for(bytes)),
             [Some(5), Some(3), Some(3), None]
         );
     }

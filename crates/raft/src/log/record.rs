@@ -22,7 +22,7 @@ pub(crate) enum LogRecord {
     Committed(Option<LogId>),
 }
 
-/// A record that cannot be decoded, although its checksum is right.
+/// A record that cannot be decoded, although its checksum is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("in a record of kind {kind}, {why}")]
 pub(crate) struct BadRecord {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_nothing_can_follow_is_refused() {
+    fn an_index_that_could_overflow_is_refused() {
         let last = log_id(3, u64::MAX);
         let entry = Entry { log_id: last, payload: EntryPayload::Blank };
         for record in [
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_on_disk_stays_as_it_was() {
+    fn the_on_disk_format_is_stable() {
         let golden = |record: LogRecord| {
             let OwnedRecord { kind, payload } = record.encode();
             (kind, payload.to_vec())

@@ -9,7 +9,7 @@ use leasehold_disk::{
 };
 use openraft::LogIdOptionExt;
 
-use super::memory::{Hole, MemoryLog};
+use super::memory::{IndexGap, MemoryLog};
 use super::record::{BadRecord, LogRecord};
 use crate::library::types::{LogId, Vote};
 use crate::library::wire::MAY_BE_NEWER;
@@ -27,7 +27,7 @@ pub(crate) struct OpenLog {
 pub(crate) enum RecoverError {
     #[error(transparent)]
     Stream(#[from] OpenError),
-    /// A record has the right checksum, but cannot be decoded.
+    /// A record has a valid checksum, but cannot be decoded.
     #[error(
         "the log cannot be read in segment {}, byte {}: {record}; {MAY_BE_NEWER}, {ADVICE}",
         .position.segment, .position.offset
@@ -38,12 +38,12 @@ pub(crate) enum RecoverError {
         #[source]
         record: BadRecord,
     },
-    #[error("the log has a gap in or before segment {}: {hole}; {ADVICE}", .position.segment)]
+    #[error("the log has a gap in or before segment {}: {gap}; {ADVICE}", .position.segment)]
     Gap {
         /// Where the gap was noticed.
         position: GroupPosition,
         #[source]
-        hole: Hole,
+        gap: IndexGap,
     },
 }
 
@@ -61,8 +61,9 @@ pub(crate) fn read(disk: &dyn Disk, disk_id: DiskId) -> Result<MemoryLog, Recove
     Ok(replay(|visit| RecordStream::read(disk, disk_id, visit))?.0)
 }
 
-/// Replays the records. Some come twice, because every segment starts with a summary of the older
-/// ones. There may be a gap before the first entry until the purge record that explains it is read.
+/// Replays the records. Some records appear twice, because every segment starts with a summary of
+/// the older ones. There may be a gap before the first entry until the purge record that explains
+/// it is read.
 ///
 /// Each record is replayed as soon as `read` finds it, so that purged entries do not pile up.
 fn replay<T>(
@@ -76,7 +77,7 @@ fn replay<T>(
         let decoded = LogRecord::decode(record.kind, record.payload)
             .map_err(|record| RecoverError::Record { position, record })?;
         segments.add(position, [&decoded]);
-        replay_one(&mut memory, decoded).map_err(|hole| RecoverError::Gap { position, hole })
+        replay_one(&mut memory, decoded).map_err(|gap| RecoverError::Gap { position, gap })
     };
     let mut replayed = Ok(());
     let output = read(&mut |record| {
@@ -87,12 +88,12 @@ fn replay<T>(
     replayed?;
     let (expected, found) = (memory.purged().next_index(), memory.first_index());
     if expected != found {
-        return Err(RecoverError::Gap { position, hole: Hole { expected, found } });
+        return Err(RecoverError::Gap { position, gap: IndexGap { expected, found } });
     }
     Ok((memory, segments, output))
 }
 
-fn replay_one(memory: &mut MemoryLog, record: LogRecord) -> Result<(), Hole> {
+fn replay_one(memory: &mut MemoryLog, record: LogRecord) -> Result<(), IndexGap> {
     match record {
         LogRecord::Vote(vote) => memory.vote = Some(vote),
         LogRecord::Entry(entry) if memory.is_empty() => memory.append_first(entry),

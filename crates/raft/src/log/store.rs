@@ -5,7 +5,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use leasehold_disk::Reached;
+use leasehold_disk::SyncedGroup;
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -47,9 +47,9 @@ impl LogReader {
         self.memory.read().range(index..).cloned().collect()
     }
 
-    /// See [`MemoryLog::cut_for`].
-    pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
-        self.memory.read().cut_for(bytes)
+    /// See [`MemoryLog::purge_index_for`].
+    pub(crate) fn purge_index_for(&self, bytes: u64) -> Option<u64> {
+        self.memory.read().purge_index_for(bytes)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -57,8 +57,8 @@ impl LogReader {
     }
 }
 
-/// Writes one more group of records to the log's stream: to measure the disk, and after a snapshot
-/// was installed.
+/// Appends an empty group to the log, either to measure disk latency or after a snapshot was
+/// installed.
 ///
 /// Peers detect an old copy of this node's disk by the number of groups in the stream. A snapshot
 /// is a separate file and does not change this number. Without one more group, a copy from before
@@ -80,8 +80,8 @@ impl<RT: AsyncRuntime> Sealer<RT> {
     }
 }
 
-/// The log storage. An appended entry is readable from memory at once, and is written to disk in
-/// the background.
+/// The log storage. An appended entry is readable from memory immediately, and is written to disk
+/// in the background.
 pub(crate) struct LogStore<RT: AsyncRuntime> {
     reader: LogReader,
     jobs: mpsc::Sender<Job<RT>>,
@@ -89,20 +89,20 @@ pub(crate) struct LogStore<RT: AsyncRuntime> {
     /// The commit index, if it changed since the last write. It is written with the next records,
     /// not by itself, because a restarted node can learn it again from the leader.
     committed: Option<Option<LogId>>,
-    /// A stored vote that has won its election since. This is also written with the next records,
-    /// because the vote itself is durable. It saves an election four of nine syncs.
+    /// A stored vote that has since been committed. It is written lazily with the next records,
+    /// because the vote itself is already durable. This saves four of an election's nine fsyncs.
     won: Option<Vote>,
     syncs: Arc<SyncTimer<RT::Instant>>,
 }
 
 impl<RT: AsyncRuntime> LogStore<RT> {
-    /// Continues a recovered log. The log writer raises `reached` after each sync. The returned
+    /// Continues a recovered log. The log writer raises `reached` after each fsync. The returned
     /// receiver resolves when the store has been dropped and all its records are on disk.
     pub(crate) fn start(
         recovered: OpenLog,
         execution: Execution,
         identity: ClusterIdentity,
-        reached: Reached,
+        reached: SyncedGroup,
     ) -> io::Result<(Self, oneshot::Receiver<()>)> {
         let OpenLog { memory, stream, segments, report: _ } = recovered;
         memory.range(..).try_for_each(|entry| learn_cluster(&identity, entry))?;
@@ -140,7 +140,7 @@ impl<RT: AsyncRuntime> LogStore<RT> {
 }
 
 fn writer_ended() -> io::Error {
-    io::Error::other("the log's writer has ended")
+    io::Error::other("the log writer has stopped")
 }
 
 fn learn_cluster(identity: &ClusterIdentity, entry: &Entry) -> io::Result<()> {
@@ -206,12 +206,12 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.reader.memory.write().truncate_after(last_log_id);
-        self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Completion::Nobody).await
+        self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Completion::Ignore).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.reader.memory.write().purge(log_id);
-        self.submit(vec![LogRecord::Purged(log_id)], false, Completion::Nobody).await
+        self.submit(vec![LogRecord::Purged(log_id)], false, Completion::Ignore).await
     }
 }
 
@@ -227,8 +227,8 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogReader {
         Ok(self.memory.read().vote)
     }
 
-    /// Returns no more entries than fit into one message to a peer.
+    /// Returns no more entries than fit in one message to a peer.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        Ok(self.memory.read().limited(start, end, APPEND_BYTES_MAX))
+        Ok(self.memory.read().read_limited(start, end, APPEND_BYTES_MAX))
     }
 }

@@ -6,9 +6,9 @@ use leasehold_host::Timer;
 use openraft_rt::Instant;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The measurements are forgotten this long after the last records were written. So the probes of a
-/// slow disk end, and an idle node writes nothing.
-const SYNCS_KEPT: Duration = Duration::from_secs(20);
+/// Samples expire this long after the last write of records. This stops the probing of a slow disk,
+/// so an idle node writes nothing.
+const SAMPLE_RETENTION: Duration = Duration::from_secs(20);
 
 /// The last three measurements.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,7 +35,7 @@ pub(crate) struct SyncTimer<I> {
 #[derive(Debug)]
 struct Syncs<I> {
     samples: Samples,
-    /// When the write began that is under way.
+    /// When the write in progress started.
     began: Option<I>,
     /// When the last write with records ended.
     written: I,
@@ -71,8 +71,8 @@ impl<I: Instant> SyncTimer<I> {
         is_idle && syncs.samples.median_and_max().1 > limit
     }
 
-    /// The median and the maximum of the last writes. The maximum includes the write that is under
-    /// way.
+    /// The median and the maximum of the last writes. The maximum includes the write that is in
+    /// progress.
     pub(crate) fn median_and_max(&self) -> (Duration, Duration) {
         let syncs = self.syncs();
         let (median, max) = syncs.samples.median_and_max();
@@ -81,7 +81,7 @@ impl<I: Instant> SyncTimer<I> {
 
     fn syncs(&self) -> MutexGuard<'_, Syncs<I>> {
         let mut syncs = self.last.lock();
-        if syncs.began.is_none() && syncs.written.elapsed() > SYNCS_KEPT {
+        if syncs.began.is_none() && syncs.written.elapsed() > SAMPLE_RETENTION {
             syncs.samples = Samples::default();
         }
         syncs

@@ -1,20 +1,21 @@
 //! Initialises a cluster, and changes its members.
 //!
 //! An operator asks for a change, and repeats the request until it is done ([`Members::change`]).
-//! Each request takes the next step that is possible, and the log alone says which steps are
-//! behind. So a change can be interrupted anywhere, and any leader can complete it:
+//! Each request takes the next step that is possible, and the log alone records which steps are
+//! done. So a change can be interrupted anywhere, and any leader can complete it:
 //!
 //! 1. The new members get the log, but do not vote (learners).
-//! 2. When they have caught up, they become voters, and the removed members leave. Both is one
-//!    joint change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a majority of
-//!    the old members and one of the new. The consensus library skips this stage if all old and new
-//!    majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis, 4.1).
+//! 2. When they have caught up, they become voters, and the removed members leave. Both happen in
+//!    one joint consensus change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a
+//!    majority of the old members and one of the new. The consensus library skips this stage if all
+//!    old and new majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis,
+//!    4.1).
 //!
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
 //!
-//! The entry that begins a removal also adds the node to the leavers. By this list, a node knows
-//! for certain that it was removed, and a repeated command can distinguish a removed member from a
-//! misspelt name.
+//! The entry that begins a removal also adds the node to the leavers. This list proves to a node
+//! that it was removed. With it, a retried command can distinguish a removed member from a misspelt
+//! name.
 
 mod replace;
 
@@ -47,43 +48,44 @@ use crate::peer::transport::Lane;
 use crate::replica::Replica;
 use crate::secret::ClusterSecret;
 
-/// The largest number of voters. More would make every write slower, and no cluster safer.
+/// The maximum number of voters. More would slow down every write without adding safety.
 const VOTERS_MAX: u64 = 9;
 
-/// A new member may vote when it lacks at most this many log entries. One message brings it up to
-/// date then, so it delays nobody.
+/// A learner is promoted when it lags by at most this many entries. One append then catches it up,
+/// so it does not delay commits.
 const ENTRIES_BEHIND_MAX: u64 = 16;
 
-/// How many leavers the list of members remembers.
+/// How many removed nodes the membership remembers.
 const LEAVERS_MAX: usize = 32;
 
-/// The state of a change of members after a request.
+/// The state of a membership change after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
     /// All members are as requested. The list is committed, and a majority has confirmed that it is
     /// the newest.
     Done,
-    /// Repeat the request. The listed members do not have the whole log yet.
-    UnderWay(Vec<CatchingUp>),
+    /// The change is incomplete, so repeat the request. The listed learners are still catching up.
+    InProgress(Vec<LaggingLearner>),
 }
 
 /// A new member that does not have the whole log yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CatchingUp {
+pub struct LaggingLearner {
     /// The member.
     pub member: Member,
-    /// The log entries that it still lacks.
+    /// The number of log entries by which the member lags.
     pub entries_behind: u64,
 }
 
-/// A committed list of members.
+/// A committed member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedMembers {
     /// Voters and learners.
     pub members: Vec<Member>,
     /// The members that vote.
     pub voters: BTreeSet<NodeId>,
-    /// The last nodes whose removal was begun. A leaver that is no member has been removed.
+    /// The most recent nodes whose removal was started. A removal is complete once the node is no
+    /// longer in `members`.
     pub leavers: Vec<Member>,
     /// The log entry that contains the list.
     pub(crate) set_by: LogId,
@@ -124,12 +126,12 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
         check_size(members.len())?;
         check_names(&members, &members)?;
-        let secret = ClusterSecret::draw::<RT>();
+        let secret = ClusterSecret::generate::<RT>();
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
-        // All members are up now. Later, a member that is down would keep the log at the oldest
-        // version.
+        // Choose the data version now, while all members are up. Later, one member that is down
+        // would block the upgrade.
         let directory = &self.replica.directory;
         let version = members.iter().map(|member| directory.version(member.node_id())).min();
         let initial_state =
@@ -146,7 +148,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Calls all nodes that are to become members.
+    /// Probes all prospective members.
     async fn introduce_to_all(&self, nodes: impl Iterator<Item = &Member>) -> Result<(), Problem> {
         let calls = nodes.map(|node| async move {
             let reply = self.replica.introduce_to(node, Lane::Urgent).await;
@@ -155,9 +157,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         future::join_all(calls).await.into_iter().try_for_each(|reply| Ok(reply.map(drop)?))
     }
 
-    /// Calls members at new addresses. Both sides of such a call verify each other, and then put
-    /// the other's addresses into their directories. So they can elect a leader, which writes the
-    /// addresses to the log ([`Self::reconcile`]).
+    /// Contacts members at their new addresses. Both sides of such a call verify each other, and
+    /// then put the other's addresses into their directories. So they can elect a leader, which
+    /// writes the addresses to the log ([`Self::reconcile`]).
     pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
         let listed = self.replica.metrics().membership_config;
         let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
@@ -166,7 +168,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         if let Some(removed) = nodes.iter().find(|node| logged(node).is_none() && has_left(node)) {
             return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
         }
-        // A member shows the id of its disk without the key.
+        // Members report their disk id without its secret part.
         let with_key = |node: &Member| {
             let disk_id = logged(node)?.disk_id;
             let is_member = [disk_id, disk_id.without_key()].contains(&node.disk_id);
@@ -182,8 +184,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         reached.map(|()| false)
     }
 
-    /// Takes the next steps of a change. Members in `add` and other nodes in `remove` change
-    /// nothing.
+    /// Takes the next steps of a membership change. Adding a voter or removing a non-member is a
+    /// no-op.
     pub(crate) async fn change(
         &self,
         add: Vec<Member>,
@@ -195,7 +197,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let known = metrics.membership_config.membership().clone();
         if let [_, goal] = known.get_joint_config().as_slice() {
             self.complete(&metrics, goal).await?;
-            return Ok(MembersChange::UnderWay(Vec::new()));
+            return Ok(MembersChange::InProgress(Vec::new()));
         }
         let new = |member: &&Member| known.get_node(&member.node_id()).is_none();
         let new: Vec<Member> = add.iter().filter(new).cloned().collect();
@@ -219,18 +221,18 @@ impl<RT: AsyncRuntime> Members<RT> {
             let listed = self.with_leavers(&known, &cluster, &learners);
             let change = ChangeMembers::Batch(vec![listed, ChangeMembers::RemoveNodes(learners)]);
             self.propose(&metrics, change).await?;
-            return Ok(MembersChange::UnderWay(Vec::new()));
+            return Ok(MembersChange::InProgress(Vec::new()));
         }
         if !new.is_empty() {
             self.introduce_to_all(new.iter()).await?;
             self.check_versions(&new)?;
-            tracing::info!(members = names(&new), "new members get the log");
+            tracing::info!(members = names(&new), "adding learners");
             self.propose(&metrics, ChangeMembers::AddNodes(records(new, &cluster, &left))).await?;
-            return Ok(MembersChange::UnderWay(Vec::new()));
+            return Ok(MembersChange::InProgress(Vec::new()));
         }
-        let behind = self.catching_up(&metrics, &add, &voters);
+        let behind = self.lagging_learners(&metrics, &add, &voters);
         if !behind.is_empty() {
-            return Ok(MembersChange::UnderWay(behind));
+            return Ok(MembersChange::InProgress(behind));
         }
         if after != voters {
             self.check_majority(&after).await?;
@@ -245,11 +247,11 @@ impl<RT: AsyncRuntime> Members<RT> {
                 after.insert(metrics.id);
             }
             let voters = after.iter().filter_map(|id| Some(known.get_node(id)?.member.clone()));
-            tracing::info!(voters = names(&voters.collect::<Vec<_>>()), "the voters change");
+            tracing::info!(voters = names(&voters.collect::<Vec<_>>()), "changing the voters");
             let listed = self.with_leavers(&known, &cluster, remove);
             let change = ChangeMembers::Batch(vec![listed, ChangeMembers::ReplaceAllVoters(after)]);
             self.propose(&metrics, change).await?;
-            return Ok(MembersChange::UnderWay(Vec::new()));
+            return Ok(MembersChange::InProgress(Vec::new()));
         }
         self.confirm(&metrics).await
     }
@@ -269,7 +271,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let committed = self.committed().map(|list| list.set_by);
         Ok(match committed == *metrics.membership_config.log_id() {
             true => MembersChange::Done,
-            false => MembersChange::UnderWay(Vec::new()),
+            false => MembersChange::InProgress(Vec::new()),
         })
     }
 
@@ -306,7 +308,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         Ok(())
     }
 
-    /// Refuses a node whose program is too old for the log.
+    /// Refuses a node whose binary is too old for the log.
     fn check_versions(&self, new: &[Member]) -> Result<(), MembersRefusal> {
         let summary = self.replica.progress.borrow().summary;
         let used = summary.map_or(DataVersion::OLDEST, |now| now.version);
@@ -317,12 +319,12 @@ impl<RT: AsyncRuntime> Members<RT> {
     }
 
     /// The members in `add` that cannot vote yet, because they lack too much of the log.
-    fn catching_up(
+    fn lagging_learners(
         &self,
         metrics: &Metrics<RT>,
         add: &[Member],
         voters: &BTreeSet<NodeId>,
-    ) -> Vec<CatchingUp> {
+    ) -> Vec<LaggingLearner> {
         let last = metrics.last_log_index.map_or(0, |last| last + 1);
         let reached = |id| metrics.replication.as_ref()?.get(&id).copied().flatten();
         let learners = add.iter().filter(|member| !voters.contains(&member.node_id()));
@@ -331,15 +333,15 @@ impl<RT: AsyncRuntime> Members<RT> {
             let entries_behind = last.saturating_sub(reached.unwrap_or(0));
             // A member without any entry may need a large snapshot first, even if the log is short.
             (reached.is_none() || entries_behind > ENTRIES_BEHIND_MAX)
-                .then(|| CatchingUp { member: member.clone(), entries_behind })
+                .then(|| LaggingLearner { member: member.clone(), entries_behind })
         });
         lacking.collect()
     }
 
-    /// Refuses a change after which no majority would store entries. It tests that with a new
-    /// entry, because a member may have died just now, or may answer calls while its disk hangs.
+    /// Refuses a change that would lose the quorum. Checks this by replicating a new entry, because
+    /// a member may have just died, or may respond while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
-        let pulse = Some(self.read_points.through_the_log().await?);
+        let pulse = Some(self.read_points.commit_pulse().await?);
         let deadline = RT::Instant::now() + self.replica.timing.quorum_timeout;
         let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
         loop {
@@ -359,16 +361,15 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Called on a leader that is to be removed. One of the members that stay completes the change,
-    /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
-    /// removes it.
+    /// Transfers leadership away from a leader that is being removed. A remaining member completes
+    /// the change, so the cluster keeps a leader, and no node ever stores its own removal.
     fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
         if let Some(successor) = self.replica.successor(metrics, |id| stay.contains(&id)) {
             self.replica.hand_over(successor);
         }
     }
 
-    /// Takes the second step of a joint change.
+    /// Leaves joint consensus, which completes a membership change.
     async fn complete(
         &self,
         metrics: &Metrics<RT>,
@@ -381,8 +382,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.propose(metrics, ChangeMembers::ReplaceAllVoters(goal.clone())).await
     }
 
-    /// Proposes a change of the members that are known from `metrics`, and waits until it is
-    /// committed.
+    /// Proposes a change to the membership in `metrics`, and waits until it is committed.
     async fn propose(
         &self,
         metrics: &Metrics<RT>,
@@ -399,9 +399,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         let Err(error) = changed else { return Ok(()) };
         match error.api_error() {
             Some(ChangeMembershipError(InProgress(_))) => {
-                unknown("an earlier change of the members is not committed yet".to_owned())
+                unknown("an earlier membership change is not committed yet".to_owned())
             }
-            // The members have changed, or this leadership has only begun. The operator retries.
+            // The members have changed, or this leader was just elected. The operator retries.
             Some(ChangeMembershipError(UncommittedLeaderLog(_)) | PreconditionFailed(_)) => Ok(()),
             Some(ForwardToLeader(_)) => Err(self.no_leader()),
             _ => unknown(error.to_string()),
@@ -455,22 +455,22 @@ impl<RT: AsyncRuntime> Members<RT> {
             _ => return,
         };
         if let Err(problem) = changed {
-            tracing::info!(%problem, "a change of the members is not complete yet");
+            tracing::info!(%problem, "a membership change is not complete yet");
         }
     }
 
-    /// Forgets the starts of nodes that are no longer members.
+    /// Drops the start history of nodes that are no longer members.
     fn forget_removed(&self) {
         if let Some(list) = self.committed() {
             self.replica
                 .peers
                 .auth
                 .rollback
-                .forget_all_but(&list.members.iter().map(Member::node_id).collect());
+                .retain_members(&list.members.iter().map(Member::node_id).collect());
         }
     }
 
-    /// The newest list of members, if it is committed.
+    /// The newest member list, if it is committed.
     pub(crate) fn committed(&self) -> Option<CommittedMembers> {
         let metrics = self.replica.metrics();
         let listed = &metrics.membership_config;

@@ -1,8 +1,8 @@
-//! Replaces members whose disk was emptied, without an operator.
+//! Automatically replaces members whose disk was wiped.
 //!
-//! An emptied disk makes another node, which belongs to no cluster. If it answers at the address of
-//! a member that has been silent for long, and has the member's name, then the leader gives it the
-//! member's place. This is for systems that restart a node on an empty disk by themselves.
+//! A node on a wiped disk has a new id and no cluster. If it has the name and address of a member
+//! that has long been silent, the leader replaces that member with it. This is for orchestrators
+//! that restart nodes on empty disks.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::Members;
 use crate::config::Member;
 
 impl<RT: AsyncRuntime> Members<RT> {
-    /// Takes the next step of such a replacement, if this node leads.
+    /// Takes the next step of an automatic replacement, if this node leads.
     pub(super) async fn replace_emptied(&self) {
         let timeout = self.replica.timing.replace_emptied;
         let Some(metrics) = self.as_leader().ok().filter(|_| !timeout.is_zero()) else { return };
@@ -28,9 +28,9 @@ impl<RT: AsyncRuntime> Members<RT> {
             let has_its_name =
                 |node: &Member| node.name == record.name && node.disk_id != record.disk_id;
             let waiting =
-                self.replica.peers.who_answers_for(&record, self.replica.timing.connect).await;
-            // After the first step, the new node is a learner. If its disk was emptied too, there
-            // are several.
+                self.replica.peers.identify_node_at(&record, self.replica.timing.connect).await;
+            // After the first step, the new node is a learner. If its disk was wiped too, several
+            // learners have this name.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
             let learner = learners.min_by_key(|(id, _)| self.replica.quorum.silence(**id));
             let new = waiting.filter(has_its_name);
@@ -38,7 +38,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             let same_name = members.nodes().filter(|(_, node)| node.member.name == record.name);
             let leave = same_name.map(|(id, _)| *id).filter(|id| *id != new.node_id()).collect();
             let name = &record.name;
-            tracing::info!(%name, ?silent, "a node on an empty disk replaces a member");
+            tracing::info!(%name, ?silent, "replacing a member whose disk was wiped");
             match self.change(vec![new], &leave).await {
                 Ok(_) => return,
                 Err(problem) => tracing::info!(%problem, "the member cannot be replaced yet"),

@@ -9,15 +9,15 @@ use rand::RngExt;
 use crate::config::SnapshotPolicy;
 use crate::replica::Replica;
 
-/// A large state has fewer snapshots, because each one costs more (Ongaro, PhD thesis, 5.1.2).
-/// [`SnapshotPolicy::entries`] counts once more for this many claims.
+/// The snapshot interval grows by [`SnapshotPolicy::entries`] per this many claims, because
+/// snapshots of a large state cost more (Ongaro, PhD thesis, 5.1.2).
 const CLAIMS_PER_STEP: u64 = 200_000;
-/// If the log is larger than the state, entries of this age are purged. So the memory of a burst
-/// returns although no more entries come.
+/// If the log is larger than the state, entries of this age are purged. This frees the memory after
+/// a burst, even if the cluster then goes idle.
 const ENTRY_AGE: Duration = Duration::from_secs(60);
-/// The compactor keeps old entries of a smaller log, because a snapshot would free little memory.
+/// A log below this size is not purged by age, because that would free little memory.
 const SMALL_LOG_BYTES: u64 = 2 << 20;
-/// A generous estimate for a claim in a snapshot.
+/// A generous estimate of a claim's size in a snapshot.
 const CLAIM_BYTES: u64 = 128;
 
 pub(super) struct Compactor<RT: AsyncRuntime> {
@@ -28,7 +28,7 @@ pub(super) struct Compactor<RT: AsyncRuntime> {
     purge_upto: Option<u64>,
 }
 
-/// How far a node is.
+/// The applied index, snapshot index and state size of a node.
 pub(super) struct Position {
     pub(super) applied: u64,
     pub(super) snapshot: Option<u64>,
@@ -44,8 +44,8 @@ impl<RT: AsyncRuntime> Compactor<RT> {
         Self { policy, checked: (RT::Instant::now(), 0), purge_upto: None }
     }
 
-    /// Requests what is due. The consensus library ignores a request during a snapshot. After each
-    /// snapshot, it purges all but [`SnapshotPolicy::keep`] entries by itself.
+    /// Triggers a snapshot or purge if one is due. The consensus library ignores a request during a
+    /// snapshot. After each snapshot, it purges all but [`SnapshotPolicy::keep`] entries by itself.
     pub(super) async fn step(&mut self, replica: &Replica<RT>, position: Position) {
         let Position { applied, snapshot, claims } = position;
         if self.purge_upto.is_none() {
@@ -67,8 +67,9 @@ impl<RT: AsyncRuntime> Compactor<RT> {
     fn next_purge(&mut self, replica: &Replica<RT>, applied: u64, claims: u64) -> Option<u64> {
         let bytes = replica.log.bytes();
         if bytes > self.policy.bytes {
-            // Of large entries fewer are kept, because clients choose their size.
-            let by_size = replica.log.cut_for(LOG_BYTES_KEPT.value as u64).min(Some(applied));
+            // Also limit the retained entries by size, because clients control how large they are.
+            let by_size =
+                replica.log.purge_index_for(LOG_BYTES_KEPT.value as u64).min(Some(applied));
             return by_size.max(applied.checked_sub(self.policy.keep));
         }
         if self.checked.0.elapsed() < ENTRY_AGE {

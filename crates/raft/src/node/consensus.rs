@@ -27,7 +27,7 @@ type NodeIds = BTreeSet<NodeId>;
 /// Reads the state, which is `None` before the cluster is initialised.
 pub(crate) type Read = Box<dyn FnOnce(Option<&LeaseState>) + Send>;
 
-/// The methods of [`Node`](crate::Node) with the same names have the documentation.
+/// See the methods of the same names on [`Node`](crate::Node).
 #[tonic::async_trait]
 pub(crate) trait Consensus: Any + Send + Sync {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault>;
@@ -36,7 +36,7 @@ pub(crate) trait Consensus: Any + Send + Sync {
     fn measurements(&self) -> Measurements;
     fn committed_members(&self) -> Option<CommittedMembers>;
     fn successor(&self, fit: &dyn Fn(NodeId) -> bool) -> Option<NodeId>;
-    /// `None` after the timeout.
+    /// Waits for a read barrier. Returns `None` on timeout.
     async fn barrier(&self, passed: BarrierPassed) -> Option<Result<(), Fault>>;
     /// Drops `read` if the node is stopping.
     async fn query(&self, read: Read);
@@ -70,7 +70,7 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
             let matched = metrics.replication.as_ref()?.get(&id)?.map_or(0, |at| at.index);
             Some(metrics.last_log_index?.saturating_sub(matched))
         };
-        self.replica.latencies.measurements(self.read_points.queue.longer_lane(), lag_of)
+        self.replica.latencies.measurements(self.read_points.queue.longest_lane_len(), lag_of)
     }
 
     fn committed_members(&self) -> Option<CommittedMembers> {
@@ -128,7 +128,7 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         let Replica { raft, timing, .. } = &*self.replica;
         let leads = || self.replica.metrics().state == ServerState::Leader;
         let Some(successor) = successor else { return !leads() };
-        tracing::info!(%successor, "handing leadership over");
+        tracing::info!(%successor, "transferring leadership");
         let term = self.replica.metrics().current_term;
         self.replica.hand_over(successor);
         let mut metrics = raft.metrics();

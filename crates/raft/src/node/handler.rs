@@ -18,7 +18,7 @@ use crate::library::wire::{self, BadMessage};
 use crate::log::store::Sealer;
 use crate::membership::Members;
 use crate::peer::auth::PeerAuth;
-use crate::peer::rollback::{RollbackDetector, facts::start_in};
+use crate::peer::rollback::{RollbackDetector, facts::parse_start};
 use crate::peer::transport::{
     Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies, ReplyFuture,
 };
@@ -30,7 +30,8 @@ use crate::status::NodeFailure;
 /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
 /// installed.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
-/// Room for this many bytes is reserved at once, because a growing buffer needs its memory twice.
+/// At most this many bytes are preallocated for a snapshot. Preallocation helps, because growing a
+/// buffer briefly doubles its memory.
 const SNAPSHOT_BYTES_RESERVED: u64 = 256 << 20;
 
 pub(crate) struct Handler<RT: AsyncRuntime> {
@@ -47,11 +48,11 @@ impl<RT: AsyncRuntime> PeerHandler for Arc<Handler<RT>> {
 
     fn refuses(&self, call: &pb::Call) -> Option<PeerFault> {
         let auth = &self.replica.peers.auth;
-        if self.may_say_who_answers(call) { None } else { auth.admit(call).err() }
+        if self.may_reveal_identity(call) { None } else { auth.admit(call).err() }
     }
 
     fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
-        if matches!(request, PeerRequest::Introduce(_)) && self.may_say_who_answers(&call) {
+        if matches!(request, PeerRequest::Introduce(_)) && self.may_reveal_identity(&call) {
             let node = Some(wire::member_to_wire(self.replica.own()));
             let reply = pb::IntroduceReply { node, ..Default::default() };
             return Box::pin(future::ok(PeerReply::Introduce(reply)));
@@ -70,9 +71,9 @@ impl<RT: AsyncRuntime> PeerHandler for Arc<Handler<RT>> {
 }
 
 impl<RT: AsyncRuntime> Handler<RT> {
-    /// Whether a call only asks which node answers at this address, and this node may tell it the
-    /// id of its disk. Everybody who knows this id can take the node into a cluster.
-    fn may_say_who_answers(&self, call: &pb::Call) -> bool {
+    /// Whether the call is an anonymous identity query, and this node may reveal its disk id.
+    /// Anyone who knows that id can add the node to a cluster.
+    fn may_reveal_identity(&self, call: &pb::Call) -> bool {
         let may_replace = !self.replica.timing.replace_emptied.is_zero();
         may_replace && *call == pb::Call::default() && self.replica.peers.auth.cluster().is_none()
     }
@@ -120,10 +121,10 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
     fn introduce(&self) -> pb::IntroduceReply {
         let latencies = &self.replica.latencies;
-        latencies.probed();
+        latencies.record_incoming_probe();
         let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
         let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
-        let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
+        let sync_us = u64::try_from(latencies.max_sync_latency().as_micros()).unwrap_or(u64::MAX);
         let removed = self.members.committed().map(|it| it.removed().map(|id| id.0).collect());
         let removed_node_ids = removed.unwrap_or_default();
         let applied_index = self.replica.progress.borrow().applied.map_or(0, |at| at.index);
@@ -141,11 +142,11 @@ impl<RT: AsyncRuntime> Handler<RT> {
         let Replica { raft, peers, leader_view, .. } = &*self.replica;
         let (known, others) = (take(&mut request.known), take(&mut request.others));
         let request = read_append::<RT>(&peers.auth, request)?;
-        leader_view.heard_leader_of(&request.vote);
+        leader_view.record_leader_contact(&request.vote);
         let starts = known.clone();
-        let hear = move |auth: &PeerAuth| auth.rollback.hear_starts(&starts);
+        let hear = move |auth: &PeerAuth| auth.rollback.record_starts(&starts);
         peers.with_auth(|auth| auth.rollback.has_new_start(&known), hear).await?;
-        peers.auth.rollback.hear_reach(&others);
+        peers.auth.rollback.record_positions(&others);
         peers.save_if_due().await?;
         Ok(wire::append_reply_to_wire::<RT>(raft.append_entries(request).await?))
     }
@@ -156,14 +157,14 @@ impl<RT: AsyncRuntime> Handler<RT> {
         requests: Messages<pb::AppendRequest>,
     ) -> Replies<pb::AppendReply> {
         let (replica, auth) = (self.replica.clone(), self.replica.peers.auth.clone());
-        let leader_reached = auth.rollback.reached_by(leader);
+        let leader_reached = auth.rollback.synced_group_counter(leader);
         // An invalid message ends the stream. The leader notices this and opens a new one.
         let requests = requests.scan((), move |(), request| {
             let reached = request.reached;
             let read = read_append::<RT>(&replica.peers.auth, request);
             match &read {
                 Ok(read) => {
-                    replica.leader_view.heard_leader_of(&read.vote);
+                    replica.leader_view.record_leader_contact(&read.vote);
                     leader_reached.raise(reached);
                 }
                 Err(bad) => tracing::warn!(%bad, "an append message was malformed"),
@@ -182,7 +183,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         chunks: Replies<pb::SnapshotChunk>,
     ) -> Result<pb::SnapshotReply, PeerFault> {
         let Replica { raft, peers, failure, .. } = &*self.replica;
-        let (vote, document) = gather(chunks, SNAPSHOT_BYTES_MAX).await?;
+        let (vote, document) = assemble_snapshot(chunks, SNAPSHOT_BYTES_MAX).await?;
         let bytes = document.clone();
         // Before installing the snapshot, check that it can be read, because a bad one would
         // stop this node.
@@ -203,8 +204,8 @@ impl<RT: AsyncRuntime> Handler<RT> {
     }
 }
 
-/// Refuses a malformed request before the facts of its caller are stored, because a refused call
-/// must leave nothing behind. False for a request that may still be refused later.
+/// Validates a request before its caller's identity is stored, because a refused call must have no
+/// side effects. Returns false if the request may still be refused later.
 fn may_remember_caller<RT: AsyncRuntime>(
     auth: &PeerAuth,
     request: &PeerRequest,
@@ -214,7 +215,7 @@ fn may_remember_caller<RT: AsyncRuntime>(
             return Ok(false);
         }
         PeerRequest::Append(request) => {
-            request.known.iter().try_for_each(|facts| start_in(facts).map(drop))?;
+            request.known.iter().try_for_each(|facts| parse_start(facts).map(drop))?;
             read_append::<RT>(auth, request.clone())?;
         }
         PeerRequest::Vote(request) => _ = wire::vote_request_from_wire::<RT>(*request)?,
@@ -238,13 +239,13 @@ fn read_append<RT: AsyncRuntime>(
     Ok(request)
 }
 
-/// Puts a snapshot together from its chunks, which must come in order and without gaps.
-pub(crate) async fn gather(
+/// Reassembles a snapshot from its chunks, which must come in order and without gaps.
+pub(crate) async fn assemble_snapshot(
     mut chunks: Replies<pb::SnapshotChunk>,
     size_max: u64,
 ) -> Result<(Vote, Bytes), PeerFault> {
-    let broken_off = || PeerFault::Malformed { why: "the snapshot is incomplete".to_owned() };
-    let first = chunks.next().await.ok_or_else(broken_off)??;
+    let incomplete = || PeerFault::Malformed { why: "the snapshot is incomplete".to_owned() };
+    let first = chunks.next().await.ok_or_else(incomplete)??;
     let vote = wire::vote_from_wire(first.vote)?;
     let size = first.size;
     if size > size_max {
@@ -266,7 +267,7 @@ pub(crate) async fn gather(
         next = chunks.next().await.transpose()?;
     }
     if document.len() as u64 != size {
-        return Err(broken_off());
+        return Err(incomplete());
     }
     Ok((vote, document.freeze()))
 }

@@ -31,7 +31,7 @@ use crate::propose::proposal::{Outcomes, Proposal};
 use crate::propose::relay::Relay;
 use crate::state_machine::change::Change;
 use crate::status::{Failure, NodeFailure, NodeStatus, Role};
-use crate::watched::{Publisher, Watched};
+use crate::watch::{Publisher, Subscriber};
 
 /// Resolves when a background task or thread has ended.
 pub(crate) type TaskEnd = Shared<BoxFuture<'static, ()>>;
@@ -49,7 +49,7 @@ pub(crate) struct Inner {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) barriers: mpsc::Sender<BarrierWaiter>,
-    pub(crate) status: Watched<NodeStatus>,
+    pub(crate) status: Subscriber<NodeStatus>,
     pub(crate) feed: broadcast::Sender<Change>,
     pub(crate) stop: Publisher<bool>,
     pub(crate) handler: Arc<dyn PeerHandler>,
@@ -66,7 +66,7 @@ impl fmt::Debug for Node {
 }
 
 impl Node {
-    /// Queues a command, or fails at once if the queue is full. A follower forwards its queued
+    /// Queues a command, or fails immediately if the queue is full. A follower forwards its queued
     /// commands to the leader. The queue serves callers round-robin, and each caller's connections
     /// round-robin.
     ///
@@ -79,7 +79,7 @@ impl Node {
         Ok(Proposal(outcomes))
     }
 
-    /// An empty channel for [`Node::propose_into`] of this handle.
+    /// Creates a channel for use with [`Node::propose_into`] on this handle.
     #[must_use]
     pub fn outcomes(&self) -> Outcomes {
         Outcomes::new(self.relay.clone())
@@ -90,7 +90,7 @@ impl Node {
     /// `number` may be used again.
     ///
     /// # Errors
-    /// Those of [`Node::propose`].
+    /// Same as [`Node::propose`].
     pub fn propose_into(
         &self,
         source: Source,
@@ -101,13 +101,13 @@ impl Node {
         if self.inner.failure.get().is_some() {
             return Err(Fault::ShuttingDown);
         }
-        self.inner.consensus.propose(source, command, outcomes.promise(number))?;
+        self.inner.consensus.propose(source, command, outcomes.reply_for(number))?;
         self.relay.iter().for_each(|relay| relay.on_command());
         Ok(())
     }
 
-    /// A handle for tasks on another thread, whose wake-ups cross between the threads in batches.
-    /// The returned task must run on that thread while the handle is used.
+    /// Returns a handle for use on another thread, which batches cross-thread wake-ups. The
+    /// returned task must run on that thread while the handle is used.
     pub fn relayed(&self) -> (Self, BoxFuture<'static, ()>) {
         let (relay, consensus) = (Arc::<Relay>::default(), self.inner.consensus.clone());
         let node = Self { inner: self.inner.clone(), relay: Some(relay.clone()) };
@@ -146,8 +146,9 @@ impl Node {
         answer.await.map_err(|_| Fault::ShuttingDown)?.ok_or_else(|| self.no_leader())
     }
 
-    /// A copy of the state with all entries of this node's log, because a node without a leader
-    /// cannot learn that the last ones are committed. No entry is applied while the copy is made.
+    /// A copy of the state with this node's whole log applied. Uncommitted entries are included,
+    /// because a node without a leader cannot learn that they are committed. No entry is applied
+    /// while the copy is made.
     ///
     /// # Errors
     /// [`Fault::NoLeader`] if the node has no state, or is stopping.
@@ -162,7 +163,7 @@ impl Node {
     }
 
     /// Subscribes to all changes of this node's state from now on. A receiver that is too slow gets
-    /// [`broadcast::error::RecvError::Lagged`] and must then read the state anew.
+    /// [`broadcast::error::RecvError::Lagged`] and must then read the state again.
     pub fn applied(&self) -> broadcast::Receiver<Change> {
         self.inner.feed.subscribe()
     }
@@ -177,12 +178,12 @@ impl Node {
         self.inner.status.borrow().clone()
     }
 
-    /// How slow this node's disk and its links to the other members are.
+    /// The measured latencies of this node's disk and of its links to the other members.
     pub fn latencies(&self) -> LatencyReport {
         self.inner.consensus.latencies()
     }
 
-    /// What this node shows in its metrics and probes.
+    /// The measurements behind this node's metrics and health probes.
     pub fn measurements(&self) -> Measurements {
         self.inner.consensus.measurements()
     }
@@ -193,7 +194,7 @@ impl Node {
     }
 
     /// Watches [`Node::status`] for changes.
-    pub fn watch_status(&self) -> Watched<NodeStatus> {
+    pub fn watch_status(&self) -> Subscriber<NodeStatus> {
         self.inner.status.clone()
     }
 
@@ -214,13 +215,12 @@ impl Node {
         &self.inner.auth.own
     }
 
-    /// The cluster that this node belongs to. `None` before it is initialised, or before it has
-    /// taken this node in.
+    /// The cluster that this node belongs to. `None` until the node has joined one.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.auth.cluster().map(|cluster| cluster.id.clone())
     }
 
-    /// The state with which the cluster of this node began. `None` if it belongs to no cluster.
+    /// The initial state of this node's cluster. `None` if the node belongs to no cluster.
     pub fn initial_state(&self) -> Option<LeaseState> {
         let cluster = self.inner.auth.cluster()?;
         let state = LeaseState::restore(&cluster.initial_state);
@@ -236,9 +236,8 @@ impl Node {
         self.inner.consensus.init(cluster_init.into()).await
     }
 
-    /// Takes the next step of a change of members, if this node leads. Repeat the call until it
-    /// returns [`MembersChange::Done`]. Members in `add` change nothing, and neither do other nodes
-    /// in `remove`.
+    /// Takes the next step of a membership change, if this node leads. Repeat the call until it
+    /// returns [`MembersChange::Done`]. Adding a voter or removing a non-member is a no-op.
     ///
     /// # Errors
     /// [`Problem::Members`], or a [`Fault`].
@@ -250,7 +249,8 @@ impl Node {
         self.inner.consensus.change(add, remove).await
     }
 
-    /// Calls members at new addresses. Returns true if the log had these addresses already.
+    /// Contacts members at their new addresses. Returns true if the log had these addresses
+    /// already.
     ///
     /// # Errors
     /// [`Problem::Members`], if a node does not answer there or was removed.
@@ -269,8 +269,8 @@ impl Node {
         self.inner.consensus.committed_members()
     }
 
-    /// If this node leads, hands leadership to the follower with the longest log. Waits for the
-    /// election, but at most [`crate::Timing::hand_over`]. Tries once more if this node wins it.
+    /// If this node leads, transfers leadership to the follower with the longest log. Waits for the
+    /// election, but at most [`crate::Timing::hand_over`]. Retries once if this node is re-elected.
     /// Returns true if this node no longer leads.
     pub async fn hand_over_leadership(&self) -> bool {
         let term = self.status().term;
@@ -278,7 +278,8 @@ impl Node {
             || self.status().term > term && self.hand_over_to(|_| true).await
     }
 
-    /// Like [`Node::hand_over_leadership`], but only once, and to a node that is `fit`.
+    /// Like [`Node::hand_over_leadership`], but without a retry, and only to a node that `fit`
+    /// accepts.
     pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
         let successor = self.inner.consensus.successor(&fit);
         self.inner.consensus.hand_over_to(successor).await

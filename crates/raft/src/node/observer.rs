@@ -19,24 +19,24 @@ use crate::peer::quorum_gate::Majority;
 use crate::replica::Replica;
 use crate::state_machine::progress::Progress;
 use crate::status::{NodeFailure, NodeStatus, Role};
-use crate::watched::{Publisher, Watched, watched};
+use crate::watch::{Publisher, Subscriber, watch_channel};
 
 pub(crate) struct Observer<RT: AsyncRuntime> {
     replica: Arc<Replica<RT>>,
     metrics: WatchReceiverOf<Types<RT>, Metrics<RT>>,
-    progress: Watched<Progress>,
+    progress: Subscriber<Progress>,
     status: Publisher<NodeStatus>,
     compactor: Compactor<RT>,
     /// When the observer first noticed that the consensus task or the state machine has ended.
-    orphaned: Option<RT::Instant>,
+    task_exited_at: Option<RT::Instant>,
     outage: Outage<RT::Instant>,
 }
 
-/// Whether this node refuses requests, because it knows no leader with a majority, and since when.
+/// Whether, and since when, this node refuses requests for lack of a leader with a quorum.
 #[derive(Clone, Copy, Debug)]
 enum Outage<I> {
     No,
-    /// Not logged yet, because most elections are over within moments.
+    /// The outage is not logged yet, because most elections are over within moments.
     Began(I),
     Logged(I),
 }
@@ -45,15 +45,15 @@ impl<RT: AsyncRuntime> Observer<RT> {
     pub(crate) fn new(
         replica: Arc<Replica<RT>>,
         snapshots: SnapshotPolicy,
-    ) -> (Self, Watched<NodeStatus>) {
-        let (status, watched) = watched(status_of(&replica));
+    ) -> (Self, Subscriber<NodeStatus>) {
+        let (status, watched) = watch_channel(build_status(&replica));
         let observer = Self {
             metrics: replica.raft.metrics(),
             progress: replica.progress.clone(),
             replica,
             status,
             compactor: Compactor::new(snapshots),
-            orphaned: None,
+            task_exited_at: None,
             outage: Outage::Began(RT::Instant::now()),
         };
         (observer, watched)
@@ -63,11 +63,11 @@ impl<RT: AsyncRuntime> Observer<RT> {
     pub(crate) async fn run(mut self) {
         while self.wait().await {
             self.publish();
-            self.keep_log_small().await;
+            self.compact_log().await;
             let failed = self.status.borrow().failed.clone();
             if let Some(failed) = failed {
                 if failed != NodeFailure::Removed {
-                    tracing::error!(?failed, "the node has failed and stops");
+                    tracing::error!(?failed, "the node has failed and is stopping");
                 }
                 break;
             }
@@ -90,7 +90,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
             () = RT::sleep(IDLE_MAX) => true,
         };
         if !watched {
-            self.notice_a_death();
+            self.on_task_exit();
         }
         true
     }
@@ -98,16 +98,16 @@ impl<RT: AsyncRuntime> Observer<RT> {
     /// Called when the consensus task or the state machine has ended although the node was not
     /// stopped. The metrics may report the cause a little later. If they report none within
     /// `election_max`, records that the consensus task failed.
-    fn notice_a_death(&mut self) {
+    fn on_task_exit(&mut self) {
         let now = RT::Instant::now();
-        let since = *self.orphaned.get_or_insert(now);
+        let since = *self.task_exited_at.get_or_insert(now);
         if now.saturating_duration_since(since) > self.replica.timing.election_max {
             self.replica.failure.record(TaskFailure::returned("consensus").into());
         }
     }
 
     fn publish(&mut self) {
-        let mut now = status_of(&self.replica);
+        let mut now = build_status(&self.replica);
         self.log_outage(&now);
         if let Some(failure) = now.failed.take() {
             self.replica.failure.record(failure);
@@ -124,7 +124,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
     fn log_outage(&mut self, status: &NodeStatus) {
         let now = RT::Instant::now();
         self.outage = match self.outage {
-            // A node without a cluster has no leader. It has logged what it waits for.
+            // Having no cluster yet is not an outage, and was logged at startup.
             _ if status.members.is_empty() => Outage::No,
             Outage::No if !status.serving => Outage::Began(now),
             Outage::Began(_) if status.serving => Outage::No,
@@ -151,7 +151,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
         };
     }
 
-    async fn keep_log_small(&mut self) {
+    async fn compact_log(&mut self) {
         let NodeStatus { applied_index, snapshot_index: snapshot, claims, .. } =
             *self.status.borrow();
         if let Some(applied) = applied_index {
@@ -161,12 +161,12 @@ impl<RT: AsyncRuntime> Observer<RT> {
 }
 
 /// Builds the status from the consensus library's metrics and the state machine's progress.
-fn status_of<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
+fn build_status<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
     let (majority, metrics) = (replica.quorum.majority(), &replica.metrics());
     let progress = *replica.progress.borrow();
     let listed = metrics.membership_config.nodes();
     let members: Vec<Member> = listed.map(|(_, record)| replica.member(record)).collect();
-    let role = role_of(metrics);
+    let role = role_from_metrics(metrics);
     let is_anchored = progress.anchor.is_some_and(|anchor| anchor.term == metrics.current_term);
     let has_majority = majority == Majority::Answers;
     let leads = role == Role::Leader;
@@ -196,11 +196,11 @@ fn status_of<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
         members,
         voters: metrics.membership_config.voter_ids().collect(),
         leader,
-        failed: failure_of(metrics),
+        failed: failure_from_metrics(metrics),
     }
 }
 
-fn role_of<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Role {
+fn role_from_metrics<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Role {
     if metrics.running_state.is_err() {
         return Role::Stopped;
     }
@@ -213,7 +213,7 @@ fn role_of<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Role {
     }
 }
 
-fn failure_of<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Option<NodeFailure> {
+fn failure_from_metrics<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Option<NodeFailure> {
     match metrics.running_state.as_ref().err()? {
         Fatal::StorageError(error) => Some(NodeFailure::Storage { why: error.to_string() }),
         Fatal::Panicked => Some(TaskFailure::returned("consensus").into()),

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_clock::Clock;
 use leasehold_disk::{
-    ADVICE, Disk, Identity, PeerMemory, Reached, StreamOptions, remove_temporaries,
+    ADVICE, Disk, Identity, PeerMemory, StreamOptions, SyncedGroup, remove_temporaries,
 };
 use leasehold_host::supervise;
 use leasehold_net::Tokio;
@@ -49,7 +49,7 @@ use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::SnapshotFile;
 use crate::state_machine::{Outputs, StateMachine};
 use crate::status::Failure;
-use crate::watched::watched;
+use crate::watch::watch_channel;
 
 /// Why a node could not start.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ pub(crate) fn storage(error: impl std::error::Error) -> StartError {
 
 /// The error for a log and a snapshot that are undamaged but do not belong together: one of them is
 /// from another time or another node.
-pub(crate) fn misfit(error: &dyn std::error::Error) -> StartError {
+pub(crate) fn snapshot_mismatch(error: &dyn std::error::Error) -> StartError {
     // No `with_causes` here, because the library's errors already include their causes.
     StartError::Storage {
         why: format!(
@@ -90,13 +90,13 @@ pub struct Runtime {
 impl Runtime {
     /// The tokio runtime in which the node is started.
     #[must_use]
-    // If it were inlined, each caller's crate would compile the whole node again.
+    // Not inlined, because each calling crate would then compile the whole node again.
     #[inline(never)]
     pub fn tokio() -> Self {
         Self { start: |startup| start::<TokioRuntime>(startup, Arc::new(Tokio)).boxed() }
     }
 
-    /// Another runtime, for example that of a simulator.
+    /// Uses a custom runtime, such as a simulator's.
     #[must_use]
     pub fn of<RT: AsyncRuntime>() -> Self {
         Self { start: |startup| start::<RT>(startup, Arc::new(Adapter::<RT>::new())).boxed() }
@@ -159,12 +159,12 @@ async fn start<RT: AsyncRuntime>(
     let own = Member { disk_id: identity.disk_id, name, client_address, peer_address };
     let (id, cluster, directory) =
         (own.node_id(), ClusterIdentity::default(), Directory::default());
-    let ((stop, stopped), failure) = (watched(false), Failure::none());
+    let ((stop, stopped), failure) = (watch_channel(false), Failure::none());
 
     // Recover the state and the log.
     remove_temporaries(&*disk).map_err(storage)?;
     let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
-    let (publisher, progress) = watched(Progress::default());
+    let (publisher, progress) = watch_channel(Progress::default());
     let outputs = Outputs { progress: publisher, feed: feed.clone(), identity: cluster.clone() };
     let snapshots = SnapshotFile::new(disk.clone());
     let machine = StateMachine::open(snapshots, outputs, clock.clone(), execution);
@@ -176,7 +176,7 @@ async fn start<RT: AsyncRuntime>(
     };
     let recovered = recover(disk.clone(), options).map_err(storage)?;
     tracing::info!(report = ?recovered.report, "the log was recovered");
-    let reached = Reached::new(recovered.stream.synced_group());
+    let reached = SyncedGroup::new(recovered.stream.synced_group());
     identity.opened(&*disk, reached.get()).map_err(storage)?;
     let store = LogStore::start(recovered, execution, cluster.clone(), reached.clone());
     let (store, log_ended): (LogStore<RT>, _) = store.map_err(storage)?;
@@ -202,7 +202,7 @@ async fn start<RT: AsyncRuntime>(
         timeouts: Default::default(),
     }));
     let raft = Raft::<RT>::build(id, library, network, store, machine).await;
-    let raft = raft.map_err(|error| misfit(&error))?;
+    let raft = raft.map_err(|error| snapshot_mismatch(&error))?;
     let (metrics, detector) = (raft.server_metrics(), LeaderDetector::new(timing.heartbeat));
     let replica = Arc::new(Replica {
         leader_view: LeaderWatch { metrics, detector, directory: directory.clone() },
@@ -285,10 +285,9 @@ fn spawn<RT: AsyncRuntime>(
     RT::spawn(task.boxed())
 }
 
-/// The library refuses writes if no majority has answered within this time, which cannot follow the
-/// measured latencies. So the time is endless: ten years. [`QuorumGate`] and [`Elections`] decide
-/// in its place.
-const LIBRARY_TRUST_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
+/// The library's leader lease, effectively infinite (ten years), because a fixed timeout cannot
+/// adapt to the measured latencies. [`QuorumGate`] and [`Elections`] replace it.
+const LIBRARY_LEADER_LEASE_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// The consensus library's configuration. All other values keep the library's defaults.
 fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
@@ -303,13 +302,12 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         // Without its own elections, the library uses this value only as the timeout of votes and
         // transfers.
         election_timeout_min: ms(*answer_max),
-        election_timeout_max: LIBRARY_TRUST_MS,
+        election_timeout_max: LIBRARY_LEADER_LEASE_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),
-        // `Compactor` decides.
+        // `Compactor` triggers the snapshots.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: *keep,
-        // The library uses the value only for a learner that it waits for itself, which never
-        // happens here.
+        // Unused, because this crate never asks the library to wait for a learner.
         replication_lag_threshold: entries.saturating_mul(2).saturating_add(*keep),
         // A restarted leader must win a new election, because its lease clock was lost with the
         // process.

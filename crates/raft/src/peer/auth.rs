@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
-use leasehold_disk::{Reached, Start};
+use leasehold_disk::{Start, SyncedGroup};
 
 use super::rollback::RollbackDetector;
-use super::rollback::facts::{facts_of, malformed};
+use super::rollback::facts::{malformed, start_to_facts};
 use super::transport::PeerFault;
 use crate::config::Member;
 use crate::identity::ClusterIdentity;
@@ -22,12 +22,12 @@ use crate::library::types::{ClusterKey, Membership};
 pub(crate) struct PeerAuth {
     /// This node, as the other members know it.
     pub(crate) own: Member,
-    /// The facts that this node sends about itself. `reached` and `cluster_id` are added for each
+    /// The identity that this node sends to peers. `reached` and `cluster_id` are added for each
     /// message.
     facts: pb::Facts,
     /// How far this node's log is synced: the number of the newest synced group. A group consists
-    /// of the records that are written with one sync.
-    pub(crate) reached: Reached,
+    /// of the records that are written with one fsync.
+    pub(crate) reached: SyncedGroup,
     pub(crate) identity: ClusterIdentity,
     pub(crate) rollback: RollbackDetector,
 }
@@ -36,7 +36,7 @@ impl PeerAuth {
     pub(crate) fn new(
         own: Member,
         start: &Start,
-        reached: Reached,
+        reached: SyncedGroup,
         identity: ClusterIdentity,
         rollback: RollbackDetector,
     ) -> Self {
@@ -45,7 +45,7 @@ impl PeerAuth {
             client_address: own.client_address.to_string(),
             peer_address: own.peer_address.to_string(),
             data_version: DataVersion::NEWEST.number().into(),
-            ..facts_of(own.node_id(), start, 0)
+            ..start_to_facts(own.node_id(), start, 0)
         };
         Self { own, facts, reached, identity, rollback }
     }
@@ -55,29 +55,30 @@ impl PeerAuth {
         self.identity.cluster()
     }
 
-    /// Refuses a caller of another cluster. If several clusters want a node that belongs to none,
-    /// it belongs to the first one whose entry it stores.
+    /// Refuses a caller of another cluster. A node without a cluster joins the first cluster whose
+    /// entry it stores.
     pub(crate) fn admit(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
         if self.cluster().is_some_and(|cluster| cluster.id.as_str() != from.cluster_id) {
-            let why = "a caller is not of this cluster, so it cannot know the secret".to_owned();
+            let why = "the caller does not belong to this cluster, so it cannot know the secret"
+                .to_owned();
             return Err(PeerFault::Rejected { why });
         }
         Ok(())
     }
 
-    /// Checks that a list of members from a peer is that of this cluster.
+    /// Checks that a membership received from a peer belongs to this cluster.
     pub(crate) fn check_members(&self, members: &Membership) -> Result<(), PeerFault> {
-        let listed = ClusterKey::of(members);
+        let listed = ClusterKey::from_members(members);
         let fits = listed.is_some_and(|listed| self.cluster().is_none_or(|own| own == *listed));
         match fits {
             true => Ok(()),
-            false => Err(malformed("membership", "not a list of this cluster")),
+            false => Err(malformed("membership", "does not belong to this cluster")),
         }
     }
 
-    /// This node's identity, sent with every call and answer. It also says how far the log is
-    /// synced. So for an answer, call this only after the work that the answer confirms.
+    /// This node's identity, sent with every call and response. It also says how far the log is
+    /// synced. So for a response, call this only after the work that the response confirms.
     pub(crate) fn facts(&self) -> pb::Facts {
         let cluster_id = self.cluster().map(|it| it.id.as_str().to_owned()).unwrap_or_default();
         pb::Facts { reached: self.reached.get(), cluster_id, ..self.facts.clone() }
@@ -87,7 +88,7 @@ impl PeerAuth {
         pb::Call { from: Some(self.facts()), to_node_id: member.node_id().0 }
     }
 
-    /// The facts of a caller, if the call is meant for this node.
+    /// The caller's identity, if the call is meant for this node.
     pub(crate) fn caller<'a>(&self, call: &'a pb::Call) -> Result<&'a pb::Facts, PeerFault> {
         if call.to_node_id != self.facts.node_id {
             let why =
@@ -136,13 +137,13 @@ mod tests {
     const SAVE_EVERY: u64 = 10;
 
     /// Starts a node whose log is synced up to the group `recovered`.
-    fn start(disk: &FakeDisk, node_id: u8, boot: u8, recovered: u64) -> (PeerAuth, Reached) {
+    fn start(disk: &FakeDisk, node_id: u8, boot: u8, recovered: u64) -> (PeerAuth, SyncedGroup) {
         let (mount, own) = (disk.mount(), Member::example(node_id));
         let claimed = Identity::claim(&*mount, own.disk_id, BootId([boot; 16]));
-        let mut identity = claimed.expect("the disk is well");
-        identity.opened(&*mount, recovered).expect("the disk is well");
-        let memory = PeerMemory::open(mount).expect("it was made");
-        let (reached, cluster) = (Reached::new(recovered), ClusterIdentity::default());
+        let mut identity = claimed.expect("the disk works");
+        identity.opened(&*mount, recovered).expect("the disk works");
+        let memory = PeerMemory::open(mount).expect("the file exists");
+        let (reached, cluster) = (SyncedGroup::new(recovered), ClusterIdentity::default());
         let (directory, failure) = (Directory::default(), Failure::none());
         let rollback = RollbackDetector::new(own.clone(), memory, directory, failure, SAVE_EVERY);
         (PeerAuth::new(own, &identity.start, reached.clone(), cluster, rollback), reached)
@@ -154,7 +155,7 @@ mod tests {
         }
     }
 
-    fn says(from: &PeerAuth, to: &PeerAuth) -> Result<(), PeerFault> {
+    fn send_identity(from: &PeerAuth, to: &PeerAuth) -> Result<(), PeerFault> {
         to.verify_call(&from.call_to(&to.own))
     }
 
@@ -186,7 +187,7 @@ mod tests {
             old,
         ] {
             assert_eq!(called(&good), Ok(()));
-            node.rollback.forget_all_but(&[NodeId(1), NodeId(2)].into());
+            node.rollback.retain_members(&[NodeId(1), NodeId(2)].into());
             assert!(node.verify_answer(&peer.own, &wrong).is_err(), "{wrong:?}");
             let call = pb::Call { from: Some(wrong), ..good.clone() };
             assert!(called(&call).is_err(), "{call:?}");
@@ -205,26 +206,26 @@ mod tests {
         }
         assert!(node.identity.learn(&foreign).is_err());
 
-        // After a restart of which this node has only heard, the peer may run an older program.
+        // After a restart that this node learned of indirectly, the peer may run an older binary.
         assert_eq!(node.rollback.directory.version(NodeId(2)), DataVersion::NEWEST);
-        node.rollback.hear_starts(&[start(&disk, 2, 4, 7).0.facts()]).expect("the disk is well");
+        node.rollback.record_starts(&[start(&disk, 2, 4, 7).0.facts()]).expect("the disk works");
         assert_eq!(node.rollback.directory.version(NodeId(2)), DataVersion::OLDEST);
         assert!(called(&good).is_err(), "this start is over");
     }
 
     #[test]
-    fn a_peer_that_heard_how_far_a_node_had_come_refuses_a_copy_of_its_disk_from_before() {
+    fn a_peer_refuses_a_disk_copy_with_a_shorter_log() {
         let (ours, theirs) = (FakeDisk::new(1), FakeDisk::new(2));
         let (peer, _) = start(&ours, 1, 1, 0);
         let (node, reached) = start(&theirs, 2, 2, 7);
-        assert_eq!(says(&node, &peer), Ok(()));
+        assert_eq!(send_identity(&node, &peer), Ok(()));
         let copy = theirs.image();
         reached.raise(9);
-        assert_eq!(says(&node, &peer), Ok(()), "the growth of the log is not compared");
+        assert_eq!(send_identity(&node, &peer), Ok(()), "the growth of the log is not compared");
         // In a stream of appends, node 2 reports only this number.
-        peer.rollback.reached_by(NodeId(2)).raise(12);
+        peer.rollback.synced_group_counter(NodeId(2)).raise(12);
 
-        let old = says(&start(&copy, 2, 3, 11).0, &peer);
+        let old = send_identity(&start(&copy, 2, 3, 11).0, &peer);
         assert!(
             matches!(&old, Err(PeerFault::Rejected { why })
                 if why.contains("up to group 12") && why.contains("old copy")),
@@ -234,51 +235,54 @@ mod tests {
         // grown.
         ours.crash_keeping(|_| false);
         let (peer, _) = start(&ours, 1, 4, 0);
-        assert!(says(&start(&copy, 2, 5, 50).0, &peer).is_err());
-        assert_eq!(says(&start(&theirs, 2, 6, 12).0, &peer), Ok(()));
+        assert!(send_identity(&start(&copy, 2, 5, 50).0, &peer).is_err());
+        assert_eq!(send_identity(&start(&theirs, 2, 6, 12).0, &peer), Ok(()));
     }
 
     #[test]
-    fn what_was_only_heard_of_a_node_is_saved_when_it_has_grown_enough() {
+    fn a_reported_log_position_is_persisted_when_it_has_grown_enough() {
         let (ours, theirs, leaders) = (FakeDisk::new(1), FakeDisk::new(2), FakeDisk::new(3));
         let (peer, _) = start(&ours, 1, 1, 0);
         let (node, reached) = start(&theirs, 2, 2, 0);
         let (leader, _) = start(&leaders, 3, 3, 0);
-        assert_eq!((says(&node, &leader), says(&leader, &peer)), (Ok(()), Ok(())));
+        assert_eq!(
+            (send_identity(&node, &leader), send_identity(&leader, &peer)),
+            (Ok(()), Ok(()))
+        );
         let (_, starts) = leader.rollback.starts(NodeId(1), 0).expect("it heard of a node");
-        peer.rollback.hear_starts(&starts).expect("the disk is well");
+        peer.rollback.record_starts(&starts).expect("the disk works");
         let copy = theirs.image();
         let mut writes = ours.writes();
         for (group, saved) in [(9, false), (10, true), (19, false), (20, true)] {
             reached.raise(group);
-            assert_eq!(says(&node, &leader), Ok(()));
-            peer.rollback.hear_reach(&leader.rollback.reach(NodeId(1)));
+            assert_eq!(send_identity(&node, &leader), Ok(()));
+            peer.rollback.record_positions(&leader.rollback.peer_positions(NodeId(1)));
             if peer.rollback.is_save_due() {
-                peer.rollback.save().expect("the disk is well");
+                peer.rollback.save().expect("the disk works");
             }
             assert_eq!(ours.writes() > writes, saved, "{group}");
             writes = ours.writes();
         }
         ours.crash_keeping(|_| false);
         let (peer, _) = start(&ours, 1, 4, 0);
-        assert!(says(&start(&copy, 2, 5, 19).0, &peer).is_err());
-        assert_eq!(says(&start(&theirs, 2, 6, 20).0, &peer), Ok(()));
+        assert!(send_identity(&start(&copy, 2, 5, 19).0, &peer).is_err());
+        assert_eq!(send_identity(&start(&theirs, 2, 6, 20).0, &peer), Ok(()));
     }
 
     #[test]
-    fn how_far_another_run_has_come_says_nothing_about_the_one_that_is_known() {
+    fn the_log_position_of_an_unknown_run_is_ignored() {
         let (ours, theirs) = (FakeDisk::new(1), FakeDisk::new(2));
         let (peer, _) = start(&ours, 1, 1, 0);
         let (node, _) = start(&theirs, 2, 2, 7);
-        assert_eq!(says(&node, &peer), Ok(()));
+        assert_eq!(send_identity(&node, &peer), Ok(()));
         let boot_id = Bytes::copy_from_slice(&[9; 16]);
         let reported = [pb::PeerReach { node_id: 2, boot_id, reached: 1_000 }];
-        peer.rollback.hear_reach(&reported);
-        assert_eq!(says(&start(&theirs, 2, 3, 7).0, &peer), Ok(()));
+        peer.rollback.record_positions(&reported);
+        assert_eq!(send_identity(&start(&theirs, 2, 3, 7).0, &peer), Ok(()));
     }
 
     #[test]
-    fn a_node_that_says_it_found_more_than_it_has_is_malformed() {
+    fn a_recovered_position_above_the_synced_one_is_malformed() {
         let (peer, _) = start(&FakeDisk::new(1), 1, 1, 0);
         let (node, _) = start(&FakeDisk::new(2), 2, 2, 7);
         for (recovered, reached) in [(8, 7), (Start::UNOPENED, Start::UNOPENED)] {

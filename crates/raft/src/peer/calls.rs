@@ -15,30 +15,30 @@ use crate::config::Member;
 use crate::config::execution::Execution;
 use crate::library::wire;
 
-/// The message that tests a link. It fills packets of every usual MTU.
+/// The size of a link test message, large enough to fill packets at any common MTU.
 const PADDING_BYTES: usize = 64 << 10;
-/// The least time between two tests of a link, because each client can ask for one.
+/// The minimum interval between two tests of a link, because any client can request one.
 const TEST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a test of the link to a member.
 #[derive(Clone, Debug)]
 pub struct LinkTest {
-    /// The answer to a small message on the open connection.
+    /// The response to a small message on the open connection.
     pub small: Result<pb::IntroduceReply, PeerFault>,
-    /// The answer to a large message on a new connection.
+    /// The response to a large message on a new connection.
     pub large: Result<pb::IntroduceReply, PeerFault>,
 }
 
 /// When the last test of a link began, and its result. Locked during a test.
 type LastTest<I> = Arc<tokio::sync::Mutex<Option<(I, Option<LinkTest>)>>>;
 
-/// Sends calls to peers, and verifies the node behind every answer.
+/// Sends calls to peers, and verifies the sender of every response.
 pub(crate) struct Peers<RT: AsyncRuntime> {
     transport: Arc<dyn Transport>,
     pub(crate) auth: Arc<PeerAuth>,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
     pub(crate) execution: Execution,
-    /// Held while the rollback detector writes, so that a disk that hangs blocks only one thread.
+    /// Held while the rollback detector writes, so that a hung disk blocks only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,
     tests: Mutex<BTreeMap<NodeId, LastTest<RT::Instant>>>,
 }
@@ -60,7 +60,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
     ) -> Result<(), PeerFault> {
         if writes(&self.auth) {
             let writing = self.writing.clone().lock_owned().await;
-            // The call before this one may have written the same.
+            // Check again, because the previous holder of the lock may have done this write.
             if writes(&self.auth) {
                 let held = (self.auth.clone(), writing);
                 let done = self.execution.run::<RT, _, _>(move || work(&{ held }.0)).await;
@@ -70,8 +70,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         work(&self.auth)
     }
 
-    /// Runs `check` for a peer that presents `facts`, and saves how far the peers are if that is
-    /// due.
+    /// Runs `check` for a peer that presents `facts`, and persists the peers' log positions if due.
     pub(crate) async fn verify(
         &self,
         facts: &pb::Facts,
@@ -88,7 +87,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
     }
 
-    /// Returns the link to `member` for this lane. Makes a new one if the member's address has
+    /// Returns the link to `member` for this lane. Creates a new one if the member's address has
     /// changed.
     pub(crate) fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
         let (mut links, key) = (self.links.lock(), (member.node_id(), lane));
@@ -100,8 +99,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         link
     }
 
-    /// Makes the next calls to this peer look its address up and connect anew. The calls under way
-    /// go on.
+    /// Drops the links to this peer, so that the next call does a DNS lookup and reconnects. Calls
+    /// in flight continue.
     pub(crate) fn reconnect(&self, peer: NodeId) {
         self.links.lock().retain(|(id, _), _| *id != peer);
     }
@@ -116,7 +115,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         self.call_on(self.link(member, lane), member, rpc, within).await
     }
 
-    /// Tests the link to a member. Callers share a test that has begun after their calls.
+    /// Tests the link to a member. Concurrent callers share a test, provided it started after they
+    /// called.
     ///
     /// The large message has a connection of its own, because a lost packet would block the
     /// heartbeats behind it. A restarted node needs new connections, too.
@@ -155,9 +155,9 @@ impl<RT: AsyncRuntime> Peers<RT> {
         Ok(answered.reply)
     }
 
-    /// Asks which node answers at a member's address. Only a node that belongs to no cluster says
-    /// who it is.
-    pub(crate) async fn who_answers_for(
+    /// Asks which node answers at a member's address. Only a node that belongs to no cluster
+    /// identifies itself.
+    pub(crate) async fn identify_node_at(
         &self,
         member: &Member,
         within: Duration,

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 /// Measures how long another node has been silent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Silence<I> {
+pub(crate) struct SilenceTimer<I> {
     lasted: Duration,
     counted_until: I,
 }
 
-impl<I: Instant> Silence<I> {
+impl<I: Instant> SilenceTimer<I> {
     /// Starts counting at `now`, when the other node was last heard.
     pub(crate) fn since(now: I) -> Self {
         Self { lasted: Duration::ZERO, counted_until: now }
@@ -24,19 +24,19 @@ impl<I: Instant> Silence<I> {
 
     /// Adds the time since the last tick, but at most `tick_max`.
     pub(crate) fn tick(&mut self, now: I, tick_max: Duration) {
-        *self = Self { lasted: self.lasted(now, tick_max), counted_until: now };
+        *self = Self { lasted: self.elapsed(now, tick_max), counted_until: now };
     }
 
-    pub(crate) fn lasted(&self, now: I, tick_max: Duration) -> Duration {
+    pub(crate) fn elapsed(&self, now: I, tick_max: Duration) -> Duration {
         self.lasted + now.saturating_duration_since(self.counted_until).min(tick_max)
     }
 }
 
 /// A follower's failure detector for its leader. Needed because the consensus library keeps
-/// reporting a leader that has been silent for long.
+/// reporting a leader that has been silent for a long time.
 #[derive(Debug)]
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
-    silence: Mutex<Option<Silence<RT::Instant>>>,
+    silence: Mutex<Option<SilenceTimer<RT::Instant>>>,
     tick: Duration,
 }
 
@@ -46,21 +46,21 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
     }
 
     /// Records that the leader was heard.
-    pub(crate) fn heard(&self) {
-        *self.silence.lock() = Some(Silence::since(RT::Instant::now()));
+    pub(crate) fn record_contact(&self) {
+        *self.silence.lock() = Some(SilenceTimer::since(RT::Instant::now()));
     }
 
-    /// Whether a leader was heard, and no tick has found it silent for too long since then.
+    /// Whether the leader is considered alive.
     pub(crate) fn trusts(&self) -> bool {
         self.silence.lock().is_some()
     }
 
-    /// Ends the trust until the leader is heard again.
+    /// Suspects the leader until its next message arrives.
     pub(crate) fn suspect(&self) {
         *self.silence.lock() = None;
     }
 
-    /// Ends the trust in a leader that has been silent for `trust`.
+    /// Suspects the leader once it has been silent for the duration `trust`.
     pub(crate) fn tick(&self, trust: Duration) {
         self.silence.lock().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);
@@ -85,7 +85,7 @@ mod tests {
     fn after_ticks(ticks: &[u64]) -> Duration {
         SimRuntime::with_seed(1).block_on(async {
             let began = At::now();
-            let mut silence = Silence::since(began);
+            let mut silence = SilenceTimer::since(began);
             ticks.iter().for_each(|&at| silence.tick(began + ms(at), ms(50)));
             silence.lasted
         })
@@ -97,16 +97,16 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_the_node_stood_still_is_not_silence() {
+    fn a_local_pause_does_not_count_as_silence() {
         assert_eq!(after_ticks(&[50, 5_050, 5_100]), ms(150));
     }
 
     #[test]
-    fn a_leader_is_trusted_from_its_first_sign_of_life_until_it_has_been_silent_for_too_long() {
+    fn a_leader_is_trusted_from_first_contact_until_the_timeout() {
         SimRuntime::with_seed(1).block_on(async {
             let detector = LeaderDetector::<SimRuntime>::new(ms(50));
             assert!(!detector.trusts());
-            detector.heard();
+            detector.record_contact();
             for _ in 0..5 {
                 SimRuntime::sleep(ms(50)).await;
                 detector.tick(ms(300));

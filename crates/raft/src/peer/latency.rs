@@ -1,8 +1,8 @@
-//! The measured latencies of disks and links, which the timeouts of a node follow.
+//! Measures disk and network latencies, to which a node adapts its timeouts.
 //!
-//! The log writer times its syncs, and the prober times its calls to the other members. The latency
-//! of a peer is the round trip to it plus the sync of its disk: the time in which it acknowledges
-//! an entry. Only liveness depends on these values.
+//! The log writer times its fsyncs, and the prober times its calls to the other members. The
+//! latency of a peer is the round trip to it plus the fsync of its disk: the time in which it
+//! acknowledges an entry. Only liveness depends on these values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,90 +14,89 @@ use leasehold_types::{Name, NodeId};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-use super::failure_detector::Silence;
+use super::failure_detector::SilenceTimer;
 use crate::config::Member;
 use crate::config::timing::Timing;
 use crate::library::types::{Membership, is_majority};
 use crate::log::sync_timer::{Samples, SyncTimer};
 
-/// No larger latency counts, so that a disk that hangs does not make timeouts endless.
+/// The cap on measured latencies, so that a hung disk does not make timeouts unbounded.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 
-/// A disk or a link is reported as slow from this latency on.
+/// A disk or a link is reported as slow at or above this latency.
 const SLOW: Duration = Duration::from_millis(50);
 
-/// A single sync of this length is reported, even if the others are quick.
+/// A single fsync of this length is reported, even if the others are fast.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The end of a slowness is logged at the earliest after this time, so that a value near [`SLOW`]
-/// does not fill the log.
-const LOGGED_FOR: Duration = Duration::from_secs(30);
+/// The minimum time between a slowness warning and its recovery message, so that a latency near
+/// [`SLOW`] does not flood the log.
+const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(30);
 
-/// A request may take this many latencies. A read on a follower needs the most: it waits for the
-/// read before it, and each of them for a call to the leader, a commit, and the message that
-/// reports this commit.
+/// The time allowed for a request, as a multiple of the latency. The worst case is a follower read
+/// that waits for the previous read. Each of the two needs a call to the leader, a commit, and the
+/// commit notification.
 const LATENCIES_PER_REQUEST: u32 = 8;
 
-/// How well a node could lead. Each node rates itself, because the others may be unable to probe
+/// A node's leadership priority. Each node rates itself, because the others may be unable to probe
 /// its peers. A voter whose disk hangs does not count towards a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Priority(pub(crate) u32);
 
 impl Priority {
-    /// Its disk hangs, it cannot call a majority, or no member can call it.
+    /// The node's disk hangs, it cannot call a majority, or no member can call it.
     pub(crate) const UNFIT: Self = Self(0);
-    /// It can commit, but only a minority can forward requests to it.
+    /// The node can commit, but only a minority can forward requests to it.
     const LOW: Self = Self(1);
-    /// It has connections in both directions to a majority.
+    /// The node has connections in both directions to a majority.
     pub(crate) const HIGH: Self = Self(2);
 }
 
-/// What a node has measured.
+/// The current disk and network latencies of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencyReport {
-    /// How long its recent writes to the log took, with their syncs. Zero if it wrote nothing for
-    /// 20 s.
+    /// The latency of recent log writes, including fsync. Zero after 20 s without a write.
     pub sync: Duration,
     /// The round trip to each other member. `None` if that member does not answer this node's
     /// calls.
     pub round_trips: BTreeMap<NodeId, Option<Duration>>,
 }
 
-/// What a node shows in its metrics and probes.
+/// The measurements behind a node's metrics and health probes.
 #[derive(Clone, Debug)]
 pub struct Measurements {
-    /// The writes to its log, with their syncs.
+    /// The durations of log writes, including fsync.
     pub syncs: Timer,
-    /// The times from the proposal of a batch to its outcomes, while this node leads.
+    /// The commit latency on the leader, from proposing a batch to its outcomes.
     pub commits: Histogram,
-    /// The time that a majority needs for a sync and a round trip.
+    /// The time that a majority needs for an fsync and a round trip.
     pub majority: Duration,
-    /// The commands in the longer of its two queues.
+    /// The length of the longer of the two proposal queues.
     pub queued: usize,
-    /// The other members.
+    /// The measurements for each peer.
     pub peers: BTreeMap<NodeId, PeerMeasurements>,
 }
 
-/// What a node has measured of another member.
+/// A node's measurements of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerMeasurements {
     /// The member's name.
     pub name: Name,
-    /// Whether it answers the calls of this node.
+    /// Whether the peer responds to this node.
     pub answers: bool,
-    /// Whether one of its syncs has lately taken five seconds or more.
+    /// Whether a recent fsync on the peer took five seconds or more.
     pub disk_hangs: bool,
-    /// The round trips to it.
+    /// The round-trip times to the peer.
     pub round_trips: Histogram,
-    /// How far it had applied its log at the probe before the last one. A follower that keeps up
-    /// has reached this index of its leader. `None` before its first answer.
+    /// The peer's applied index at the second-to-last probe. If the peer leads, a healthy follower
+    /// has reached this index. `None` before the first response.
     pub applied_index: Option<u64>,
-    /// The entries of this node's log that it lacks. Only a leader knows that.
+    /// The peer's replication lag, in entries. Known only on the leader.
     pub lag: Option<u64>,
 }
 
-/// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is quick
-/// again.
+/// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is back to
+/// normal.
 #[derive(Debug)]
 struct SlownessLog<I>(Option<(Duration, I)>);
 
@@ -106,29 +105,31 @@ impl<I: Instant> SlownessLog<I> {
         if latency >= self.0.map_or(SLOW, |(logged, _)| logged * 2) {
             tracing::warn!("{what} is slow: {} ms", latency.as_millis());
             self.0 = Some((latency, I::now()));
-        } else if latency < SLOW / 2 && self.0.is_some_and(|(_, at)| at.elapsed() >= LOGGED_FOR) {
-            tracing::info!("{what} is quick again: {} ms", latency.as_millis());
+        } else if latency < SLOW / 2
+            && self.0.is_some_and(|(_, at)| at.elapsed() >= RECOVERY_LOG_DELAY)
+        {
+            tracing::info!("{what} is back to normal: {} ms", latency.as_millis());
             self.0 = None;
         }
     }
 }
 
-/// What the probes found out about a peer.
+/// The probe results for one peer.
 #[derive(Debug)]
 struct Peer<I> {
     name: Name,
-    /// Only their median counts, because a single lost packet says nothing about the link.
+    /// Only the median is used, because a single lost packet says nothing about the link.
     round_trips: Samples,
     all_round_trips: Histogram,
-    /// The applied index in its last two answers, the older one first.
+    /// The applied index in the peer's last two responses, the older one first.
     applied: Option<[u64; 2]>,
     sync: Duration,
-    /// Whether it has reported that it cannot call this node.
-    misses_this_node: bool,
+    /// Whether the peer has reported that it cannot call this node.
+    cannot_reach_us: bool,
     priority: Option<Priority>,
-    silence: Silence<I>,
+    silence: SilenceTimer<I>,
     answers: bool,
-    /// When its last outage ended.
+    /// When the peer's last outage ended.
     answers_since: I,
     /// Why the last probe failed.
     fault: Option<String>,
@@ -148,14 +149,14 @@ struct State<I> {
     slowest: Duration,
     priority: Priority,
     /// The time since the last probe that any member has sent to this node.
-    unprobed: Silence<I>,
+    unprobed: SilenceTimer<I>,
     log: SlownessLog<I>,
 }
 
 impl<I> State<I> {
-    /// Whether this node and the `chosen` peers that answer and have a working disk are a majority.
-    /// A new member counts until a probe shows otherwise.
-    fn calls_majority(&self, members: &Membership, chosen: impl Fn(&Peer<I>) -> bool) -> bool {
+    /// Whether this node forms a majority with the `chosen` peers that are reachable and have a
+    /// working disk. A new member counts until a probe shows otherwise.
+    fn reaches_majority(&self, members: &Membership, chosen: impl Fn(&Peer<I>) -> bool) -> bool {
         let counts = |peer: &Peer<I>| peer.answers && peer.sync < LATENCY_MAX && chosen(peer);
         is_majority(members, |id| self.peers.get(&id).is_none_or(counts))
     }
@@ -178,7 +179,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             majority: Duration::ZERO,
             slowest: Duration::ZERO,
             priority: Priority::HIGH,
-            unprobed: Silence::since(RT::Instant::now()),
+            unprobed: SilenceTimer::since(RT::Instant::now()),
             log: SlownessLog(None),
         };
         Self { own, syncs, commits: Histogram::short(), state: Mutex::new(state), timing }
@@ -195,9 +196,9 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 all_round_trips: Histogram::short(),
                 applied: None,
                 sync: Duration::ZERO,
-                misses_this_node: false,
+                cannot_reach_us: false,
                 priority: None,
-                silence: Silence::since(RT::Instant::now()),
+                silence: SilenceTimer::since(RT::Instant::now()),
                 answers: true,
                 answers_since: RT::Instant::now(),
                 fault: None,
@@ -207,59 +208,66 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     }
 
     /// Records that a member's probe has reached this node.
-    pub(crate) fn probed(&self) {
-        self.state.lock().unprobed = Silence::since(RT::Instant::now());
+    pub(crate) fn record_incoming_probe(&self) {
+        self.state.lock().unprobed = SilenceTimer::since(RT::Instant::now());
     }
 
-    /// Records the answer to a probe.
-    pub(crate) fn answered(&self, id: NodeId, sent: RT::Instant, reply: &pb::IntroduceReply) {
+    /// Records the response to a probe.
+    pub(crate) fn record_probe_response(
+        &self,
+        id: NodeId,
+        sent: RT::Instant,
+        reply: &pb::IntroduceReply,
+    ) {
         let pb::IntroduceReply { applied_index, sync_us, priority, .. } = *reply;
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&id) else { return };
         let (now, round_trip) = (RT::Instant::now(), sent.elapsed());
         if !peer.answers {
-            let silence = peer.silence.lasted(now, self.timing.heartbeat);
-            tracing::info!(peer = %peer.name, ?silence, "a peer answers again");
+            let silence = peer.silence.elapsed(now, self.timing.heartbeat);
+            tracing::info!(peer = %peer.name, ?silence, "a peer is reachable again");
             peer.answers_since = now;
         }
-        // A probe that has waited in an outage would delay the detection of the next outage.
+        // Skip probes sent during an outage, because their long round trips would delay detecting
+        // the next one.
         if sent >= peer.answers_since {
             peer.round_trips.push(round_trip);
         }
         peer.all_round_trips.observe(round_trip);
         peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
         (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Some(Priority(priority)));
-        peer.misses_this_node = reply.unreachable_node_ids.contains(&self.own.0);
-        (peer.silence, peer.answers, peer.fault) = (Silence::since(now), true, None);
+        peer.cannot_reach_us = reply.unreachable_node_ids.contains(&self.own.0);
+        (peer.silence, peer.answers, peer.fault) = (SilenceTimer::since(now), true, None);
     }
 
-    pub(crate) fn failed(&self, id: NodeId, fault: String) {
+    pub(crate) fn record_probe_failure(&self, id: NodeId, fault: String) {
         if let Some(peer) = self.state.lock().peers.get_mut(&id) {
             peer.fault = Some(fault);
         }
     }
 
-    /// Counts the silence of the peers, computes the latencies anew, and logs what has changed.
+    /// Updates each peer's silence, recomputes the latencies, and logs changes.
     pub(crate) fn tick(&self, members: &Membership) {
         let voters: BTreeSet<NodeId> = members.voter_ids().collect();
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
-        let own = self.own_sync();
+        let own = self.max_sync_latency();
         let mut state = self.state.lock();
-        state.log.observe(self.reported_sync(), format_args!("syncing this node's disk"));
+        state.log.observe(self.reported_sync_latency(), format_args!("syncing this node's disk"));
         let (mut of_voters, mut slowest) = (vec![own], own);
         for (id, peer) in &mut state.peers {
             peer.silence.tick(now, tick);
-            let (silence, round_trip) = (peer.silence.lasted(now, tick), peer.round_trip());
+            let (silence, round_trip) = (peer.silence.elapsed(now, tick), peer.round_trip());
             if peer.answers && silence > self.timing.quorum_timeout + round_trip * 2 {
                 let fault = peer.fault.as_deref().unwrap_or("no answer");
-                tracing::warn!(peer = %peer.name, ?silence, fault, "a peer does not answer");
+                tracing::warn!(peer = %peer.name, ?silence, fault, "a peer is unreachable");
                 peer.answers = false;
             }
             if peer.answers {
                 peer.log.observe(round_trip, format_args!("the round trip to {}", peer.name));
                 let latency = round_trip.saturating_add(peer.sync).min(LATENCY_MAX);
                 slowest = slowest.max(latency);
-                // No election waits for a disk that hangs, because the others may have a majority.
+                // Ignore voters whose disk hangs, because the other voters may form a majority
+                // without them.
                 let counts = voters.contains(id) && peer.sync < LATENCY_MAX;
                 of_voters.extend(counts.then_some(latency));
             }
@@ -269,20 +277,20 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         state.slowest = slowest;
         state.unprobed.tick(now, tick);
         let is_probed =
-            state.unprobed.lasted(now, tick) < self.timing.quorum_timeout_at(state.majority);
+            state.unprobed.elapsed(now, tick) < self.timing.quorum_timeout_at(state.majority);
         state.priority = match own < LATENCY_MAX {
-            true if state.calls_majority(members, |peer| !peer.misses_this_node) => Priority::HIGH,
-            true if state.calls_majority(members, |_| true) && is_probed => Priority::LOW,
+            true if state.reaches_majority(members, |peer| !peer.cannot_reach_us) => Priority::HIGH,
+            true if state.reaches_majority(members, |_| true) && is_probed => Priority::LOW,
             _ => Priority::UNFIT,
         };
     }
 
-    /// The longest of the last writes to this node's log.
-    pub(crate) fn own_sync(&self) -> Duration {
+    /// The maximum latency of the recent writes to this node's log.
+    pub(crate) fn max_sync_latency(&self) -> Duration {
         self.syncs.median_and_max().1.min(LATENCY_MAX)
     }
 
-    fn reported_sync(&self) -> Duration {
+    fn reported_sync_latency(&self) -> Duration {
         let (median, max) = self.syncs.median_and_max();
         if max >= STALL { max } else { median }
     }
@@ -293,8 +301,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         self.state.lock().majority
     }
 
-    /// How much longer than on a quick cluster a request may take. It follows the slowest member
-    /// that answers, because this member may be the leader.
+    /// The extra time that a request gets on a slow cluster. It is based on the slowest reachable
+    /// member, which may be the leader.
     pub(crate) fn allowance(&self) -> Duration {
         self.state.lock().slowest * LATENCIES_PER_REQUEST
     }
@@ -330,17 +338,17 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         self.state.lock().peers.get(&id).filter(|peer| peer.answers)?.priority
     }
 
-    /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.
+    /// Whether a write to this member's log has recently taken [`LATENCY_MAX`] or more.
     pub(crate) fn disk_hangs(&self, id: NodeId) -> bool {
         let of_peer = self.state.lock().peers.get(&id).map(|peer| peer.sync);
-        of_peer.or_else(|| (id == self.own).then(|| self.own_sync())) >= Some(LATENCY_MAX)
+        of_peer.or_else(|| (id == self.own).then(|| self.max_sync_latency())) >= Some(LATENCY_MAX)
     }
 
     pub(crate) fn report(&self) -> LatencyReport {
         let state = self.state.lock();
         let peers = state.peers.iter();
         let round_trips = peers.map(|(id, peer)| (*id, peer.answers.then(|| peer.round_trip())));
-        LatencyReport { sync: self.reported_sync(), round_trips: round_trips.collect() }
+        LatencyReport { sync: self.reported_sync_latency(), round_trips: round_trips.collect() }
     }
 
     pub(crate) fn measurements(
@@ -369,7 +377,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             let link = (peer.round_trip(), format!("the round trip to {}", peer.name));
             [link, (peer.sync, format!("syncing the disk of {}", peer.name))]
         });
-        let own = (self.reported_sync(), "syncing this node's disk".to_owned());
+        let own = (self.reported_sync_latency(), "syncing this node's disk".to_owned());
         match of_peers.chain([own]).max().filter(|(latency, _)| *latency >= SLOW) {
             Some((latency, what)) => format!("{error}; {what} is slow: {} ms", latency.as_millis()),
             None => error.to_owned(),

@@ -43,16 +43,16 @@ pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
     pub(crate) directory: Directory,
 }
 
-/// The consensus library's metrics of role, vote and members. On a follower, they also change with
+/// The consensus library's metrics for role, vote and members. On a follower, they also change with
 /// each message from the leader.
 pub(crate) type ServerMetricsWatch<RT> = WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>;
 
 impl<RT: AsyncRuntime> LeaderWatch<RT> {
     /// Records that an append from the leader named in `vote` has arrived. Ignores leaders of
     /// earlier terms.
-    pub(crate) fn heard_leader_of(&self, vote: &Vote) {
+    pub(crate) fn record_leader_contact(&self, vote: &Vote) {
         if vote.leader_id.term >= self.metrics.borrow_watched().vote.leader_id.term {
-            self.detector.heard();
+            self.detector.record_contact();
         }
     }
 

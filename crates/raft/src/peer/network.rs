@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use super::calls::Peers;
 use super::directory::Directory;
 use super::latency::Latencies;
-use super::pacer::{Pacer, in_turn, pace};
+use super::pacer::{Pacer, pace, yield_before_duplicate};
 use super::piggyback::piggyback;
 use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
@@ -37,14 +37,14 @@ use crate::library::types::{
 use crate::library::wire::{self, BadMessage};
 use crate::log::store::LogReader;
 use crate::state_machine::snapshot::SnapshotData;
-use crate::state_machine::{Snapshot, broken};
+use crate::state_machine::{Snapshot, io_error};
 
 type RpcResult<T, RT> = Result<T, RPCError<Types<RT>>>;
 
-/// Makes a [`Network`] for each peer.
+/// Creates a [`Network`] for each peer.
 pub(crate) struct NetworkFactory<RT: AsyncRuntime>(pub(crate) Arc<Shared<RT>>);
 
-/// What the [`Network`]s of all peers share.
+/// State shared by the [`Network`]s of all peers.
 pub(crate) struct Shared<RT: AsyncRuntime> {
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) gate: Arc<QuorumGate<RT>>,
@@ -63,12 +63,12 @@ pub(crate) struct Shared<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
     fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
         let (target, shared) = (node.member.clone(), self.0.clone());
-        let (edition, acknowledged) = Default::default();
-        Network { target, shared, pipelined, edition, acknowledged }
+        let (starts_version, acknowledged) = Default::default();
+        Network { target, shared, pipelined, starts_version, acknowledged }
     }
 }
 
-/// The timeout of a transfer doubles at most this often.
+/// The timeout of a transfer doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
 
 impl<RT: AsyncRuntime> Shared<RT> {
@@ -79,17 +79,18 @@ impl<RT: AsyncRuntime> Shared<RT> {
         request: pb::AppendRequest,
     ) -> RpcResult<AppendResult<RT>, RT> {
         let (id, rollback) = (target.node_id(), &self.peers.auth.rollback);
-        let edition = received.load(Ordering::Relaxed);
-        let (edition, known) = rollback.starts(id, edition).unwrap_or((edition, Vec::new()));
-        let others = rollback.reach(id);
+        let starts_version = received.load(Ordering::Relaxed);
+        let (starts_version, known) =
+            rollback.starts(id, starts_version).unwrap_or((starts_version, Vec::new()));
+        let others = rollback.peer_positions(id);
         let request = pb::AppendRequest { known, others, ..request };
         let within = self.timing.quorum_timeout + self.latencies.allowance();
         let within = within.min(self.timing.answer_max);
         let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
         let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
-        received.store(edition, Ordering::Relaxed);
+        received.store(starts_version, Ordering::Relaxed);
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
-            self.gate.answered_heartbeat(id);
+            self.gate.record_heartbeat_response(id);
         }
         Ok(reply)
     }
@@ -133,14 +134,15 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<Types<RT>> for NetworkFactory<RT> {
 
 /// The consensus library's interface to one peer.
 pub(crate) struct Network<RT: AsyncRuntime> {
-    /// The peer as it is in the log.
+    /// The peer as the membership entry lists it.
     target: Member,
     shared: Arc<Shared<RT>>,
     /// Whether all appends are sent on one stream. True for replication. Heartbeats are single
     /// calls.
     pipelined: bool,
-    /// The edition of the members' starts that the peer received last. Only a newer one is sent.
-    edition: Arc<AtomicU64>,
+    /// The version of the members' start history that the peer last received. Only a newer version
+    /// is sent.
+    starts_version: Arc<AtomicU64>,
     /// How many entries the peer has acknowledged.
     acknowledged: Arc<AtomicU64>,
 }
@@ -165,19 +167,20 @@ impl<RT: AsyncRuntime> Network<RT> {
             .into())
     }
 
-    /// Sends a heartbeat, and repeats it at each interval until one of the calls has ended. The
-    /// library waits for this result, so a follower with slow answers would miss its leader.
+    /// Sends a heartbeat, and hedges it at each interval until one call completes. The library
+    /// sends no further heartbeat meanwhile, so a slow follower would otherwise suspect its leader.
     async fn append_one(&self, request: AppendRequest<RT>) -> RpcResult<AppendResult<RT>, RT> {
         let (vote, request) = (request.vote, wire::append_to_wire(request));
         let (report, mut results) = mpsc::unbounded_channel();
         loop {
             self.pass_gate(&vote)?;
-            let (shared, target, edition) =
-                (self.shared.clone(), self.target(), self.edition.clone());
+            let (shared, target, starts_version) =
+                (self.shared.clone(), self.target(), self.starts_version.clone());
             let (request, report) = (request.clone(), report.clone());
-            // Each call runs to its end, because HTTP/2 closes a connection after many resets.
+            // Calls are never cancelled, because HTTP/2 closes a connection after many stream
+            // resets.
             drop(RT::spawn(async move {
-                drop(report.send(shared.heartbeat(&target, &edition, request).await));
+                drop(report.send(shared.heartbeat(&target, &starts_version, request).await));
             }));
             if let Ok(Some(result)) =
                 RT::timeout(self.shared.timing.heartbeat, results.recv()).await
@@ -212,25 +215,25 @@ impl<RT: AsyncRuntime> Network<RT> {
         let opens_within = within + shared.latencies.allowance();
         let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
         let replies = opened.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
-        let follower = shared.peers.auth.rollback.reached_by(id);
+        let follower = shared.peers.auth.rollback.synced_group_counter(id);
         let acknowledged = self.acknowledged.clone();
-        let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
-        let replies = in_turn(replies, shared.acknowledged_max.clone());
+        let replies = with_reply_timeout(replies, sent, within, shared.latencies.clone());
+        let replies = yield_before_duplicate(replies, shared.acknowledged_max.clone());
         let replies = replies.map(move |reply| {
             let reply = reply.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);
             let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
-            // An append without entries proves no more than a heartbeat, because it passes where
-            // large packets are lost.
+            // An empty append counts only as a heartbeat, because it gets through a link that drops
+            // large packets.
             let next = reply.as_ref().map(LogIdOptionExt::next_index).ok();
             if next.is_some_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
-                shared.gate.answered_heartbeat(id);
+                shared.gate.record_heartbeat_response(id);
                 return Ok(reply);
             }
             if let Some(next) = next {
                 pacer.acknowledged(next, shared.log.committed().next_index());
             }
-            shared.gate.answered_append(id);
+            shared.gate.record_append_response(id);
             shared.record(id, Lane::Log, Ok(reply))
         });
         Ok(replies.boxed())
@@ -255,16 +258,16 @@ impl<RT: AsyncRuntime> Network<RT> {
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
         let (shared, target) = (&self.shared, self.target());
         let id = target.node_id();
-        let _under_way = shared.gate.sends_snapshot(id);
+        let _transfer = shared.gate.begin_snapshot(id);
         // The library retries several times a second while the follower is down. Without this call,
         // each attempt would read the whole file.
         self.call(Lane::Snapshot, rpc::Introduce(pb::IntroduceRequest::default())).await?;
-        let read = || snapshot.snapshot.read().map_err(broken);
+        let read = || snapshot.snapshot.read().map_err(io_error);
         let read = shared.peers.execution.run::<RT, _, _>(read).await.flatten();
         let (document, bytes) =
             read.map_err(|error| StorageError::read_snapshot(None, AnyError::error(error)))?;
-        // The file may be newer than the library thinks. That is harmless within one leadership,
-        // because the leader then only underestimates the follower's log.
+        // The file may be newer than the library thinks. That is harmless within one term, because
+        // the leader then only underestimates the follower's log.
         if document.meta.last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
             return Err(ReplicationClosed::new("the snapshot is from a later term").into());
         }
@@ -341,7 +344,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
 /// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus
 /// the allowance for slow disks and links. The check runs only every half `silence`, so the fault
 /// may come half of that time earlier.
-fn bounded_silence<RT: AsyncRuntime>(
+fn with_reply_timeout<RT: AsyncRuntime>(
     replies: Replies<pb::AppendReply>,
     sent: Arc<AtomicU64>,
     silence: Duration,
@@ -367,7 +370,7 @@ fn bounded_silence<RT: AsyncRuntime>(
 }
 
 /// `Unreachable` makes the library back off before the next attempt. After a `NetworkError` it
-/// retries at once.
+/// retries immediately.
 fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
     match fault {
         PeerFault::NoAnswer { .. } => NetworkError::new(&fault).into(),

@@ -1,14 +1,13 @@
-//! Paces the appends to a follower that the majority does not need.
+//! Rate-limits the appends to a follower outside the fastest quorum.
 //!
-//! An entry is committed when the quickest majority has synced it. For each other follower, the
-//! leader still pays a message, and the follower a sync. So such a follower gets its entries in
-//! larger batches, at most one in [`INTERVAL`]. This is a mild form of thrifty replication
-//! (Moraru et al., "There Is More Consensus in Egalitarian Parliaments", SOSP 2013).
+//! An entry is committed when the fastest majority has synced it. For each other follower, the
+//! leader still pays a message, and the follower an fsync. So such a follower gets its entries in
+//! larger batches, at most one in [`INTERVAL`]. This is a mild form of thrifty replication (Moraru
+//! et al., "There Is More Consensus in Egalitarian Parliaments", SOSP 2013).
 //!
-//! If a needed follower stalls, the paced one completes the majority one interval later, and is
-//! then paced no more. Entries that come further apart than the interval never wait. Neither do
-//! those for a follower that takes longer than the interval, because the batches are large then
-//! anyway.
+//! If a needed follower stalls, the paced one completes the majority one interval later, and its
+//! pacing stops. Entries that come further apart than the interval never wait. A follower whose
+//! latency exceeds the interval is not paced, because its batches are already large.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -26,21 +25,22 @@ use tokio::sync::Notify;
 use super::transport::{Messages, Replies};
 use crate::library::types::AppendRequest;
 
-/// Longer intervals save little more, and a stall of a needed follower would cost that much more.
+/// The pacing interval. A longer one saves little, and delays commits more when a needed follower
+/// stalls.
 const INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state of one stream of appends.
 #[derive(Debug)]
 pub(super) struct Pacer<I> {
     last: Mutex<LastAppend<I>>,
-    /// Notified when the follower is paced no more.
+    /// Notified when pacing stops.
     unpaced: Notify,
 }
 
 #[derive(Debug)]
 struct LastAppend<I> {
     sent_at: I,
-    /// The index after its last entry.
+    /// The index after the last entry of the append.
     end: u64,
     is_paced: bool,
 }
@@ -61,15 +61,15 @@ impl<I: Instant> Pacer<I> {
         }
     }
 
-    /// Until when the next append must wait, if it must.
+    /// The earliest time for the next append. `None` if it can be sent now.
     fn next_append_at(&self) -> Option<I> {
         let last = self.last.lock();
         Some(last.sent_at + INTERVAL).filter(|at| last.is_paced && *at > I::now())
     }
 }
 
-/// Takes each request only when the pacer allows it. The consensus library makes a request when it
-/// is taken, from all entries that are there by then.
+/// Polls for the next request only when the pacer allows it. The consensus library builds each
+/// request lazily, from all entries available by then.
 pub(super) fn pace<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
     pacer: Arc<Pacer<RT::Instant>>,
@@ -88,10 +88,10 @@ pub(super) fn pace<RT: AsyncRuntime>(
     .boxed()
 }
 
-/// Yields once before a reply whose entries were acknowledged before. Two followers often reply at
-/// the same moment. Both would count as needed, unless the library handles the first reply, and
-/// commits, before the pacer sees the second.
-pub(super) fn in_turn(
+/// Yields once before a reply whose entries another follower has already acknowledged. Two
+/// followers often reply at the same moment. Both would count as needed, unless the library handles
+/// the first reply, and commits, before the pacer sees the second.
+pub(super) fn yield_before_duplicate(
     replies: Replies<pb::AppendReply>,
     acknowledged_max: Arc<AtomicU64>,
 ) -> Replies<pb::AppendReply> {
@@ -120,7 +120,8 @@ mod tests {
     use super::*;
     use crate::library::types::{Entry, Leadership, LogId, Payload, Vote};
 
-    /// Sends entry 9, and gets an acknowledgement after `took`. Returns when the next append goes.
+    /// Sends entry 9, and gets an acknowledgement after `took`. Returns the time at which the next
+    /// append may be sent.
     fn next_append(was_paced: bool, took: Duration, acknowledged: u64, committed: u64) -> Duration {
         Sim::with_seed(1).block_on(async move {
             let append = || AppendRequest::<Sim> {
@@ -152,13 +153,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_reply_for_entries_that_were_acknowledged_before_lets_other_tasks_run_first() {
+    fn only_a_duplicate_acknowledgement_yields() {
         let acknowledged_max = Arc::default();
         let is_at_once = [9, 9, 8, 10].map(|index| {
             let matched = pb::Matched { log_id: Some(pb::LogId { term: 1, index }) };
             let reply = pb::AppendReply { outcome: Some(Outcome::Matched(matched)), reached: 0 };
-            let mut replies =
-                in_turn(stream::iter([Ok(reply)]).boxed(), Arc::clone(&acknowledged_max));
+            let mut replies = yield_before_duplicate(
+                stream::iter([Ok(reply)]).boxed(),
+                Arc::clone(&acknowledged_max),
+            );
             let mut poll = || replies.next().now_or_never().flatten().is_some();
             let is_at_once = poll();
             assert!(is_at_once || poll());
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_quick_follower_that_has_all_entries_and_was_not_needed_waits() {
+    fn only_a_fast_caught_up_follower_outside_the_quorum_is_paced() {
         let quick = INTERVAL / 10;
         for was_paced in [false, true] {
             assert_eq!(next_append(was_paced, quick, 10, 10), INTERVAL);

@@ -3,12 +3,12 @@
 //! Whenever an entry is committed, the consensus library sends each follower an append without
 //! entries. Under load, the next entries follow within a fraction of a millisecond and carry the
 //! same commit index. The extra append costs about as much as the entry did. It also delays the
-//! answer to the client, because the leader sends the append first.
+//! response to the client, because the leader sends the append first.
 //!
-//! So an append without entries waits for [`HELD_BACK`], and is dropped if entries follow in that
-//! time. If none follow, the append is sent, and the followers apply the committed entries a little
-//! later. Clients do not notice this delay, because the leader answers them without waiting for the
-//! followers to apply.
+//! So an append without entries waits for [`PIGGYBACK_DELAY`], and is dropped if entries follow in
+//! that time. If none follow, the append is sent, and the followers apply the committed entries a
+//! little later. Clients do not notice this delay, because the leader answers them without waiting
+//! for the followers to apply.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use crate::library::types::{AppendRequest, LogId};
 
 /// How long an append without entries waits for one with entries. The timers have no finer
 /// resolution.
-const HELD_BACK: Duration = Duration::from_millis(1);
+const PIGGYBACK_DELAY: Duration = Duration::from_millis(1);
 
-/// Drops an append without entries if another append follows within [`HELD_BACK`], because the
-/// later append also carries the commit index. A probe is never held back, because the leader needs
-/// the answer to it. A probe is the first append, or one that does not continue the append before
-/// it.
+/// Drops an append without entries if another append follows within [`PIGGYBACK_DELAY`], because
+/// the later append also carries the commit index. A probe is never held back, because the leader
+/// needs the response to it. A probe is the first append, or one that does not continue the append
+/// before it.
 pub(super) fn piggyback<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
 ) -> Messages<AppendRequest<RT>> {
@@ -62,7 +62,8 @@ impl<RT: AsyncRuntime> Piggyback<RT> {
             };
             let held = self.held.take();
             if request.entries.is_empty() && self.end.is_some() && self.end == request.prev_log_id {
-                let until = held.map_or_else(|| RT::Instant::now() + HELD_BACK, |(_, until)| until);
+                let until =
+                    held.map_or_else(|| RT::Instant::now() + PIGGYBACK_DELAY, |(_, until)| until);
                 self.held = Some((request, until));
                 continue;
             }
@@ -101,7 +102,7 @@ mod tests {
 
     /// Sends each request at its time in microseconds. Returns the time at which each request is
     /// let through, its number of entries, and its commit index.
-    fn let_through(requests: Vec<(u64, AppendRequest<Sim>)>) -> Vec<(u128, usize, u64)> {
+    fn run_piggyback(requests: Vec<(u64, AppendRequest<Sim>)>) -> Vec<(u128, usize, u64)> {
         Sim::with_seed(1).block_on(async {
             let began = At::now();
             // Like the library's stream, this one panics if it is polled after its end.
@@ -120,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_commit_index_is_piggybacked_on_entries_that_come_in_time() {
-        let through = let_through(vec![
+        let through = run_piggyback(vec![
             (0, append(0, 1, 0)),
             (300, append(1, 0, 1)),
             (500, append(1, 1, 1)),
@@ -132,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_commit_index_without_entries_is_sent_after_one_delay() {
-        let through = let_through(vec![
+        let through = run_piggyback(vec![
             (0, append(0, 3, 0)),
             (300, append(3, 0, 1)),
             (1_200, append(3, 0, 3)),
@@ -143,14 +144,17 @@ mod tests {
 
     #[test]
     fn the_last_commit_index_is_sent_when_the_requests_end() {
-        let through = let_through(vec![(0, append(0, 1, 0)), (300, append(1, 0, 1))]);
+        let through = run_piggyback(vec![(0, append(0, 1, 0)), (300, append(1, 0, 1))]);
         assert_eq!(through, [(0, 1, 0), (300, 0, 1)]);
     }
 
     #[test]
-    fn a_probe_is_not_held_back_neither_the_first_nor_one_that_starts_elsewhere() {
-        let through =
-            let_through(vec![(0, append(5, 0, 5)), (100, append(3, 0, 5)), (200, append(3, 2, 5))]);
+    fn a_probe_is_never_delayed() {
+        let through = run_piggyback(vec![
+            (0, append(5, 0, 5)),
+            (100, append(3, 0, 5)),
+            (200, append(3, 2, 5)),
+        ]);
         assert_eq!(through, [(0, 0, 5), (100, 0, 5), (200, 2, 5)]);
     }
 }

@@ -5,11 +5,11 @@
 //! They keep following this leader and start no election, although the leader can commit nothing.
 //! So this gate blocks the leader's heartbeats and entries for some time, in which the followers
 //! may elect another leader. If a majority answers the probes, the gate then opens for the same
-//! time, so that the leader can go on. The gate repeats this until a majority answers. It matters
-//! for liveness only, never for safety.
+//! time, so that the leader can continue. The gate repeats this until a majority answers. It
+//! matters for liveness only, never for safety.
 //!
-//! Late answers count, because a slow follower is still alive. But heartbeats alone prove nothing: a
-//! follower that lacks entries must also answer appends.
+//! Late responses count, because a slow follower is still alive. But heartbeats alone prove
+//! nothing: a follower that lacks entries must also answer appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
@@ -21,11 +21,11 @@ use openraft::ServerState;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-use super::failure_detector::Silence;
+use super::failure_detector::SilenceTimer;
 use crate::config::timing::Timing;
 use crate::library::types::Metrics;
 
-/// Measures how long the leader has had no answers from a majority, and decides whether it may
+/// Measures how long the leader has had no responses from a majority, and decides whether it may
 /// send.
 #[derive(Debug)]
 pub(crate) struct QuorumGate<RT: AsyncRuntime> {
@@ -37,14 +37,15 @@ pub(crate) struct QuorumGate<RT: AsyncRuntime> {
 pub(crate) enum Majority {
     /// A majority answered within [`Timing::trust`].
     Answers,
-    /// No majority answered within that time, but [`Timing::quorum_timeout_at`] is not over yet.
+    /// No majority answered within [`Timing::trust`], but [`Timing::quorum_timeout_at`] is not over
+    /// yet.
     Silent,
     /// No majority has answered for [`Timing::quorum_timeout_at`], so clients should ask another
     /// node.
     Lost,
 }
 
-/// The state of the gate, as of the last tick. It starts anew in each term.
+/// The state of the gate, as of the last tick. It is reset in each term.
 #[derive(Debug)]
 struct Leadership<I> {
     term: u64,
@@ -55,11 +56,11 @@ struct Leadership<I> {
 
 #[derive(Debug)]
 struct Follower<I> {
-    /// The time since its last answer of any kind.
-    silence: Silence<I>,
-    /// The time in which it has lacked entries and has answered no append.
-    stall: Silence<I>,
-    /// Has a second owner while the follower gets a snapshot.
+    /// The time since the follower's last response of any kind.
+    silence: SilenceTimer<I>,
+    /// How long the follower has lagged without responding to an append.
+    stall: SilenceTimer<I>,
+    /// The reference count is above 1 while a snapshot is being sent to the follower.
     snapshot: Arc<()>,
     is_stall_logged: bool,
 }
@@ -71,7 +72,7 @@ impl<I: Instant> Leadership<I> {
 
     fn follower(&mut self, id: NodeId) -> &mut Follower<I> {
         self.followers.entry(id).or_insert_with(|| {
-            let silence = Silence::since(I::now());
+            let silence = SilenceTimer::since(I::now());
             Follower { silence, stall: silence, snapshot: Arc::default(), is_stall_logged: false }
         })
     }
@@ -82,23 +83,23 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         Self { leadership: Mutex::new(Leadership::new(0)), timing }
     }
 
-    pub(crate) fn answered_heartbeat(&self, peer: NodeId) {
-        self.leadership.lock().follower(peer).silence = Silence::since(RT::Instant::now());
+    pub(crate) fn record_heartbeat_response(&self, peer: NodeId) {
+        self.leadership.lock().follower(peer).silence = SilenceTimer::since(RT::Instant::now());
     }
 
-    pub(crate) fn answered_append(&self, peer: NodeId) {
-        let (mut leadership, now) = (self.leadership.lock(), Silence::since(RT::Instant::now()));
+    pub(crate) fn record_append_response(&self, peer: NodeId) {
+        let (mut leadership, now) =
+            (self.leadership.lock(), SilenceTimer::since(RT::Instant::now()));
         let follower = leadership.follower(peer);
         (follower.silence, follower.stall) = (now, now);
     }
 
-    /// The peer need not answer appends until the returned value is dropped, because it gets a
-    /// snapshot.
-    pub(crate) fn sends_snapshot(&self, peer: NodeId) -> Arc<()> {
+    /// Returns a guard for a snapshot transfer. While it lives, the peer does not count as stalled.
+    pub(crate) fn begin_snapshot(&self, peer: NodeId) -> Arc<()> {
         self.leadership.lock().follower(peer).snapshot.clone()
     }
 
-    /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says
+    /// Updates each follower's silence. `latency` is that of the majority, and `is_heard` says
     /// whether a majority answers the probes.
     pub(crate) fn tick(&self, metrics: &Metrics<RT>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
@@ -115,10 +116,10 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             follower.stall.tick(now, tick);
             let has_all = matched.map(|last| last.index) >= metrics.last_log_index;
             if has_all || Arc::strong_count(&follower.snapshot) > 1 {
-                follower.stall = Silence::since(now);
+                follower.stall = SilenceTimer::since(now);
             }
             let (silence, stall) =
-                (follower.silence.lasted(now, tick), follower.stall.lasted(now, tick));
+                (follower.silence.elapsed(now, tick), follower.stall.elapsed(now, tick));
             follower.is_stall_logged &= stall > self.timing.answer_max;
             if stall > silence + self.timing.answer_max
                 && !replace(&mut follower.is_stall_logged, true)
@@ -127,7 +128,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
                 tracing::warn!(
                     peer,
                     ?stall,
-                    "a peer answers heartbeats, but no entries; check the MTU of the link"
+                    "a peer responds to heartbeats, but not to appends; check the MTU of the link"
                 );
             }
             silences.insert(*id, silence.max(stall));
@@ -140,7 +141,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         let sets = metrics.membership_config.membership().get_joint_config();
         let silence = sets.iter().map(of_majority).max().unwrap_or_default();
         let timeout = self.timing.quorum_timeout_at(latency);
-        // A leader without answers cannot measure how long an election takes, so it stays quiet.
+        // Without probe responses the leader cannot estimate how long an election takes, so the
+        // gate stays closed.
         leadership.is_open = silence < timeout || (is_heard && may_send(silence, timeout));
         leadership.majority = match silence {
             silence if silence < self.timing.trust(latency) => Majority::Answers,
@@ -166,7 +168,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             .lock()
             .follower(peer)
             .silence
-            .lasted(RT::Instant::now(), self.timing.heartbeat)
+            .elapsed(RT::Instant::now(), self.timing.heartbeat)
     }
 }
 
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_speaks_while_heard_then_is_quiet_and_speaks_in_turns() {
+    fn a_leader_without_a_quorum_alternates_between_pausing_and_sending() {
         let speaks = |silence| may_send(ms(silence), ms(300));
         assert!(speaks(0) && speaks(299));
         assert!(!speaks(300) && !speaks(599));
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_as_silent_as_the_last_voter_that_it_needs() {
+    fn majority_silence_is_that_of_the_slowest_voter_in_the_quorum() {
         assert_eq!(majority_silence(vec![ms(0)]), ms(0));
         assert_eq!(majority_silence(vec![ms(0), ms(900)]), ms(900));
         assert_eq!(majority_silence(vec![ms(900), ms(0), ms(40)]), ms(40));

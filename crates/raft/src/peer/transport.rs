@@ -1,12 +1,12 @@
 //! The interface for calls between nodes, without sockets. The messages are those of `peer.proto`.
 //!
-//! A [`Transport`] makes a [`PeerLink`] to a member. The [`PeerHandler`] of that member answers the
-//! calls. [`crate::grpc`] connects links and handlers over the network; tests and the simulator
+//! A [`Transport`] creates a [`PeerLink`] to a member. The [`PeerHandler`] of that member answers
+//! the calls. [`crate::grpc`] connects links and handlers over the network; tests and the simulator
 //! connect them in memory.
 //!
-//! Every call and every answer carries the identity of its sender ([`pb::Facts`]). The receiver
-//! verifies this identity first. Where strangers can call or listen, the transport must also
-//! authenticate both sides.
+//! Every call and every response carries the identity of its sender ([`pb::Facts`]). The receiver
+//! verifies this identity first. On an untrusted network, the transport must also authenticate both
+//! sides.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use leasehold_types::{Address, NodeId};
 use crate::config::Member;
 use crate::identity::ClusterIdentity;
 
-/// Makes links to peers.
+/// Creates links to peers.
 pub trait Transport: Send + Sync + Debug + 'static {
-    /// Makes a link to `member`. The link connects at its first use, and reconnects after a
+    /// Creates a link to `member`. The link connects at its first use, and reconnects after a
     /// failure.
     fn link(&self, member: &Member, lane: Lane, own: &ClusterIdentity) -> Arc<dyn PeerLink>;
 }
@@ -41,7 +41,7 @@ pub enum Lane {
     Forward,
 }
 
-/// An answer with the identity of the node that gave it.
+/// A response with the identity of the node that gave it.
 #[derive(Clone, Debug)]
 pub struct PeerAnswer<T> {
     /// The answering node. Verify it before using `reply`.
@@ -109,7 +109,7 @@ macro_rules! rpcs {
 }
 
 rpcs! {
-    /// Asks whether the peer can take part in this node's cluster, and which members it knows.
+    /// Probes a peer: exchanges identities, and returns the peer's health and the removed members.
     Introduce(pb::IntroduceRequest) -> pb::IntroduceReply;
     /// Appends entries in a single call. Heartbeats use it.
     Append(pb::AppendRequest) -> pb::AppendReply;
@@ -122,7 +122,7 @@ rpcs! {
     /// Sends a snapshot in chunks. An `Err` among the chunks means that the transfer was
     /// interrupted.
     InstallSnapshot(Replies<pb::SnapshotChunk>) -> pb::SnapshotReply;
-    /// Announces that the leader hands leadership over, and to which node.
+    /// Announces a leadership transfer and its target.
     TransferLeader(pb::TransferLeaderRequest) -> pb::TransferLeaderReply;
     /// Passes client commands to the leader, which answers each when its outcome is known.
     Forward(pb::ForwardRequest) -> Replies<pb::ForwardReply>;
@@ -156,15 +156,15 @@ impl dyn PeerLink {
         within: Duration,
     ) -> Result<PeerAnswer<R::Reply>, PeerFault> {
         let PeerAnswer { by, reply } = self.send(call, rpc.into_request(), within).await?;
-        Ok(PeerAnswer { by, reply: expected::<R>(reply)? })
+        Ok(PeerAnswer { by, reply: unwrap_reply::<R>(reply)? })
     }
 }
 
 /// Answers calls from peers; see [`crate::Node::peer_handler`].
 ///
 /// The receiving end of a transport passes each call to this handler, and sends
-/// [`PeerHandler::facts`] with each answer. It must read the facts when the answer is ready,
-/// because they say how far the log is synced.
+/// [`PeerHandler::facts`] with each response. It must call that method after the response is ready,
+/// because the result says how far the log is synced.
 pub trait PeerHandler: Send + Sync + 'static {
     /// This node's identity, and how far its log is synced.
     fn facts(&self) -> pb::Facts;
@@ -182,12 +182,12 @@ pub trait PeerHandler: Send + Sync + 'static {
 impl dyn PeerHandler {
     /// Answers a call with the reply of its type.
     pub async fn answer<R: Rpc>(&self, call: pb::Call, rpc: R) -> Result<R::Reply, PeerFault> {
-        expected::<R>(self.handle(call, rpc.into_request()).await?)
+        unwrap_reply::<R>(self.handle(call, rpc.into_request()).await?)
     }
 }
 
-fn expected<R: Rpc>(reply: PeerReply) -> Result<R::Reply, PeerFault> {
-    let other = || PeerFault::Malformed { why: "the reply does not fit the call".to_owned() };
+fn unwrap_reply<R: Rpc>(reply: PeerReply) -> Result<R::Reply, PeerFault> {
+    let other = || PeerFault::Malformed { why: "the reply does not match the call".to_owned() };
     R::from_reply(reply).ok_or_else(other)
 }
 
@@ -203,7 +203,7 @@ pub enum PeerFault {
         /// What went wrong.
         why: String,
     },
-    /// No answer came. The request may have taken effect.
+    /// No response came. The request may have taken effect.
     #[error("no answer: {why}")]
     NoAnswer {
         /// What went wrong.
@@ -216,17 +216,17 @@ pub enum PeerFault {
         /// The reason.
         why: String,
     },
-    /// A node of this cluster answers at the address, but has another one. The request was not
-    /// sent.
+    /// A node of this cluster responded, but it is the wrong one or advertises a different address.
+    /// The request was not sent.
     #[error("node {node_id} answers at this address, and its own `peer_address` is {address}")]
     Misdirected {
         /// The node that answers.
         node_id: NodeId,
-        /// Its own address for members.
+        /// The peer address that the node advertises.
         address: Address,
     },
-    /// The answering node failed the identity check, so its answer is ignored. The request may have
-    /// taken effect.
+    /// The answering node failed the identity check, so its response is ignored. The request may
+    /// have taken effect.
     #[error("the answer is ignored: {why}")]
     AnswerRejected {
         /// Why the check failed.

@@ -11,7 +11,7 @@ use openraft_rt::{AsyncRuntime, Instant, Select2};
 
 use super::Proposer;
 use super::in_flight::{BatchResult, PendingBatch, Target};
-use super::queued::Queued;
+use super::queued::QueuedCommand;
 use crate::config::Member;
 use crate::library::wire::fault_from_wire;
 use crate::peer::transport::{Lane, PeerFault, rpc};
@@ -20,12 +20,12 @@ use crate::replica::Replica;
 impl<RT: AsyncRuntime> Proposer<RT> {
     /// Forwards the queued commands to `leader`.
     pub(super) fn follow(&mut self, leader: &Member) {
-        while self.forwarding < self.limits.forwards_in_flight_max && !self.held_back() {
+        while self.forwarding < self.limits.forwards_in_flight_max && !self.is_paused() {
             let batch = self.queue.take();
             if batch.is_empty() {
                 return;
             }
-            let version = self.read_by(leader);
+            let version = self.version_supported_by(leader);
             let (commands, waiters) = batch.into_iter().map(|it| (it.command, it.waiter)).unzip();
             let pending = PendingBatch { commands, waiters };
             let batch = forward(self.replica.clone(), leader.clone(), version, pending);
@@ -34,9 +34,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    /// The newest version of the data that this leader is known to read. The log may still use an
-    /// older one.
-    fn read_by(&self, leader: &Member) -> DataVersion {
+    /// The newest data version that this leader is known to read. The log may still use an older
+    /// one.
+    fn version_supported_by(&self, leader: &Member) -> DataVersion {
         let logged = self.progress.borrow().summary.map(|summary| summary.version);
         let heard = self.replica.directory.version(leader.node_id());
         logged.map_or(heard, |logged| logged.max(heard))
@@ -45,10 +45,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
 /// How the call to the leader ended.
 enum CallEnd {
-    /// The leader has sent its last answer.
+    /// The leader has sent its last response.
     Answered,
-    /// The leader surely did not accept the commands.
-    NotTaken(PeerFault),
+    /// The leader definitely did not accept the commands.
+    NotAccepted(PeerFault),
     /// The leader may have accepted the commands.
     Unknown(String),
 }
@@ -77,7 +77,7 @@ async fn forward<RT: AsyncRuntime>(
         let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), timing.answer_max);
         let mut replies = match sent.await {
             Ok(replies) => replies,
-            Err(fault) if is_not_taken(&fault) => return CallEnd::NotTaken(fault),
+            Err(fault) if is_not_accepted(&fault) => return CallEnd::NotAccepted(fault),
             Err(fault) => return CallEnd::Unknown(fault.to_string()),
         };
         while let Some(reply) = replies.next().await {
@@ -97,14 +97,14 @@ async fn forward<RT: AsyncRuntime>(
     match ended {
         CallEnd::Answered => forwarded.finish("the leader left this command unanswered"),
         CallEnd::Unknown(why) => forwarded.finish(&format!("the leader did not answer: {why}")),
-        CallEnd::NotTaken(fault) => {
+        CallEnd::NotAccepted(fault) => {
             tracing::debug!(%fault, leader = %leader.name, "commands could not be forwarded");
             forwarded.return_all()
         }
     }
 }
 
-fn is_not_taken(fault: &PeerFault) -> bool {
+fn is_not_accepted(fault: &PeerFault) -> bool {
     match fault {
         PeerFault::NotDelivered { .. }
         | PeerFault::Rejected { .. }
@@ -118,9 +118,9 @@ fn is_not_taken(fault: &PeerFault) -> bool {
 
 /// The commands of a forwarded batch, by their position in it.
 struct ForwardedBatch<I> {
-    unanswered: Vec<Option<Queued<I>>>,
+    unanswered: Vec<Option<QueuedCommand<I>>>,
     /// Commands that the other node refused because it no longer led. They are sent again.
-    unsent: BTreeMap<usize, Queued<I>>,
+    unsent: BTreeMap<usize, QueuedCommand<I>>,
 }
 
 impl<I> ForwardedBatch<I> {
@@ -133,7 +133,7 @@ impl<I> ForwardedBatch<I> {
         for outcome in reply.outcomes {
             let position = outcome.position as usize;
             let Some(queued) = self.unanswered.get_mut(position).and_then(Option::take) else {
-                tracing::warn!(position, "the leader sent an answer that matches no open command");
+                tracing::warn!(position, "the leader sent a response for an unknown command");
                 continue;
             };
             match outcome_from_wire(outcome) {
@@ -143,7 +143,7 @@ impl<I> ForwardedBatch<I> {
         }
     }
 
-    /// Ends the call. Commands without an answer get [`Fault::OutcomeUnknown`] with the reason
+    /// Ends the call. Commands without a response get [`Fault::OutcomeUnknown`] with the reason
     /// `why`.
     fn finish(self, why: &str) -> BatchResult<I> {
         let mut refused = !self.unsent.is_empty();

@@ -20,15 +20,14 @@ use crate::peer::transport::{PeerFault, Replies};
 /// same number.
 const CONNECTION_BITS: u32 = 48;
 
-/// Queues the commands of a follower. Each command keeps the caller and the connection that it had
-/// there.
+/// Queues the commands of a follower. Each command keeps its original caller and connection.
 pub(crate) fn propose<I: Instant>(
     queue: &Queue<I>,
     follower: NodeId,
     request: pb::ForwardRequest,
 ) -> Result<Replies<pb::ForwardReply>, PeerFault> {
     let pb::ForwardRequest { commands, waited_ms, callers, connections } = request;
-    // The follower reads what it writes, so the answers have the same version.
+    // Respond in the request's data version, which the follower is known to support.
     let (version, commands) = decode_commands(&commands)
         .map_err(|error| PeerFault::Malformed { why: leasehold_types::with_causes(&error) })?;
     if callers.len() != commands.len() || connections.len() != commands.len() {
@@ -47,7 +46,7 @@ pub(crate) fn propose<I: Instant>(
     {
         let connection = connection | follower.0 << CONNECTION_BITS;
         let source = Source { caller: Caller::from_number(caller), connection };
-        let reply = outcomes.promise(position);
+        let reply = outcomes.reply_for(position);
         if let Err(fault) = queue.submit(command, source, Origin::Peer, waited, reply) {
             refused.push(to_wire(version, position, Err(fault)));
         }
@@ -71,13 +70,13 @@ async fn next_reply(
         let (position, outcome) = outcomes.next().await;
         known.push(to_wire(version, position, outcome));
     }
-    let mut bytes: usize = known.iter().map(bytes_of).sum();
+    let mut bytes: usize = known.iter().map(outcome_bytes).sum();
     while known.len() < unanswered
         && bytes < REPLY_BYTES
         && let Some((position, outcome)) = outcomes.try_next()
     {
         known.push(to_wire(version, position, outcome));
-        bytes += known.last().map_or(0, bytes_of);
+        bytes += known.last().map_or(0, outcome_bytes);
     }
     unanswered -= known.len();
     let is_over = known.is_empty();
@@ -85,7 +84,7 @@ async fn next_reply(
     (!is_over).then_some((reply, (outcomes, unanswered, Vec::new())))
 }
 
-fn bytes_of(outcome: &pb::ForwardedOutcome) -> usize {
+fn outcome_bytes(outcome: &pb::ForwardedOutcome) -> usize {
     match &outcome.outcome {
         Some(pb::forwarded_outcome::Outcome::Applied(outcome)) => outcome.len(),
         Some(pb::forwarded_outcome::Outcome::Fault(_)) | None => 0,

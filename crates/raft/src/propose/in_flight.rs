@@ -11,7 +11,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
-use super::queued::{Queued, Waiter};
+use super::queued::{QueuedCommand, Waiter};
 use crate::library::types::Types;
 use crate::peer::latency::Latencies;
 
@@ -44,8 +44,8 @@ pub(super) struct BatchResult<I> {
     /// Whether the batch was refused or lost. The proposer then pauses, because the next batch
     /// would probably fail too.
     pub(super) refused: bool,
-    /// Commands that surely had no effect and may be sent again.
-    pub(super) unsent: Vec<Queued<I>>,
+    /// Commands that definitely had no effect and may be sent again.
+    pub(super) unsent: Vec<QueuedCommand<I>>,
 }
 
 impl<I> BatchResult<I> {
@@ -53,7 +53,7 @@ impl<I> BatchResult<I> {
         Self { target, refused: false, unsent: Vec::new() }
     }
 
-    pub(super) fn refused(target: Target, unsent: Vec<Queued<I>>) -> Self {
+    pub(super) fn refused(target: Target, unsent: Vec<QueuedCommand<I>>) -> Self {
         Self { target, refused: true, unsent }
     }
 }
@@ -71,16 +71,16 @@ impl<I: Instant> PendingBatch<I> {
 
 impl<I> PendingBatch<I> {
     /// Answers every caller with [`Fault::OutcomeUnknown`].
-    pub(super) fn unknown(self, why: &str) {
+    pub(super) fn fail_as_unknown(self, why: &str) {
         for waiter in self.waiters {
             waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
         }
     }
 
     /// Turns the batch back into queued commands.
-    pub(super) fn into_queued(self) -> Vec<Queued<I>> {
+    pub(super) fn into_queued(self) -> Vec<QueuedCommand<I>> {
         let pairs = self.commands.into_iter().zip(self.waiters);
-        pairs.map(|(command, waiter)| Queued { command, waiter }).collect()
+        pairs.map(|(command, waiter)| QueuedCommand { command, waiter }).collect()
     }
 
     fn deliver(self, outcomes: Vec<Outcome>) {
@@ -93,7 +93,7 @@ impl<I> PendingBatch<I> {
     }
 }
 
-/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline`, or later if
+/// Waits for the outcome of a proposed entry. The callers get a response by `deadline`, or later if
 /// disks or links are slow.
 pub(super) async fn propose<RT: AsyncRuntime>(
     taken: Result<(), Fatal<Types<RT>>>,
@@ -112,11 +112,12 @@ pub(super) async fn propose<RT: AsyncRuntime>(
             settle::<RT>(result, pending)
         }
         Some(Err(_)) => {
-            pending.unknown("the node stopped");
+            pending.fail_as_unknown("the node stopped");
             BatchResult::refused(Target::Log, Vec::new())
         }
         None => {
-            pending.unknown(&latencies.explain("no majority confirmed the command in time"));
+            pending
+                .fail_as_unknown(&latencies.explain("no majority confirmed the command in time"));
             // The entry counts as in flight until the library reports its result.
             let _ = outcome.await;
             BatchResult::done(Target::Log)
@@ -140,7 +141,7 @@ fn settle<RT: AsyncRuntime>(
         // This node has discarded the entry, because it follows a new leader. The new leader may
         // still commit the entry.
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
-            pending.unknown("another node took over the lead");
+            pending.fail_as_unknown("another node became the leader");
             BatchResult::refused(Target::Log, Vec::new())
         }
         // The library returns these errors only for other calls. If one comes, the outcome is
@@ -150,7 +151,7 @@ fn settle<RT: AsyncRuntime>(
             | ClientWriteError::PreconditionFailed(_)),
         ) => {
             tracing::error!(%error, "unexpected error from the consensus library");
-            pending.unknown("the consensus library gave an unexpected answer");
+            pending.fail_as_unknown("the consensus library returned an unexpected error");
             BatchResult::refused(Target::Log, Vec::new())
         }
     }

@@ -13,7 +13,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use super::Proposer;
 use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
-use super::queued::Queued;
+use super::queued::QueuedCommand;
 use crate::library::types::{Leadership, LogData, Types};
 use crate::replica::Raft;
 use crate::state_machine::progress::{Anchor, StateSummary};
@@ -28,13 +28,13 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             return;
         };
         self.enter_leadership(anchor).await;
-        if self.held_back() {
+        if self.is_paused() {
             return;
         }
-        // The first entry of the log makes the state.
+        // There is no state until the first log entry is applied.
         let Some(summary) = progress.summary else { return };
         self.advance_clock(summary.at);
-        while self.until_next_batch().is_zero() {
+        while self.time_until_next_batch().is_zero() {
             let batch = self.queue.take();
             if batch.is_empty() {
                 return self.pulse(term, &summary).await;
@@ -56,8 +56,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 lease_time = anchor.at.0,
                 "this node is now the leader"
             );
-            // The first stamp should differ from the last one of the old leader, because the
-            // history could not tell otherwise which events came after the time without a leader.
+            // Make the first stamp differ from the old leader's last one, so that the history can
+            // tell which events came after the failover.
             RT::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         clock.stamp()
     }
 
-    /// The version of the next entry: the newest one that all members read.
+    /// The version of the next entry: the newest one that all members support.
     fn version(&self, summary: &StateSummary) -> DataVersion {
         if summary.version == DataVersion::NEWEST {
             return summary.version;
@@ -85,12 +85,12 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         term: u64,
         version: DataVersion,
         at: LeaseTime,
-        queued: Vec<Queued<RT::Instant>>,
+        queued: Vec<QueuedCommand<RT::Instant>>,
     ) {
         let (commands, waiters) =
             queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
         let batch = Batch { version, at, commands };
-        let data = LogData::of(&batch);
+        let data = LogData::from_batch(&batch);
         self.last_stamp = self.last_stamp.max(at);
         self.proposing += 1;
         self.proposed = Some(RT::Instant::now());
@@ -112,44 +112,44 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
-    /// commands. It expires claims, and saves the lease time that has passed.
+    /// commands. It expires claims, and persists the lease time that has passed.
     async fn pulse(&mut self, term: u64, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
-        if at >= self.pulse_due(summary) {
+        if at >= self.next_pulse_time(summary) {
             let version = self.version(summary);
             let batch = Batch { version, at, commands: vec![Command::Pulse] };
             self.last_stamp = at;
             self.proposing += 1;
-            let data = LogData::of(&batch);
+            let data = LogData::from_batch(&batch);
             self.send(term, data, PendingBatch::default()).await;
         }
     }
 
     /// The lease time at which a pulse is due, unless another batch is stamped before then.
-    fn pulse_due(&self, summary: &StateSummary) -> LeaseTime {
-        if summary.ends_are_left && self.proposing == 0 {
+    fn next_pulse_time(&self, summary: &StateSummary) -> LeaseTime {
+        if summary.has_overdue_claims && self.proposing == 0 {
             // One entry expires a limited number of claims. If overdue claims are left and no other
-            // entry is in flight, a pulse must expire them at once.
+            // entry is in flight, a pulse must expire them immediately.
             return summary.at;
         }
         let newest = self.last_stamp.max(summary.at);
         // A deadline needs no pulse if a proposed stamp has already passed it.
         let deadline = summary.next_deadline.filter(|deadline| *deadline > newest);
-        let interval = summary.time_matters.then(|| newest.plus_ms(summary.stamp_interval_ms));
+        let interval = summary.needs_pulses.then(|| newest.plus_ms(summary.stamp_interval_ms));
         deadline.into_iter().chain(interval).min().unwrap_or(LeaseTime(u64::MAX))
     }
 
-    pub(super) fn until_pulse(&self) -> Duration {
+    pub(super) fn time_until_pulse(&self) -> Duration {
         let summary = self.progress.borrow().summary;
         match (&self.lease_clock, summary) {
-            (Some(clock), Some(summary)) => clock.until(self.pulse_due(&summary)),
+            (Some(clock), Some(summary)) => clock.until(self.next_pulse_time(&summary)),
             _ => Duration::MAX,
         }
     }
 }
 
 /// Gives an entry to the consensus library, which refuses it unless this node still leads in
-/// `term`. A refused entry surely had no effect.
+/// `term`. A refused entry definitely had no effect.
 async fn submit<RT: AsyncRuntime>(
     raft: &Raft<RT>,
     term: u64,
@@ -184,9 +184,9 @@ mod tests {
 
     /// The transport of a single-node cluster, which has no peers.
     #[derive(Debug)]
-    struct Nobody;
+    struct NoTransport;
 
-    impl Transport for Nobody {
+    impl Transport for NoTransport {
         fn link(&self, member: &Member, _: Lane, _: &crate::ClusterIdentity) -> Arc<dyn PeerLink> {
             unreachable!("{member:?}")
         }
@@ -203,7 +203,7 @@ mod tests {
         }
     }
 
-    async fn alone(sync: Duration) -> Node {
+    async fn single_node(sync: Duration) -> Node {
         let Member { disk_id, name, client_address, peer_address } = Member::example(1);
         let config = NodeConfig {
             cluster_name: name.clone(),
@@ -224,7 +224,7 @@ mod tests {
             identity,
             disk,
             Arc::new(VirtualClock),
-            Arc::new(Nobody),
+            Arc::new(NoTransport),
         );
         let node = node.await;
         let node = node.expect("the node starts");
@@ -234,9 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_come_while_a_batch_is_under_way_share_the_next_ones() {
+    fn commands_are_batched_while_a_batch_is_in_flight() {
         SimRuntime::with_seed(1).block_on(async {
-            let node = alone(Duration::from_millis(10)).await;
+            let node = single_node(Duration::from_millis(10)).await;
             let mut proposals = Vec::new();
             for _ in 0..40 {
                 let renew = Renew {
@@ -252,7 +252,7 @@ mod tests {
                 *batches.entry(proposal.await.expect("an outcome").at).or_insert(0) += 1;
             }
             // If every command had a batch of its own, the first few commands would reach the limit
-            // of batches in flight. Most of the others would then wait for a sync and share one
+            // of batches in flight. Most of the others would then wait for an fsync and share one
             // large batch.
             let waited = batches.values().last();
             assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
@@ -261,16 +261,16 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_stamped_under_another_leadership_is_refused_and_surely_not_applied() {
+    fn an_entry_stamped_in_another_term_is_refused_and_not_applied() {
         SimRuntime::with_seed(1).block_on(async {
-            let node = alone(Duration::from_micros(150)).await;
+            let node = single_node(Duration::from_micros(150)).await;
             let consensus: &dyn std::any::Any = &*node.inner.consensus;
             let members: &Members<SimRuntime> = consensus.downcast_ref().expect("its runtime");
             let term = node.status().term;
             let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
             let pulse = Batch { version, at, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
-                let data = LogData::of(&pulse);
+                let data = LogData::from_batch(&pulse);
                 let (taken, outcome) = submit(&members.replica.raft, under, data).await;
                 taken.expect("the node runs");
                 match outcome.await.expect("the node answers") {

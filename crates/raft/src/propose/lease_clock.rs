@@ -1,8 +1,8 @@
 //! Computes lease time on the leader, from clock readings that the caller passes in.
 //!
 //! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When
-//! a node applies the first entry of a new leadership, it takes an [`Anchor`] of the lease time and
-//! of its own clock. The new leader continues from this anchor. It never adds more time than has
+//! a node applies the first entry of a new term, it takes an [`Anchor`] of the lease time and of
+//! its own clock. The new leader continues from this anchor. It never adds more time than has
 //! really passed, apart from the drift of its clock. So lease time never advances faster than real
 //! time, and never goes back.
 
@@ -18,10 +18,10 @@ use crate::state_machine::progress::Anchor;
 /// pause is dropped, because a leader that was frozen must not expire leases whose renewals still
 /// wait in its sockets.
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
-// No time is dropped while the loop runs normally.
+// The proposer's longest sleep must be within the cap, or an idle leader would lose lease time.
 const _: () = assert!(IDLE_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
 
-/// The leader's lease clock. Each leadership has its own.
+/// The leader's lease clock. Each term has its own.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseClock {
     term: u64,
@@ -86,7 +86,7 @@ mod tests {
     const NOTHING: LeaseTime = LeaseTime(0);
 
     #[test]
-    fn a_new_leader_goes_on_where_lease_time_stood() {
+    fn a_new_leader_resumes_from_the_applied_lease_time() {
         let mut clock = clock_at(5_000);
         assert_eq!((clock.term(), clock.stamp()), (7, LeaseTime(5_000)));
         clock.advance(at_micros(20_000), NOTHING);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn one_advance_adds_one_second_at_most_and_the_rest_is_dropped_for_good() {
+    fn one_advance_adds_at_most_one_second() {
         let mut clock = clock_at(0);
         clock.advance(at_micros(60_000_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(1_000));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_runs_back_counts_nothing_twice() {
+    fn a_clock_that_jumps_back_counts_no_time_twice() {
         let mut clock = clock_at(100);
         clock.advance(at_micros(50_000), NOTHING);
         clock.advance(at_micros(10_000), NOTHING);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn it_moves_up_to_what_is_applied_and_never_down_to_it() {
+    fn the_applied_lease_time_raises_the_clock_but_never_lowers_it() {
         let mut clock = clock_at(100);
         clock.advance(at_micros(1_000), LeaseTime(900));
         assert_eq!(clock.stamp(), LeaseTime(900));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_u64_is_a_standstill() {
+    fn lease_time_saturates_at_u64_max() {
         let mut clock = clock_at(u64::MAX);
         clock.advance(at_micros(900_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(u64::MAX));

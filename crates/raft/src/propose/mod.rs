@@ -1,8 +1,8 @@
-//! The proposer: one task that takes commands from a queue and brings them into the log.
+//! The proposer: one task that takes commands from a queue and proposes them to the log.
 //!
 //! On the leader it collects commands into a batch, stamps the batch with lease time and proposes
 //! it as one log entry. On a follower it forwards batches to the leader. Without a leader, commands
-//! wait in the queue for a limited time. Several batches are in flight at once.
+//! wait in the queue for a limited time. Several batches are in flight concurrently.
 //!
 //! The task is a loop, and in each iteration [`Proposer::wait`] waits for the next event,
 //! and [`Proposer::step`] reacts to it.
@@ -41,14 +41,14 @@ use self::in_flight::{BatchResult, InFlight, Target};
 use self::lease_clock::LeaseClock;
 use self::proposal::Reply;
 use self::queue::Queue;
-use self::queued::{Origin, Queued};
+use self::queued::{Origin, QueuedCommand};
 use crate::config::Limits;
 use crate::config::timing::IDLE_MAX;
 use crate::peer::leader_view::{LeaderView, ServerMetricsWatch};
 use crate::peer::quorum_gate::Majority;
 use crate::replica::Replica;
 use crate::state_machine::progress::Progress;
-use crate::watched::Watched;
+use crate::watch::Subscriber;
 
 impl<I: Instant> Queue<I> {
     /// Queues a command, or fails immediately. `waited` is how long the command has waited on
@@ -61,7 +61,7 @@ impl<I: Instant> Queue<I> {
         waited: Duration,
         reply: Reply,
     ) -> Result<(), Fault> {
-        self.put(Queued::new(command, source, origin, I::now(), waited, reply))
+        self.put(QueuedCommand::new(command, source, origin, I::now(), waited, reply))
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     clock: Arc<dyn Clock>,
     limits: Limits,
     leadership: ServerMetricsWatch<RT>,
-    progress: Watched<Progress>,
+    progress: Subscriber<Progress>,
     in_flight: FuturesUnordered<InFlight<RT::Instant>>,
     proposing: usize,
     /// When the last batch was proposed.
@@ -79,8 +79,8 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     forwarding: usize,
     /// `None` until this node leads and has applied the first entry of its term.
     lease_clock: Option<LeaseClock>,
-    /// The largest stamp proposed in this leadership. Reset after a refusal, because a refused
-    /// entry expires nothing.
+    /// The largest stamp proposed in this term. Reset after a refusal, because a refused entry
+    /// expires nothing.
     last_stamp: LeaseTime,
     /// After a refusal, nothing is sent until this instant, or until the leader changes.
     hold_until: Option<RT::Instant>,
@@ -127,7 +127,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// sees them. Returns false when the node stops.
     async fn wait(&mut self) -> bool {
         let leader_view = self.replica.leader_view.now();
-        let idle = RT::sleep(self.idle_for(&leader_view));
+        let idle = RT::sleep(self.idle_timeout(&leader_view));
         let may_send = self.may_send(&leader_view);
         let awaits_anchor =
             matches!(leader_view, LeaderView::Leading { .. }) && self.lease_clock.is_none();
@@ -139,15 +139,15 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 self.hold_until.take_if(|_| self.replica.leader_view.now() != leader_view);
             }
             Ok(()) = self.progress.changed(), if awaits_anchor => {}
-            // The commands of other ready tasks get into the same batch.
+            // Yield, so that other ready tasks can add their commands to the same batch.
             () = self.queue.arrived(), if may_send => requeue().await,
             () = idle => {}
         }
         true
     }
 
-    /// Proposes or forwards what is due. Waits only for room in the consensus library's queue,
-    /// never for an outcome.
+    /// Proposes or forwards the queued commands. Waits only for room in the consensus library's
+    /// queue, never for an outcome.
     async fn step(&mut self) {
         let leader_view = self.replica.leader_view.now();
         match &leader_view {
@@ -179,7 +179,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             return;
         }
         self.searched = Some(now);
-        let (timeout, fault) = if self.held_back() || *leader_view == LeaderView::Leaderless {
+        let (timeout, fault) = if self.is_paused() || *leader_view == LeaderView::Leaderless {
             let leader_address = leader_view.leader_address();
             (self.replica.timing.leaderless_timeout, Fault::NoLeader { leader_address })
         } else {
@@ -188,7 +188,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             (self.replica.timing.proposal_deadline, QUEUE_WAIT.with(ms).exceeded())
         };
         let timeout = timeout + self.replica.latencies.allowance();
-        for queued in self.queue.overdue(|waiter| waiter.waited(now), timeout) {
+        for queued in self.queue.take_overdue(|waiter| waiter.waited(now), timeout) {
             queued.waiter.answer(Err(fault.clone()));
         }
     }
@@ -209,7 +209,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// Whether sending is paused: shortly after a refusal, and while this leader has lost its
     /// majority. Commands that wait too long meanwhile fail with `NO_LEADER`, so that clients ask
     /// another node.
-    fn held_back(&self) -> bool {
+    fn is_paused(&self) -> bool {
         self.hold_until.is_some_and(|until| RT::Instant::now() < until)
             || matches!(self.replica.leader_view.now(), LeaderView::Leading { .. })
                 && self.replica.quorum.majority() == Majority::Lost
@@ -217,10 +217,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     /// Whether the next step could send queued commands.
     fn may_send(&self, leader_view: &LeaderView) -> bool {
-        !self.held_back()
+        !self.is_paused()
             && match leader_view {
                 LeaderView::Leading { .. } => {
-                    self.lease_clock.is_some() && self.until_next_batch().is_zero()
+                    self.lease_clock.is_some() && self.time_until_next_batch().is_zero()
                 }
                 LeaderView::Following { .. } => {
                     self.forwarding < self.limits.forwards_in_flight_max
@@ -232,21 +232,20 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// How long the next batch must wait. While other batches are in flight, new ones start a
     /// millisecond apart. The pause lets more commands collect, because a small batch costs every
     /// node about as much as a large one.
-    fn until_next_batch(&self) -> Duration {
+    fn time_until_next_batch(&self) -> Duration {
         match (self.proposing, self.proposed) {
             (0, _) | (_, None) => Duration::ZERO,
             (others, _) if others >= self.limits.configured.batches_in_flight_max => Duration::MAX,
-            (_, Some(last)) => {
-                BETWEEN_BATCHES.saturating_sub(RT::Instant::now().saturating_duration_since(last))
-            }
+            (_, Some(last)) => BATCH_INTERVAL_MIN
+                .saturating_sub(RT::Instant::now().saturating_duration_since(last)),
         }
     }
 
     /// How long to sleep if no event comes.
-    fn idle_for(&self, leader_view: &LeaderView) -> Duration {
+    fn idle_timeout(&self, leader_view: &LeaderView) -> Duration {
         let mut idle = IDLE_MAX;
         if matches!(leader_view, LeaderView::Leading { .. }) {
-            let next = self.until_next_batch();
+            let next = self.time_until_next_batch();
             idle = if next.is_zero() { idle } else { idle.min(next) };
         }
         if let Some(until) = self.hold_until {
@@ -254,14 +253,14 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             idle = if left.is_zero() { idle } else { idle.min(left) };
         }
         if matches!(leader_view, LeaderView::Leading { .. }) && self.may_send(leader_view) {
-            idle = idle.min(self.until_pulse());
+            idle = idle.min(self.time_until_pulse());
         }
         idle.max(SHORTEST_SLEEP)
     }
 }
 
 /// Shortest interval between two batches while others are in flight.
-const BETWEEN_BATCHES: Duration = Duration::from_millis(1);
+const BATCH_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Waking up more often is useless, because lease time counts whole milliseconds.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(1);

@@ -21,7 +21,7 @@ use crate::propose::relay::Relay;
 ///
 /// # Cancel safety
 /// Dropping this future does not cancel the command, which may still be applied. To learn the
-/// outcome, repeat the command with the same request id.
+/// outcome, retry the command with the same request id.
 #[derive(Debug)]
 #[must_use = "await the proposal to learn the outcome of the command"]
 pub struct Proposal(pub(crate) Outcomes);
@@ -29,10 +29,10 @@ pub struct Proposal(pub(crate) Outcomes);
 pub(crate) type CommandResult = Result<Outcome, Fault>;
 
 impl Proposal {
-    /// For a caller on the proposer's thread.
-    pub(crate) fn promised() -> (Reply, Self) {
+    /// Creates a reply and its future, for a caller on the proposer's thread.
+    pub(crate) fn with_reply() -> (Reply, Self) {
         let outcomes = Outcomes::default();
-        (outcomes.promise(0), Self(outcomes))
+        (outcomes.reply_for(0), Self(outcomes))
     }
 }
 
@@ -86,8 +86,8 @@ impl Outcomes {
         Self(Arc::new(Channel { state: Mutex::new(state), relay }))
     }
 
-    pub(crate) fn promise(&self, number: usize) -> Reply {
-        Reply { to: Some(To::Caller(number, self.0.clone())) }
+    pub(crate) fn reply_for(&self, number: usize) -> Reply {
+        Reply { to: Some(Recipient::Caller(number, self.0.clone())) }
     }
 
     /// Waits for the next outcome and returns it with its number. Waits forever if no command is in
@@ -114,14 +114,14 @@ impl Outcomes {
     }
 }
 
-/// For a caller on the proposer's thread.
+/// Creates a channel without a relay, for a caller on the proposer's thread.
 impl Default for Outcomes {
     fn default() -> Self {
         Self::new(None)
     }
 }
 
-/// Frees the outcomes at once, because the last command in flight may take seconds.
+/// Frees the outcomes immediately, because the last command in flight may take seconds.
 impl Drop for Outcomes {
     fn drop(&mut self) {
         let closed = ChannelState { is_closed: true, ..Default::default() };
@@ -134,27 +134,28 @@ impl Drop for Outcomes {
 /// stopped, and the caller gets [`Fault::OutcomeUnknown`].
 #[derive(Debug)]
 pub(crate) struct Reply {
-    to: Option<To>,
+    to: Option<Recipient>,
 }
 
 #[derive(Debug)]
-enum To {
+enum Recipient {
     /// The caller, with its number for the command.
     Caller(usize, Arc<Channel>),
     /// One part of a split renewal, with the index of its first item.
-    Part(usize, Arc<Mutex<Parts>>),
+    Part(usize, Arc<Mutex<SplitRenewal>>),
 }
 
-/// Collects the answers to the parts of a split renewal, because its caller gets a single answer.
+/// Collects the responses to the parts of a split renewal, because its caller gets a single
+/// response.
 #[derive(Debug)]
-struct Parts {
+struct SplitRenewal {
     whole: Reply,
     unanswered: usize,
-    /// The answers so far, each with the index of its part's first item.
+    /// The responses so far, each with the index of its part's first item.
     answered: Vec<(usize, CommandResult)>,
 }
 
-impl Parts {
+impl SplitRenewal {
     fn answer(&mut self, first: usize, result: CommandResult) {
         self.answered.push((first, result));
         self.unanswered -= 1;
@@ -166,16 +167,17 @@ impl Parts {
     }
 }
 
-/// Joins the answers to the parts of a renewal. The result has the smallest revision, so that a
-/// watch that starts there misses no event. It has the smallest lease time, so that a deadline
-/// counted from there is never too late.
+/// Joins the responses to the parts of a renewal. The result has the smallest revision of all
+/// parts, so that a watch that starts there misses no event. It has the smallest lease time, so
+/// that a deadline counted from there is never too late.
 fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
     let mut whole: Option<Outcome> = None;
     let mut fault: Option<Fault> = None;
     for part in parts {
         match (part, &mut whole) {
             (Err(other), _) => {
-                fault = Some(fault.map_or(other.clone(), |fault| worse(fault, other)))
+                fault =
+                    Some(fault.map_or(other.clone(), |fault| more_uncertain_fault(fault, other)))
             }
             (Ok(part), None) => whole = Some(part),
             (Ok(part), Some(whole)) => match (part.answer, &mut whole.answer) {
@@ -201,15 +203,15 @@ fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
     }
 }
 
-/// Returns the fault that leaves open whether the command was applied, if there is one.
-fn worse(one: Fault, other: Fault) -> Fault {
+/// Prefers the fault after which the command may have been applied.
+fn more_uncertain_fault(one: Fault, other: Fault) -> Fault {
     if one.surely_not_applied() { other } else { one }
 }
 
 impl Reply {
-    /// Whether the caller is on another thread than the proposer.
+    /// Whether the caller is on a different thread than the proposer.
     pub(super) fn is_relayed(&self) -> bool {
-        matches!(&self.to, Some(To::Caller(_, channel)) if channel.relay.is_some())
+        matches!(&self.to, Some(Recipient::Caller(_, channel)) if channel.relay.is_some())
     }
 
     /// Sends the outcome to the caller, if it still waits.
@@ -217,7 +219,7 @@ impl Reply {
         self.deliver(outcome);
     }
 
-    /// Sends nothing, because the caller gets the error as a return value.
+    /// Drops the reply without sending, because the caller gets the error as a return value.
     pub(crate) fn dismiss(mut self) {
         self.to = None;
     }
@@ -226,22 +228,22 @@ impl Reply {
     /// others.
     pub(crate) fn split_off(&mut self, items: usize) -> Self {
         let (first, parts) = match self.to.take() {
-            Some(To::Part(first, parts)) => (first, parts),
+            Some(Recipient::Part(first, parts)) => (first, parts),
             whole => {
                 let parts =
-                    Parts { whole: Self { to: whole }, unanswered: 1, answered: Vec::new() };
+                    SplitRenewal { whole: Self { to: whole }, unanswered: 1, answered: Vec::new() };
                 (0, Arc::new(Mutex::new(parts)))
             }
         };
         parts.lock().unanswered += 1;
-        self.to = Some(To::Part(first + items, parts.clone()));
-        Self { to: Some(To::Part(first, parts)) }
+        self.to = Some(Recipient::Part(first + items, parts.clone()));
+        Self { to: Some(Recipient::Part(first, parts)) }
     }
 
     fn deliver(&mut self, outcome: CommandResult) {
         match self.to.take() {
-            Some(To::Caller(number, channel)) => channel.send(number, outcome),
-            Some(To::Part(first, parts)) => parts.lock().answer(first, outcome),
+            Some(Recipient::Caller(number, channel)) => channel.send(number, outcome),
+            Some(Recipient::Part(first, parts)) => parts.lock().answer(first, outcome),
             None => {}
         }
     }
@@ -266,20 +268,20 @@ mod tests {
 
     use super::*;
 
-    fn unknown(result: &CommandResult) -> bool {
+    fn is_outcome_unknown(result: &CommandResult) -> bool {
         matches!(result, Err(Fault::OutcomeUnknown { .. }))
     }
 
     #[test]
-    fn every_number_is_told_once_and_one_that_was_dismissed_never() {
+    fn each_outcome_is_delivered_once_unless_dismissed() {
         let mut outcomes = Outcomes::default();
-        let [first, second, third] = [1, 2, 3].map(|number| outcomes.promise(number));
+        let [first, second, third] = [1, 2, 3].map(|number| outcomes.reply_for(number));
         assert!(outcomes.next().now_or_never().is_none());
         drop(third);
         first.send(Err(Fault::ShuttingDown));
         second.dismiss();
         let (number, result) = outcomes.next().now_or_never().expect("result");
-        assert!(number == 3 && unknown(&result));
+        assert!(number == 3 && is_outcome_unknown(&result));
         let (number, result) = outcomes.next().now_or_never().expect("result");
         assert!(number == 1 && matches!(result, Err(Fault::ShuttingDown)));
         assert!(outcomes.next().now_or_never().is_none());
@@ -289,7 +291,7 @@ mod tests {
     async fn outcomes_wake_their_receiver_through_its_relay() {
         let relay = Arc::<Relay>::default();
         let mut outcomes = Outcomes::new(Some(relay.clone()));
-        let replies = [1, 2].map(|number| outcomes.promise(number));
+        let replies = [1, 2].map(|number| outcomes.reply_for(number));
         let mut receiver =
             tokio::spawn(async move { [outcomes.next().await.0, outcomes.next().await.0] });
         tokio::task::yield_now().await;
@@ -309,7 +311,7 @@ mod tests {
 
     #[test]
     fn the_parts_of_a_renewal_are_answered_once_in_the_order_of_its_items() {
-        let (mut last, proposal) = Proposal::promised();
+        let (mut last, proposal) = Proposal::with_reply();
         let mut first = last.split_off(5);
         let second = last.split_off(2);
         let start = first.split_off(1);
@@ -328,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_of_which_a_part_was_applied_is_never_called_not_applied() {
+    fn a_partly_applied_renewal_is_never_reported_as_not_applied() {
         let full = || Err(leasehold_limits::table::QUEUE_COMMANDS.exceeded());
         for (first, second, is_known) in [
             (full(), full(), true),
             (renewed(1, 1), full(), false),
             (Err(node_stopped()), full(), false),
         ] {
-            let (mut rest, proposal) = Proposal::promised();
+            let (mut rest, proposal) = Proposal::with_reply();
             rest.split_off(1).send(first);
             rest.send(second);
             let fault = proposal.now_or_never().expect("result").expect_err("no outcome");
@@ -344,9 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_whose_command_was_dropped_resolves_to_not_knowing() {
-        let (reply, proposal) = Proposal::promised();
+    fn a_dropped_command_resolves_to_outcome_unknown() {
+        let (reply, proposal) = Proposal::with_reply();
         drop(reply);
-        assert!(unknown(&proposal.now_or_never().expect("result")));
+        assert!(is_outcome_unknown(&proposal.now_or_never().expect("result")));
     }
 }

@@ -16,25 +16,24 @@ use leasehold_types::Fault;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::queued::{Origin, Queued, Waiter};
+use super::queued::{Origin, QueuedCommand, Waiter};
 
-/// The most bytes of renewals in one batch while clients also send other commands. A renewal has
-/// few bytes but much work: a full batch of them occupies every node for tens of milliseconds, and
-/// the next batch waits.
+/// The maximum bytes of renewals per batch while clients also send other commands. Renewals are
+/// small but expensive: a full batch occupies every node for tens of milliseconds.
 const RENEWAL_BYTES_MAX: usize = 16 << 10;
-/// The limit holds for this many batches after the last one for which other commands waited.
+/// [`RENEWAL_BYTES_MAX`] stays in force for this many batches after other commands last waited.
 const LIMITED_BATCHES: u32 = 64;
 
-type Line<I> = FairQueue<Queued<I>>;
+type CommandLane<I> = FairQueue<QueuedCommand<I>>;
 
 #[derive(Clone, Copy, Debug)]
-struct Left {
+struct BatchBudget {
     commands: usize,
     bytes: usize,
     empty: bool,
 }
 
-impl Left {
+impl BatchBudget {
     /// Reserves room for one more command, if there is enough. The first command of a batch may
     /// have any size.
     fn fits(&mut self, bytes: usize) -> bool {
@@ -48,23 +47,27 @@ impl Left {
     }
 }
 
-/// Moves commands from `line` into `batch`, round-robin, while they fit into `left`.
-fn move_to<I: Copy>(line: &mut Line<I>, batch: &mut Vec<Queued<I>>, left: &mut Left) {
+/// Moves commands from `lane` into `batch`, round-robin, while they fit in `budget`.
+fn fill_batch<I: Copy>(
+    lane: &mut CommandLane<I>,
+    batch: &mut Vec<QueuedCommand<I>>,
+    budget: &mut BatchBudget,
+) {
     loop {
-        let is_alone = line.is_of_one_source();
-        let Some(next) = line.front() else { return };
-        let turn = if is_alone { left.bytes } else { left.bytes.min(TURN_BYTES) };
+        let is_alone = lane.has_single_source();
+        let Some(next) = lane.front() else { return };
+        let turn = if is_alone { budget.bytes } else { budget.bytes.min(TURN_BYTES) };
         let is_large = next.waiter.bytes > turn.max(TURN_BYTES);
         if is_large
-            && left.commands > 0
+            && budget.commands > 0
             && let Some(part) = next.split_off(turn)
         {
             let bytes = part.waiter.bytes;
-            left.fits(bytes);
+            budget.fits(bytes);
             batch.push(part);
-            line.serve_part(bytes);
-        } else if left.fits(next.waiter.bytes) {
-            batch.extend(line.take_next());
+            lane.serve_part(bytes);
+        } else if budget.fits(next.waiter.bytes) {
+            batch.extend(lane.take_next());
         } else {
             return;
         }
@@ -73,8 +76,8 @@ fn move_to<I: Copy>(line: &mut Line<I>, batch: &mut Vec<Queued<I>>, left: &mut L
 
 #[derive(Debug)]
 struct Lanes<I> {
-    renewals: Line<I>,
-    others: Line<I>,
+    renewals: CommandLane<I>,
+    others: CommandLane<I>,
     /// The number of batches for which [`RENEWAL_BYTES_MAX`] still holds.
     limited: u32,
     /// Whether the queues may hold commands that peers forwarded.
@@ -83,11 +86,11 @@ struct Lanes<I> {
 }
 
 impl<I: Copy> Lanes<I> {
-    fn lane_of(&mut self, command: &Command) -> &mut Line<I> {
+    fn lane_of(&mut self, command: &Command) -> &mut CommandLane<I> {
         if command.is_renewal() { &mut self.renewals } else { &mut self.others }
     }
 
-    fn take(&mut self, limits: &NodeLimits) -> Vec<Queued<I>> {
+    fn take(&mut self, limits: &NodeLimits) -> Vec<QueuedCommand<I>> {
         let waiting = self.renewals.len() + self.others.len();
         let mut batch = Vec::with_capacity(waiting.min(limits.batch_commands_max));
         let others_wait = !self.others.is_empty();
@@ -96,29 +99,32 @@ impl<I: Copy> Lanes<I> {
         let without_reserve = |all: usize| if others_wait { all - all / 4 } else { all };
         let commands = without_reserve(limits.batch_commands_max);
         let bytes = without_reserve(limits.batch_bytes_max).min(bytes_max);
-        let mut left = Left { commands, bytes, empty: true };
-        move_to(&mut self.renewals, &mut batch, &mut left);
-        left.commands += limits.batch_commands_max - commands;
-        left.bytes += limits.batch_bytes_max - bytes;
-        move_to(&mut self.others, &mut batch, &mut left);
+        let mut budget = BatchBudget { commands, bytes, empty: true };
+        fill_batch(&mut self.renewals, &mut batch, &mut budget);
+        budget.commands += limits.batch_commands_max - commands;
+        budget.bytes += limits.batch_bytes_max - bytes;
+        fill_batch(&mut self.others, &mut batch, &mut budget);
         batch
     }
 
-    fn take_out(&mut self, take: impl Fn(&mut Line<I>) -> Vec<Queued<I>>) -> Vec<Queued<I>> {
+    fn remove_matching(
+        &mut self,
+        take: impl Fn(&mut CommandLane<I>) -> Vec<QueuedCommand<I>>,
+    ) -> Vec<QueuedCommand<I>> {
         let mut out = take(&mut self.renewals);
         out.extend(take(&mut self.others));
         out
     }
 }
 
-fn is_from_peer<I>(queued: &Queued<I>) -> bool {
+fn is_from_peer<I>(queued: &QueuedCommand<I>) -> bool {
     queued.waiter.origin == Origin::Peer
 }
 
 /// Two bounded queues: one for renewals, one for all other commands.
 #[derive(Debug)]
 pub(crate) struct Queue<I> {
-    lines: Mutex<Lanes<I>>,
+    lanes: Mutex<Lanes<I>>,
     arrived: Notify,
     limits: NodeLimits,
 }
@@ -127,24 +133,24 @@ impl<I: Copy> Queue<I> {
     pub(crate) fn new(limits: NodeLimits) -> Self {
         let lane = || FairQueue::new(limits.queue_commands_max(), limits.queue_bytes_max());
         let (renewals, others) = (lane(), lane());
-        let lines =
+        let lanes =
             Mutex::new(Lanes { renewals, others, limited: 0, has_peers: false, open: true });
-        Self { lines, arrived: Notify::new(), limits }
+        Self { lanes, arrived: Notify::new(), limits }
     }
 
     /// Queues a command, or fails immediately. If the queue is full but another connection has more
-    /// in it, that connection loses its newest command, and the new command takes its place.
-    pub(crate) fn put(&self, queued: Queued<I>) -> Result<(), Fault> {
+    /// in it, that connection's newest command is evicted instead.
+    pub(crate) fn put(&self, queued: QueuedCommand<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
         let (from_peer, is_relayed) = (is_from_peer(&queued), queued.waiter.is_relayed());
         let mut displaced = Vec::new();
-        let mut lines = self.lines.lock();
-        if !lines.open {
+        let mut lanes = self.lanes.lock();
+        if !lanes.open {
             queued.waiter.dismiss();
             return Err(Fault::ShuttingDown);
         }
-        let line = lines.lane_of(&queued.command);
-        let refused = line.push(source, bytes, queued, &mut displaced).err();
+        let lane = lanes.lane_of(&queued.command);
+        let refused = lane.push(source, bytes, queued, &mut displaced).err();
         for (loser, full) in displaced {
             loser.waiter.answer(Err(full));
         }
@@ -152,8 +158,8 @@ impl<I: Copy> Queue<I> {
             queued.waiter.dismiss();
             return Err(full);
         }
-        lines.has_peers |= from_peer;
-        drop(lines);
+        lanes.has_peers |= from_peer;
+        drop(lanes);
         if !is_relayed {
             self.wake_proposer();
         }
@@ -161,8 +167,8 @@ impl<I: Copy> Queue<I> {
     }
 
     /// The number of commands in the longer lane.
-    pub(crate) fn longer_lane(&self) -> usize {
-        let lanes = self.lines.lock();
+    pub(crate) fn longest_lane_len(&self) -> usize {
+        let lanes = self.lanes.lock();
         lanes.renewals.len().max(lanes.others.len())
     }
 
@@ -176,44 +182,44 @@ impl<I: Copy> Queue<I> {
     }
 
     /// Takes the next batch out of the queue. Empty if no command waits.
-    pub(crate) fn take(&self) -> Vec<Queued<I>> {
-        self.lines.lock().take(&self.limits)
+    pub(crate) fn take(&self) -> Vec<QueuedCommand<I>> {
+        self.lanes.lock().take(&self.limits)
     }
 
     /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits,
     /// because the queue had accepted these commands before.
-    pub(crate) fn give_back(&self, batch: Vec<Queued<I>>) {
-        let mut lines = self.lines.lock();
-        lines.has_peers |= batch.iter().any(is_from_peer);
+    pub(crate) fn give_back(&self, batch: Vec<QueuedCommand<I>>) {
+        let mut lanes = self.lanes.lock();
+        lanes.has_peers |= batch.iter().any(is_from_peer);
         for queued in batch.into_iter().rev() {
             let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
-            lines.lane_of(&queued.command).give_back(source, bytes, queued);
+            lanes.lane_of(&queued.command).give_back(source, bytes, queued);
         }
     }
 
     /// Takes out the commands that have waited for `timeout` or longer.
-    pub(crate) fn overdue(
+    pub(crate) fn take_overdue(
         &self,
         waited: impl Fn(&Waiter<I>) -> Duration,
         timeout: Duration,
-    ) -> Vec<Queued<I>> {
-        let is_overdue = |queued: &Queued<I>| waited(&queued.waiter) >= timeout;
-        self.lines.lock().take_out(|line| line.take_from_fronts(is_overdue))
+    ) -> Vec<QueuedCommand<I>> {
+        let is_overdue = |queued: &QueuedCommand<I>| waited(&queued.waiter) >= timeout;
+        self.lanes.lock().remove_matching(|lane| lane.take_from_fronts(is_overdue))
     }
 
-    pub(crate) fn take_from_peers(&self) -> Vec<Queued<I>> {
-        let mut lines = self.lines.lock();
-        match std::mem::take(&mut lines.has_peers) {
-            true => lines.take_out(|line| line.take_all(is_from_peer)),
+    pub(crate) fn take_from_peers(&self) -> Vec<QueuedCommand<I>> {
+        let mut lanes = self.lanes.lock();
+        match std::mem::take(&mut lanes.has_peers) {
+            true => lanes.remove_matching(|lane| lane.take_all(is_from_peer)),
             false => Vec::new(),
         }
     }
 
     /// Closes the queue for new commands, and returns those that still wait.
-    pub(crate) fn close(&self) -> Vec<Queued<I>> {
-        let mut lines = self.lines.lock();
-        lines.open = false;
-        lines.take_out(|line| line.take_all(|_| true))
+    pub(crate) fn close(&self) -> Vec<QueuedCommand<I>> {
+        let mut lanes = self.lanes.lock();
+        lanes.open = false;
+        lanes.remove_matching(|lane| lane.take_all(|_| true))
     }
 }
 
@@ -236,7 +242,7 @@ mod tests {
             request: RequestId::from_bytes([1; 16]),
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
-            terms: leasehold_types::Terms::default(),
+            terms: leasehold_types::ClaimOptions::default(),
             caller: Caller::NODE,
             principal: Default::default(),
             connection: Default::default(),
@@ -258,9 +264,9 @@ mod tests {
         Source { caller: Caller::from_number(7), connection }
     }
 
-    fn queued(command: Command, origin: Origin, since: u64) -> Queued<u64> {
-        let reply = Proposal::promised().0;
-        Queued::new(command, Source::NODE, origin, since, Duration::ZERO, reply)
+    fn queued(command: Command, origin: Origin, since: u64) -> QueuedCommand<u64> {
+        let reply = Proposal::with_reply().0;
+        QueuedCommand::new(command, Source::NODE, origin, since, Duration::ZERO, reply)
     }
 
     fn put(queue: &Queue<u64>, command: Command) -> Result<(), Fault> {
@@ -276,12 +282,12 @@ mod tests {
         })
     }
 
-    fn commands(batch: &[Queued<u64>]) -> Vec<Command> {
+    fn commands(batch: &[QueuedCommand<u64>]) -> Vec<Command> {
         batch.iter().map(|queued| queued.command.clone()).collect()
     }
 
     #[test]
-    fn a_full_lane_answers_at_once_and_the_other_lane_still_takes() {
+    fn a_full_lane_refuses_immediately_and_the_other_still_accepts() {
         let queue = queue(2, 10);
         assert_eq!((put(&queue, acquire("a")), put(&queue, acquire("b"))), (Ok(()), Ok(())));
         assert_eq!(put(&queue, acquire("c")), Err(QUEUE_COMMANDS.with(4).share().exceeded()));
@@ -292,9 +298,9 @@ mod tests {
     fn a_command_that_was_refused_is_not_answered_a_second_time() {
         let (queue, mut outcomes) = (queue(1, 10), Outcomes::default());
         for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
-            let (command, reply) = (acquire("a"), outcomes.promise(number));
+            let (command, reply) = (acquire("a"), outcomes.reply_for(number));
             let queued =
-                Queued::new(command, Source::NODE, Origin::Client, 0, Duration::ZERO, reply);
+                QueuedCommand::new(command, Source::NODE, Origin::Client, 0, Duration::ZERO, reply);
             assert_eq!(queue.put(queued), taken);
         }
         assert!(outcomes.next().now_or_never().is_none());
@@ -307,10 +313,10 @@ mod tests {
     fn renewals_go_first_but_leave_a_quarter_to_the_others() {
         let queue = queue(100, 4);
         for name in ["a", "b", "c"] {
-            put(&queue, acquire(name)).expect("there is room");
+            put(&queue, acquire(name)).expect("the queue has room");
         }
         for token in 1..=5 {
-            put(&queue, renew(token)).expect("there is room");
+            put(&queue, renew(token)).expect("the queue has room");
         }
         assert_eq!(commands(&queue.take()), [renew(1), renew(2), renew(3), acquire("a")]);
         assert_eq!(commands(&queue.take()), [renew(4), renew(5), acquire("b"), acquire("c")]);
@@ -339,10 +345,10 @@ mod tests {
     fn a_renewal_overtakes_a_flood_of_large_ones_from_its_own_address() {
         let queue = Queue::new(NodeLimits::default());
         let put = |connection, command| {
-            let (reply, proposal) = Proposal::promised();
+            let (reply, proposal) = Proposal::with_reply();
             let source = source(connection);
             queue
-                .put(Queued::new(command, source, Origin::Client, 0, Duration::ZERO, reply))
+                .put(QueuedCommand::new(command, source, Origin::Client, 0, Duration::ZERO, reply))
                 .map(|()| proposal)
         };
         let flood: Vec<_> =
@@ -357,11 +363,11 @@ mod tests {
     fn renewals_fill_a_batch_only_while_no_other_commands_come() {
         let queue = Queue::new(NodeLimits::default());
         for connection in 1..=8 {
-            let reply = Proposal::promised().0;
+            let reply = Proposal::with_reply().0;
             let large = renew_many(5_000);
             let source = source(connection);
-            let large = Queued::new(large, source, Origin::Client, 0, Duration::ZERO, reply);
-            queue.put(large).expect("there is room");
+            let large = QueuedCommand::new(large, source, Origin::Client, 0, Duration::ZERO, reply);
+            queue.put(large).expect("the queue has room");
         }
         let renewals_in_next_batch = || {
             let batch = queue.take();
@@ -369,7 +375,7 @@ mod tests {
             bytes.map(|queued| queued.waiter.bytes).sum::<usize>()
         };
         assert!(renewals_in_next_batch() > RENEWAL_BYTES_MAX);
-        put(&queue, acquire("a")).expect("there is room");
+        put(&queue, acquire("a")).expect("the queue has room");
         for _ in 0..LIMITED_BATCHES {
             assert!((1..=RENEWAL_BYTES_MAX).contains(&renewals_in_next_batch()));
         }
@@ -379,11 +385,17 @@ mod tests {
     #[test]
     fn a_large_renewal_is_answered_once_for_all_its_parts() {
         let queue = Queue::new(NodeLimits::default());
-        let (reply, proposal) = Proposal::promised();
-        let large =
-            Queued::new(renew_many(1_000), source(1), Origin::Client, 0, Duration::ZERO, reply);
-        queue.put(large).expect("there is room");
-        put(&queue, renew(1)).expect("there is room");
+        let (reply, proposal) = Proposal::with_reply();
+        let large = QueuedCommand::new(
+            renew_many(1_000),
+            source(1),
+            Origin::Client,
+            0,
+            Duration::ZERO,
+            reply,
+        );
+        queue.put(large).expect("the queue has room");
+        put(&queue, renew(1)).expect("the queue has room");
         let mut items = Vec::new();
         for queued in
             std::iter::from_fn(|| Some(queue.take()).filter(|batch| !batch.is_empty())).flatten()
@@ -402,19 +414,19 @@ mod tests {
     fn a_batch_is_bounded_by_bytes_but_never_empty() {
         let limits = NodeLimits { batch_bytes_max: 200, ..NodeLimits::default() };
         let queue = Queue::new(limits);
-        put(&queue, acquire(&"x".repeat(250))).expect("there is room");
+        put(&queue, acquire(&"x".repeat(250))).expect("the queue has room");
         for name in ["a", "b", "c"] {
-            put(&queue, acquire(name)).expect("there is room");
+            put(&queue, acquire(name)).expect("the queue has room");
         }
         assert_eq!(queue.take().len(), 1);
         assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b"), acquire("c")]);
     }
 
     #[test]
-    fn bytes_are_bounded_and_given_free_again() {
+    fn queued_bytes_are_limited_and_released() {
         let limits = NodeLimits { queue_bytes_max: 400, ..NodeLimits::default() };
         let queue = Queue::new(limits);
-        put(&queue, acquire(&"x".repeat(100))).expect("there is room");
+        put(&queue, acquire(&"x".repeat(100))).expect("the queue has room");
         assert_eq!(
             put(&queue, acquire(&"y".repeat(100))),
             Err(QUEUE_BYTES.with(400).share().exceeded())
@@ -427,10 +439,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_goes_first_again_and_in_order() {
+    fn requeued_commands_go_first_and_keep_their_order() {
         let queue = queue(100, 2);
         for name in ["a", "b", "c"] {
-            put(&queue, acquire(name)).expect("there is room");
+            put(&queue, acquire(name)).expect("the queue has room");
         }
         let batch = queue.take();
         queue.give_back(batch);
@@ -438,21 +450,21 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_too_long_and_what_peers_sent_is_taken_out() {
+    fn overdue_and_forwarded_commands_can_be_removed() {
         let queue = queue(100, 10);
         for (since, origin) in [(0, Origin::Client), (50, Origin::Peer), (90, Origin::Client)] {
-            queue.put(queued(acquire("a"), origin, since)).expect("there is room");
+            queue.put(queued(acquire("a"), origin, since)).expect("the queue has room");
         }
         let waited = |waiter: &Waiter<u64>| Duration::from_millis(100 - waiter.since);
-        assert_eq!(queue.overdue(waited, Duration::from_millis(60)).len(), 1);
+        assert_eq!(queue.take_overdue(waited, Duration::from_millis(60)).len(), 1);
         assert_eq!(queue.take_from_peers().len(), 1);
         assert_eq!(queue.take().len(), 1);
     }
 
     #[test]
-    fn a_closed_queue_hands_out_what_waits_and_takes_nothing() {
+    fn a_closed_queue_is_drained_and_accepts_nothing() {
         let queue = queue(100, 10);
-        put(&queue, renew(1)).expect("there is room");
+        put(&queue, renew(1)).expect("the queue has room");
         assert_eq!(queue.close().len(), 1);
         assert_eq!(put(&queue, renew(2)), Err(Fault::ShuttingDown));
     }

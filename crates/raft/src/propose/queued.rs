@@ -10,7 +10,7 @@ use super::proposal::Reply;
 
 /// A queued command. `I` is the runtime's type for instants.
 #[derive(Debug)]
-pub(crate) struct Queued<I> {
+pub(crate) struct QueuedCommand<I> {
     pub(crate) command: Command,
     pub(crate) waiter: Waiter<I>,
 }
@@ -52,7 +52,7 @@ impl<I> Waiter<I> {
         self.reply.send(outcome);
     }
 
-    /// Sends no answer, because [`super::queue::Queue::put`] returns the refusal to the caller.
+    /// Sends no response, because [`super::queue::Queue::put`] returns the refusal to the caller.
     pub(super) fn dismiss(self) {
         self.reply.dismiss();
     }
@@ -65,7 +65,7 @@ pub(crate) enum Origin {
     Peer,
 }
 
-impl<I: Copy> Queued<I> {
+impl<I: Copy> QueuedCommand<I> {
     pub(crate) fn new(
         command: Command,
         source: Source,
@@ -78,8 +78,9 @@ impl<I: Copy> Queued<I> {
         Self { command, waiter: Waiter { source, origin, since, before, reply, bytes } }
     }
 
-    /// Splits off the first items of a renewal, as many as fit into `bytes`. The caller gets one
-    /// answer for all parts. `None` for other commands, and if one of the two parts would be empty.
+    /// Splits off the first items of a renewal, as many as fit in `bytes`. The caller gets one
+    /// response for all parts. `None` for other commands, and if one of the two parts would be
+    /// empty.
     pub(super) fn split_off(&mut self, bytes: usize) -> Option<Self> {
         let Command::Renew(renew) = &mut self.command else { return None };
         let items = (bytes / Command::BASE_BYTES).saturating_sub(1);

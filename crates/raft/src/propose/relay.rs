@@ -1,6 +1,6 @@
-//! Carries wake-ups between two threads in batches.
+//! Batches wake-ups between two threads.
 //!
-//! To wake a task on another thread costs a system call. So one task on the clients' thread wakes
+//! Waking a task on another thread costs a system call. So one task on the clients' thread wakes
 //! the proposer for all their new commands, and wakes all tasks whose outcomes have arrived.
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Relay {
         }
     }
 
-    /// Runs for ever.
+    /// The relay task. Never returns.
     pub(crate) async fn run(self: Arc<Self>, wake_proposer: impl Fn()) {
         let mut receivers = Vec::new();
         loop {

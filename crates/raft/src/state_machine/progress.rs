@@ -16,31 +16,31 @@ pub(crate) struct Progress {
     pub(crate) summary: Option<StateSummary>,
 }
 
-/// The lease time and this node's clock when it applied the first entry of a leadership.
+/// The lease time and this node's clock when it applied the first entry of a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Anchor {
-    /// The term of the leadership.
+    /// The leader's term.
     pub(crate) term: u64,
     pub(crate) at: LeaseTime,
-    /// Read after the entry was applied. An earlier reading could count time twice and end leases
-    /// too early.
+    /// The clock reading, taken after the entry was applied. An earlier reading could count time
+    /// twice and end leases too early.
     pub(crate) clock: Reading,
 }
 
 /// The parts of the lease state that the proposer and the node's status use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateSummary {
-    /// New entries must not have an older version.
+    /// The current data version. New entries must not use an older one.
     pub(crate) version: DataVersion,
     pub(crate) revision: Revision,
     pub(crate) at: LeaseTime,
     pub(crate) next_deadline: Option<LeaseTime>,
     /// Whether expired claims are left over, because one entry ends only a limited number of them.
-    pub(crate) ends_are_left: bool,
+    pub(crate) has_overdue_claims: bool,
     /// Whether the leader must commit lease time regularly, even without commands. It must while a
     /// claim, a remembered request id or a grace period exists, because each of them ends by lease
     /// time.
-    pub(crate) time_matters: bool,
+    pub(crate) needs_pulses: bool,
     pub(crate) claims: u64,
     pub(crate) last_token: Option<FencingToken>,
     pub(crate) stamp_interval_ms: u64,
@@ -53,8 +53,8 @@ impl StateSummary {
             revision: state.revision(),
             at: state.now(),
             next_deadline: state.next_deadline(),
-            ends_are_left: state.ends_are_left(),
-            time_matters: state.has_live_claims_or_memory(),
+            has_overdue_claims: state.has_overdue_claims(),
+            needs_pulses: state.needs_pulses(),
             claims: state.claims_len() as u64,
             last_token: FencingToken::new(state.next_token().get() - 1),
             stamp_interval_ms: state.settings().stamp_interval_ms,

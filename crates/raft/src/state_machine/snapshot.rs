@@ -13,7 +13,7 @@
 //! ```
 //!
 //! There is one snapshot file, which is replaced atomically. A restored state is checked against
-//! the invariants before it is used, also in release builds.
+//! the invariants before it is used, even in release builds.
 
 use std::sync::Arc;
 
@@ -34,12 +34,12 @@ const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadSnapshot {
-    #[error("the snapshot is damaged: its checksum is {found:08x}, its bytes give {computed:08x}")]
+    #[error("the snapshot is damaged: stored checksum {found:08x}, computed {computed:08x}")]
     Checksum { found: u32, computed: u32 },
     /// Another version of this program wrote the snapshot.
     #[error("the snapshot has format {found}, but this version of the program reads only {FORMAT}")]
     Format { found: u8 },
-    #[error("the head of the snapshot is incomplete or malformed")]
+    #[error("the snapshot header is incomplete or malformed")]
     Head,
     #[error("the state in the snapshot cannot be restored")]
     State(#[from] DecodeError),
@@ -90,7 +90,7 @@ impl Document {
 }
 
 /// Checks that a snapshot can be read, and returns what it covers. Does not build its state,
-/// because the node has no memory for two states.
+/// because two states may not fit in memory.
 pub(crate) fn check(bytes: Bytes) -> Result<SnapshotMeta, BadSnapshot> {
     let Document { meta, state } = Document::open(bytes)?;
     state.as_deref().map(LeaseState::check_snapshot).transpose()?;
@@ -99,7 +99,7 @@ pub(crate) fn check(bytes: Bytes) -> Result<SnapshotMeta, BadSnapshot> {
 
 /// Encodes a snapshot. Slow if the state is large.
 pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes {
-    let head = head_of(meta).encode_to_vec();
+    let head = meta_to_head(meta).encode_to_vec();
     let mut out = Vec::new();
     out.put_u32_le(0);
     out.put_u8(FORMAT);
@@ -114,7 +114,7 @@ pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes
     out.into()
 }
 
-pub(crate) fn head_of(meta: &SnapshotMeta) -> pb::SnapshotHead {
+pub(crate) fn meta_to_head(meta: &SnapshotMeta) -> pb::SnapshotHead {
     pb::SnapshotHead {
         last_log_id: meta.last_log_id.map(wire::log_id_to_wire),
         membership: Some(wire::membership_to_wire(meta.last_membership.membership())),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_says_what_it_covers_and_restores_the_state() {
+    fn a_snapshot_round_trips_its_metadata_and_state() {
         let opened = Document::open(document(7)).expect("as written");
         assert_eq!(opened.meta, meta(7));
         let state = opened.restore().expect("as written").expect("initialised");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let whole = document(7);
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.to_vec();

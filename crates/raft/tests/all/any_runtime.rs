@@ -18,26 +18,26 @@ use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime};
 use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::{Caller, FencingToken, Renew, RequestId, Source};
 
-pub(crate) struct World {
+pub(crate) struct SimCluster {
     pub(crate) net: Net,
     disks: BTreeMap<u64, FakeDisk>,
     pub(crate) nodes: BTreeMap<u64, Node>,
-    story: String,
+    trace: String,
     boots: u8,
     options: Options,
-    /// Added to the id of every node on an empty disk.
+    /// The offset for the ids of nodes that start on an empty disk.
     ids_from: u64,
 }
 
-impl World {
+impl SimCluster {
     async fn start(seed: u64) -> Self {
         Self::start_with(seed, Options::default()).await
     }
 
     pub(crate) async fn start_with(seed: u64, options: Options) -> Self {
-        let world = Self::prepare_with(seed, options).await;
-        init(world.nodes.values()).await;
-        world
+        let sim = Self::prepare_with(seed, options).await;
+        init(sim.nodes.values()).await;
+        sim
     }
 
     /// Starts three nodes on empty disks.
@@ -47,12 +47,12 @@ impl World {
 
     async fn prepare_with(seed: u64, options: Options) -> Self {
         let disks = (1..=3).map(|id| (id, FakeDisk::new(seed + id))).collect();
-        let (net, nodes, story) = (Net::new(), BTreeMap::new(), String::new());
-        let mut world = Self { net, disks, nodes, story, boots: 0, options, ids_from: 0 };
+        let (net, nodes, trace) = (Net::new(), BTreeMap::new(), String::new());
+        let mut sim = Self { net, disks, nodes, trace, boots: 0, options, ids_from: 0 };
         for id in 1..=3 {
-            world.start_node(id).await;
+            sim.start_node(id).await;
         }
-        world
+        sim
     }
 
     /// Starts the node on this host. A new host gets an empty disk.
@@ -83,7 +83,7 @@ impl World {
         self.nodes.insert(id, node);
     }
 
-    /// Empties the disk of a stopped node. The next start on this host makes another node.
+    /// Wipes the disk of a stopped node. The next start on this host gets a new node id.
     pub(crate) fn empty_disk(&mut self, id: u64) {
         self.ids_from += 100;
         self.disks.insert(id, FakeDisk::new(self.ids_from + id));
@@ -92,7 +92,7 @@ impl World {
     pub(crate) async fn kill(&mut self, id: u64) {
         self.net.detach(id);
         self.disks[&id].crash();
-        self.nodes.remove(&id).expect("it runs").shutdown().await;
+        self.nodes.remove(&id).expect("the node runs").shutdown().await;
     }
 
     /// Stops a node, and starts it with its disk on the host `to`.
@@ -104,14 +104,14 @@ impl World {
     }
 
     /// Makes the voter on this host the leader.
-    pub(crate) async fn let_lead(&self, host: u64) {
-        let heir = self.nodes[&host].own().node_id();
+    pub(crate) async fn transfer_leadership_to(&self, host: u64) {
+        let successor = self.nodes[&host].own().node_id();
         for _ in 0..100 {
             let leader = self.leader().await;
             if leader == host {
                 return;
             }
-            self.nodes[&leader].hand_over_to(|id| id == heir).await;
+            self.nodes[&leader].hand_over_to(|id| id == successor).await;
             SimRuntime::sleep(Duration::from_millis(20)).await;
         }
         panic!("the node on host {host} does not take over");
@@ -134,70 +134,73 @@ impl World {
     async fn grant(&mut self, through: u64, resource: &str) -> FencingToken {
         let command = support::acquire(resource, 60_000);
         loop {
-            let proposal =
-                self.nodes[&through].propose(Source::NODE, command.clone()).expect("there is room");
+            let proposal = self.nodes[&through]
+                .propose(Source::NODE, command.clone())
+                .expect("the queue has room");
             if let Ok(outcome) = proposal.await {
                 let token = token(&outcome).expect("it is free");
                 let at = virtual_now();
                 writeln!(
-                    self.story,
+                    self.trace,
                     "{at:?} {resource} {token} {} {}",
                     outcome.revision, outcome.at
                 )
-                .expect("a string takes it");
+                .expect("writing to a string");
                 return token;
             }
         }
     }
 }
 
-/// Cuts the power of the leader twice. Returns a log of all grants and changes of leader.
-fn tell(seed: u64) -> String {
+/// Cuts the power of the leader twice. Returns a log of all grants and leader changes.
+fn run_trace(seed: u64) -> String {
     SimRuntime::with_seed(seed).block_on(async move {
-        let mut world = World::start(seed).await;
-        let first = world.leader().await;
-        let token = world.grant(first, "first").await;
+        let mut sim = SimCluster::start(seed).await;
+        let first = sim.leader().await;
+        let token = sim.grant(first, "first").await;
         let mut last = token;
         for round in 0..2 {
-            let leader = world.leader().await;
-            world.kill(leader).await;
-            let next = world.leader().await;
-            writeln!(world.story, "{:?} {next} follows {leader}", virtual_now())
-                .expect("a string takes it");
-            let granted = world.grant(next, &format!("round {round}")).await;
+            let leader = sim.leader().await;
+            sim.kill(leader).await;
+            let next = sim.leader().await;
+            writeln!(sim.trace, "{:?} {next} follows {leader}", virtual_now())
+                .expect("writing to a string");
+            let granted = sim.grant(next, &format!("round {round}")).await;
             assert!(granted > last);
             last = granted;
-            world.start_node(leader).await;
-            let through_it = world.grant(leader, &format!("through {round}")).await;
+            sim.start_node(leader).await;
+            let through_it = sim.grant(leader, &format!("through {round}")).await;
             assert!(through_it > last);
             last = through_it;
         }
-        let leader = world.leader().await;
-        let renewed =
-            world.nodes[&leader].propose(Source::NODE, renew(token)).expect("there is room").await;
-        let leasehold_core::Answer::Renewed(items) = renewed.expect("a majority lives").answer
+        let leader = sim.leader().await;
+        let renewed = sim.nodes[&leader]
+            .propose(Source::NODE, renew(token))
+            .expect("the queue has room")
+            .await;
+        let leasehold_core::Answer::Renewed(items) = renewed.expect("a majority is up").answer
         else {
             panic!("not an answer to a renewal")
         };
         assert!(items[0].is_ok(), "{items:?}");
-        for node in world.nodes.values() {
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
-        world.story
+        sim.trace
     })
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story_and_others_tell_others() {
-    let story = tell(1);
-    assert_eq!(story, tell(1));
-    assert!((2..=10).any(|seed| tell(seed) != story), "chance plays no part:\n{story}");
+fn the_seed_determines_the_trace() {
+    let trace = run_trace(1);
+    assert_eq!(trace, run_trace(1));
+    assert!((2..=10).any(|seed| run_trace(seed) != trace), "the seed has no effect:\n{trace}");
 }
 
 #[test]
-fn tokens_grow_and_leases_live_on_whatever_the_seed() {
+fn tokens_increase_and_leases_survive_with_every_seed() {
     for seed in crate::sample(100..130, 5) {
-        tell(seed);
+        run_trace(seed);
     }
 }
 
@@ -205,18 +208,18 @@ fn tokens_grow_and_leases_live_on_whatever_the_seed() {
 fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
     for seed in crate::sample(0..20, 4) {
         let took = SimRuntime::with_seed(seed).block_on(async move {
-            let mut world = World::start(seed).await;
-            let deaf = world.leader().await;
-            world.grant(deaf, "before").await;
-            let others: Vec<_> = world.nodes.keys().copied().filter(|id| *id != deaf).collect();
-            others.iter().for_each(|other| world.net.cut(*other, deaf));
+            let mut sim = SimCluster::start(seed).await;
+            let deaf = sim.leader().await;
+            sim.grant(deaf, "before").await;
+            let others: Vec<_> = sim.nodes.keys().copied().filter(|id| *id != deaf).collect();
+            others.iter().for_each(|other| sim.net.cut(*other, deaf));
             let cut_at = virtual_now();
             let unheard =
-                world.nodes[&deaf].propose(Source::NODE, support::acquire("unheard", 60_000));
-            world.grant(others[0], "after").await;
+                sim.nodes[&deaf].propose(Source::NODE, support::acquire("unheard", 60_000));
+            sim.grant(others[0], "after").await;
             let took = virtual_now() - cut_at;
-            assert!(unheard.expect("there is room").await.is_err());
-            for node in world.nodes.values() {
+            assert!(unheard.expect("the queue has room").await.is_err());
+            for node in sim.nodes.values() {
                 node.shutdown().await;
             }
             took
@@ -228,29 +231,29 @@ fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
 /// The leader changes several times within each ttl, and no holder renews its lease. If each new
 /// leader restarted the ttl, no lease would ever end (etcd#13491).
 #[test]
-fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the_time() {
+fn an_unrenewed_lease_expires_within_twice_its_ttl_despite_failovers() {
     const TTL: Duration = Duration::from_secs(10);
     const ROUNDS: u32 = 45;
     let (changed, lived) = SimRuntime::with_seed(7).block_on(async {
-        let world = World::start(7).await;
+        let sim = SimCluster::start(7).await;
         let (mut since, mut lived) = (virtual_now(), Vec::new());
         let (mut changed, mut before) = (0, 0);
         for _ in 0..ROUNDS {
-            let leader = world.leader().await;
+            let leader = sim.leader().await;
             changed += u32::from(leader != before);
             before = leader;
             let command = support::acquire("dead", 10_000);
             let asked = virtual_now();
             let proposal =
-                world.nodes[&leader].propose(Source::NODE, command).expect("there is room");
+                sim.nodes[&leader].propose(Source::NODE, command).expect("the queue has room");
             if proposal.await.is_ok_and(|outcome| token(&outcome).is_some()) {
                 lived.push(asked - since);
                 since = asked;
             }
-            world.nodes[&leader].hand_over_leadership().await;
+            sim.nodes[&leader].hand_over_leadership().await;
             SimRuntime::sleep(Duration::from_secs(1)).await;
         }
-        for node in world.nodes.values() {
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
         (changed, lived)
@@ -264,7 +267,7 @@ fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the
 }
 
 /// Renews a lease three times. Returns how long the slowest renewal took.
-async fn keep(node: Node, source: Source, token: FencingToken) -> Duration {
+async fn keep_renewing(node: Node, source: Source, token: FencingToken) -> Duration {
     let mut slowest = Duration::ZERO;
     for _ in 0..3 {
         let asked = virtual_now();
@@ -285,7 +288,7 @@ async fn keep(node: Node, source: Source, token: FencingToken) -> Duration {
     slowest
 }
 
-/// Renews 5,000 leases that do not exist, again and again, with 64 requests at a time.
+/// Renews 5,000 leases that do not exist, in a loop, with 64 requests at a time.
 async fn flood(node: Node, source: Source) {
     let tokens = (1_000_000..1_005_000).filter_map(FencingToken::new).collect();
     let unknown = Command::Renew(Renew { tokens, requests: Vec::new(), caller: Caller::NODE });
@@ -299,20 +302,20 @@ async fn flood(node: Node, source: Source) {
 }
 
 #[test]
-fn clients_behind_a_follower_and_direct_ones_renew_in_time_beside_floods_on_both_ways() {
+fn direct_and_forwarded_renewals_are_timely_during_floods() {
     let (direct, behind) = SimRuntime::with_seed(16).block_on(async {
-        let mut world = World::start(16).await;
-        let leader = world.leader().await;
+        let mut sim = SimCluster::start(16).await;
+        let leader = sim.leader().await;
         let follower = (1..=3).find(|id| *id != leader).expect("there are three");
-        let token = world.grant(leader, "kept").await;
+        let token = sim.grant(leader, "kept").await;
         let source = |number| Source { caller: Caller::from_number(number), connection: number };
         for attacker in 1..=6 {
             let through = if attacker % 2 == 0 { leader } else { follower };
-            drop(SimRuntime::spawn(flood(world.nodes[&through].clone(), source(attacker))));
+            drop(SimRuntime::spawn(flood(sim.nodes[&through].clone(), source(attacker))));
         }
         let clients = |node: u64, numbers: std::ops::Range<u64>| {
-            let node = &world.nodes[&node];
-            join_all(numbers.map(|number| keep(node.clone(), source(number), token)))
+            let node = &sim.nodes[&node];
+            join_all(numbers.map(|number| keep_renewing(node.clone(), source(number), token)))
         };
         let kept = join(clients(leader, 1_000..2_000), clients(follower, 2_000..5_000)).await;
         (kept.0.into_iter().max(), kept.1.into_iter().max())
@@ -324,67 +327,67 @@ fn clients_behind_a_follower_and_direct_ones_renew_in_time_beside_floods_on_both
 }
 
 /// Between two stamps, lease time gains at most the time in which the cluster could have had a
-/// leader. A hand-over loses at most one stamp interval.
+/// leader. A leadership transfer loses at most one stamp interval.
 #[test]
-fn lease_time_is_never_ahead_of_real_time_and_a_change_of_leader_loses_little() {
+fn lease_time_never_outruns_real_time_and_a_failover_loses_little() {
     const IDLE_MS: u64 = 1_200;
     const OUTAGE_MS: u64 = 1_500;
     let sleep = |ms| SimRuntime::sleep(Duration::from_millis(ms));
-    let stamp = async |world: &World| {
-        let pulse = world.nodes[&world.leader().await].propose(Source::NODE, Command::Pulse);
-        pulse.expect("there is room").await.expect("a majority lives").at.0
+    let stamp = async |sim: &SimCluster| {
+        let pulse = sim.nodes[&sim.leader().await].propose(Source::NODE, Command::Pulse);
+        pulse.expect("the queue has room").await.expect("a majority is up").at.0
     };
     SimRuntime::with_seed(3).block_on(async {
-        let mut world = World::start(3).await;
-        world.grant(1, "makes time matter").await;
+        let mut sim = SimCluster::start(3).await;
+        sim.grant(1, "makes time matter").await;
         for event in ["nothing", "hand-over", "crash", "power cut", "hand-over"] {
-            let (began, before) = (virtual_now(), stamp(&world).await);
+            let (began, before) = (virtual_now(), stamp(&sim).await);
             sleep(IDLE_MS).await;
-            let leader = world.leader().await;
+            let leader = sim.leader().await;
             let (mut outage, mut lost) = (0, 260);
             match event {
                 "nothing" => lost = 0,
-                "hand-over" => world.let_lead(leader % 3 + 1).await,
+                "hand-over" => sim.transfer_leadership_to(leader % 3 + 1).await,
                 _ => {
                     outage = OUTAGE_MS;
-                    (1..=3).for_each(|from| (1..=3).for_each(|to| world.net.cut(from, to)));
+                    (1..=3).for_each(|from| (1..=3).for_each(|to| sim.net.cut(from, to)));
                     for host in 1..=3 {
                         if event == "power cut" || host == leader {
-                            world.restart(host, host).await;
+                            sim.restart(host, host).await;
                         }
                     }
                     sleep(OUTAGE_MS).await;
-                    world.net.heal();
+                    sim.net.heal();
                     sleep(1_000).await;
                 }
             }
-            let gained = u128::from(stamp(&world).await - before);
+            let gained = u128::from(stamp(&sim).await - before);
             let passed = (virtual_now() - began).as_millis();
             let allowed = u128::from(IDLE_MS - lost)..=passed + 1 - u128::from(outage);
             assert!(allowed.contains(&gained), "{event}: {gained} ms, not {allowed:?}");
         }
-        for node in world.nodes.values() {
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
     });
 }
 
 #[test]
-fn the_log_of_a_burst_is_compacted_although_no_more_entries_come() {
+fn an_idle_node_compacts_its_log_after_a_burst() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::start(1).await;
-        let leader = &world.nodes[&world.leader().await];
+        let sim = SimCluster::start(1).await;
+        let leader = &sim.nodes[&sim.leader().await];
         let requests = vec![RequestId::from_bytes([1; 16]); 4_000];
         let large = Command::Renew(Renew { tokens: Vec::new(), requests, caller: Caller::NODE });
         for _ in 0..40 {
-            let proposal = leader.propose(Source::NODE, large.clone()).expect("there is room");
-            proposal.await.expect("a majority lives");
+            let proposal = leader.propose(Source::NODE, large.clone()).expect("the queue has room");
+            proposal.await.expect("a majority is up");
         }
         assert_eq!(leader.status().snapshot_index, None);
         SimRuntime::sleep(Duration::from_secs(125)).await;
-        for node in world.nodes.values() {
+        for node in sim.nodes.values() {
             assert!(node.status().snapshot_index > Some(40), "{:?}", node.status());
         }
-        join_all(world.nodes.values().map(Node::shutdown)).await;
+        join_all(sim.nodes.values().map(Node::shutdown)).await;
     });
 }

@@ -9,7 +9,7 @@ use leasehold_raft::transport::{PeerFault, rpc};
 use leasehold_raft::{Node, pb};
 
 /// Returns the leader, one of its followers, and the id of the last entry in both logs.
-async fn settled(cluster: &Cluster) -> (u64, u64, pb::LogId) {
+async fn wait_until_replicated(cluster: &Cluster) -> (u64, u64, pb::LogId) {
     let leader = cluster.leader().await;
     grant(cluster.node(leader), "before", 600_000).await;
     let index = cluster.settle().await;
@@ -50,9 +50,9 @@ fn payloads(to: &Node) -> Vec<(&'static str, pb::entry::Payload)> {
 }
 
 #[tokio::test]
-async fn an_entry_that_cannot_be_applied_is_refused_and_the_node_goes_on() {
+async fn an_invalid_entry_is_refused_and_the_node_keeps_running() {
     let mut cluster = Cluster::start(Options::default()).await;
-    let (leader, follower, last) = settled(&cluster).await;
+    let (leader, follower, last) = wait_until_replicated(&cluster).await;
     for (what, payload) in payloads(cluster.node(follower)) {
         let at = pb::LogId { index: last.index + 1, ..last };
         let request = pb::AppendRequest {
@@ -79,9 +79,9 @@ async fn an_entry_that_cannot_be_applied_is_refused_and_the_node_goes_on() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_restored_is_refused_and_the_node_goes_on() {
+async fn an_invalid_snapshot_is_refused_and_the_node_keeps_running() {
     let cluster = Cluster::start(Options::default()).await;
-    let (leader, follower, last) = settled(&cluster).await;
+    let (leader, follower, last) = wait_until_replicated(&cluster).await;
     // The checksum and the head of this snapshot are valid, but the state after them is not.
     let head = pb::SnapshotHead {
         last_log_id: Some(pb::LogId { index: last.index + 1_000, ..last }),

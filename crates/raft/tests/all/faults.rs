@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support;
-use crate::support::{BOUND, Cluster, Options, acquire, ask, grant, try_ask, until};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, grant, try_ask, until};
 use futures_util::future::join_all;
 use leasehold_raft::transport::{PeerFault, rpc};
 use leasehold_raft::{NodeFailure, Role, pb};
@@ -35,23 +35,23 @@ async fn a_leader_that_sends_but_hears_nothing_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_leader_without_a_majority_answers_soon_and_takes_up_again_when_it_returns() {
+async fn a_leader_fails_fast_without_a_quorum_and_resumes_with_one() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     for other in cluster.others(leader) {
         cluster.net.cut(other, leader);
         cluster.net.cut(leader, other);
     }
-    until(cluster.node(leader), "the majority to be missed", |status| !status.has_quorum).await;
-    let answer = timeout(BOUND, try_ask(cluster.node(leader), acquire("r", 10_000))).await;
+    until(cluster.node(leader), "the loss of quorum", |status| !status.has_quorum).await;
+    let answer = timeout(WAIT_TIMEOUT, try_ask(cluster.node(leader), acquire("r", 10_000))).await;
     let fault = answer.expect("every request is answered").expect_err("no majority");
     assert!(matches!(fault, Fault::NoLeader { .. } | Fault::OutcomeUnknown { .. }), "{fault}");
-    let barrier = timeout(BOUND, cluster.node(leader).barrier()).await;
+    let barrier = timeout(WAIT_TIMEOUT, cluster.node(leader).barrier()).await;
     assert!(matches!(barrier, Ok(Err(Fault::NoLeader { .. }))), "{barrier:?}");
-    // Once the node names no leader, it refuses every request, so each is surely not applied.
+    // Once the node reports no leader, it refuses every request, so each is definitely not applied.
     until(cluster.node(leader), "it to name no leader", |status| status.leader.is_none()).await;
     let asked = (0..12).map(|n| try_ask(cluster.node(leader), acquire(&format!("r/{n}"), 10_000)));
-    for answer in timeout(BOUND, join_all(asked)).await.expect("every request is answered") {
+    for answer in timeout(WAIT_TIMEOUT, join_all(asked)).await.expect("every request is answered") {
         assert!(matches!(answer, Err(Fault::NoLeader { leader_address: None })), "{answer:?}");
     }
     cluster.net.heal();
@@ -60,7 +60,7 @@ async fn a_leader_without_a_majority_answers_soon_and_takes_up_again_when_it_ret
 }
 
 #[tokio::test]
-async fn a_follower_cut_off_and_back_does_not_depose_the_leader() {
+async fn a_rejoining_follower_does_not_depose_the_leader() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let term = cluster.node(leader).status().term;
@@ -80,7 +80,7 @@ async fn a_follower_cut_off_and_back_does_not_depose_the_leader() {
 }
 
 #[tokio::test]
-async fn a_wiped_node_is_not_believed_and_does_not_count() {
+async fn a_wiped_node_does_not_count_towards_the_quorum() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     cluster.settle().await;
@@ -100,7 +100,7 @@ async fn a_wiped_node_is_not_believed_and_does_not_count() {
         "{asked:?}"
     );
     let called = cluster.net.answers(wiped);
-    let calls = timeout(BOUND, async {
+    let calls = timeout(WAIT_TIMEOUT, async {
         while cluster.net.answers(wiped) < called + 3 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -109,8 +109,9 @@ async fn a_wiped_node_is_not_believed_and_does_not_count() {
 
     let second = cluster.others(leader).into_iter().find(|id| *id != wiped).expect("three nodes");
     cluster.kill(second).await;
-    until(cluster.node(leader), "the majority to be missed", |status| !status.has_quorum).await;
-    let answer = timeout(BOUND, try_ask(cluster.node(leader), acquire("by one", 10_000))).await;
+    until(cluster.node(leader), "the loss of quorum", |status| !status.has_quorum).await;
+    let answer =
+        timeout(WAIT_TIMEOUT, try_ask(cluster.node(leader), acquire("by one", 10_000))).await;
     assert!(matches!(answer, Ok(Err(_))), "{answer:?}");
     cluster.start_node(second).await;
     grant(cluster.node(leader), "by two again", 10_000).await;
@@ -118,13 +119,13 @@ async fn a_wiped_node_is_not_believed_and_does_not_count() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_stops_the_node_and_the_others_go_on() {
+async fn a_failed_fsync_stops_only_that_node() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     cluster.disks[&leader].fail_sync_at(1);
     let other = cluster.others(leader)[0];
     grant(cluster.node(other), "goes on", 10_000).await;
-    let failure = timeout(BOUND, cluster.node(leader).failed()).await.expect("it fails");
+    let failure = timeout(WAIT_TIMEOUT, cluster.node(leader).failed()).await.expect("it fails");
     assert!(matches!(failure, NodeFailure::Storage { .. }), "{failure:?}");
     let answer = try_ask(cluster.node(leader), acquire("no", 10_000)).await;
     assert!(answer.is_err(), "{answer:?}");
@@ -135,7 +136,7 @@ async fn a_failed_sync_stops_the_node_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn power_cuts_lose_nothing_that_was_answered() {
+async fn power_cuts_lose_no_acknowledged_command() {
     let mut cluster = Cluster::start(Options::default()).await;
     for round in 0..4 {
         let leader = cluster.leader().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support;
 use crate::support::loopback::Loopback;
-use crate::support::{BOUND, Options, address_of, ask, call, grant, until};
+use crate::support::{Options, WAIT_TIMEOUT, address_of, ask, call, grant, until};
 use leasehold_core::{Answer, Standing};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::TcpConnector;
@@ -15,9 +15,9 @@ use leasehold_raft::{Limits, Member, SnapshotPolicy, grpc, pb};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-/// Repeats a read, because these tests run in real time, and a busy machine can cause an election.
+/// Retries a read, because these tests run in real time, and a busy machine can cause an election.
 async fn pass_barrier(node: &leasehold_raft::Node) {
-    let passed = timeout(BOUND, async {
+    let passed = timeout(WAIT_TIMEOUT, async {
         while let Err(fault) = node.barrier().await {
             assert!(matches!(fault, Fault::NoLeader { .. }), "{fault}");
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -71,7 +71,7 @@ async fn a_snapshot_of_many_chunks_arrives_over_grpc() {
 }
 
 #[tokio::test]
-async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_are_told_apart() {
+async fn wrong_cluster_wrong_node_and_unreachable_peer_give_distinct_errors() {
     let cluster = Loopback::start(Options::default()).await;
     // Wait until both nodes know the cluster's secret. Otherwise the refusals below would contain
     // no reason.
@@ -107,7 +107,7 @@ async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_a
 }
 
 #[tokio::test]
-async fn a_repeated_request_after_a_failover_is_answered_as_it_stands() {
+async fn a_retry_after_a_failover_returns_the_existing_claim() {
     let mut cluster = Loopback::start(Options::default()).await;
     let old = cluster.leader().await;
     let command = support::acquire("once", 60_000);
@@ -127,8 +127,8 @@ fn contains(disk: &FakeDisk, text: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_cluster_whose_nodes_moved_one_by_one_finds_itself_again_after_a_restart_of_all() {
-    // Small files, because this test searches them.
+async fn changed_addresses_survive_a_full_cluster_restart() {
+    // Keep the log segments small, because this test scans their contents.
     let limits = Limits { segment_bytes: 65_536, segment_step_bytes: 4_096, ..Limits::default() };
     let mut cluster = Loopback::start(Options { limits, ..Options::default() }).await;
     let before = grant(cluster.node(1), "before", 60_000).await;
@@ -138,7 +138,7 @@ async fn a_cluster_whose_nodes_moved_one_by_one_finds_itself_again_after_a_resta
         let moved = address_of(listener.local_addr().expect("bound"));
         cluster.members.get_mut(&NodeId(id)).expect("a member").peer_address = moved.clone();
         cluster.run(id, listener).await;
-        let logged = timeout(BOUND, async {
+        let logged = timeout(WAIT_TIMEOUT, async {
             while !cluster.disks.values().all(|disk| contains(disk, moved.as_str())) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }

@@ -1,4 +1,4 @@
-//! A stranger listens at a member's address, or repeats what a member has sent.
+//! An attacker listens at a member's address, or replays a member's messages.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::server::TcpIncoming;
 
-use crate::strangers::later;
-use crate::support::handshake::{greeted, proof, prove, request};
+use crate::support::handshake::{connect_and_greet, proof, prove, request};
 use crate::support::loopback::Loopback;
-use crate::support::{BOUND, Cluster, Options, address_of, call, grant};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, address_of, call, grant};
+use crate::unauthenticated::later;
 
-async fn joined() -> Loopback {
+async fn initialised_cluster() -> Loopback {
     let cluster = Loopback::start(Options::default()).await;
     for id in 1..=3 {
         grant(cluster.node(id), &format!("through/{id}"), 600_000).await;
@@ -32,16 +32,16 @@ async fn joined() -> Loopback {
     cluster
 }
 
-/// Serves one more port for a node, as the daemon does it.
-async fn port_of(node: &Node) -> Address {
+/// Serves one more port for a node, as the daemon does.
+async fn serve_extra_port(node: &Node) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = address_of(listener.local_addr().unwrap());
     let options = PortOptions {
         connections_max: 100,
         streams_per_connection_max: 100,
         message_bytes_max: MESSAGE_BYTES,
-        keepalive: BOUND,
-        keepalive_timeout: BOUND,
+        keepalive: WAIT_TIMEOUT,
+        keepalive_timeout: WAIT_TIMEOUT,
         members_only: false,
         access: None,
     };
@@ -52,7 +52,7 @@ async fn port_of(node: &Node) -> Address {
 }
 
 /// Answers the hello on a connection. Returns the number of other calls until it is closed.
-async fn pretend<F>(stream: TcpStream, greet: impl Fn(pb::Hello) -> F) -> usize
+async fn fake_listener<F>(stream: TcpStream, greet: impl Fn(pb::Hello) -> F) -> usize
 where
     F: Future<Output = pb::Greeting> + Send + 'static,
 {
@@ -72,13 +72,13 @@ where
     });
     let server = http2::Builder::new(TokioExecutor::new());
     let served = server.serve_connection(TokioIo::new(stream), service);
-    drop(tokio::time::timeout(BOUND, served).await.expect("the caller hangs up"));
+    drop(tokio::time::timeout(WAIT_TIMEOUT, served).await.expect("the caller hangs up"));
     calls.get()
 }
 
 #[tokio::test]
-async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_was_proven_before() {
-    let cluster = joined().await;
+async fn an_unauthenticated_listener_gets_no_call_even_after_a_reconnect() {
+    let cluster = initialised_cluster().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_address = address_of(listener.local_addr().unwrap());
     let real = cluster.node(2).own();
@@ -88,8 +88,8 @@ async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_wa
     let accept = async || listener.accept().await.unwrap().0;
     let send = async || loop {
         let entries = rpc::Append(pb::AppendRequest::default());
-        match link.call(call(cluster.node(1), &member), entries, BOUND).await.unwrap_err() {
-            // The link had not yet seen the end of its last connection.
+        match link.call(call(cluster.node(1), &member), entries, WAIT_TIMEOUT).await.unwrap_err() {
+            // Retry, because the call was sent on the previous connection, which is already closed.
             PeerFault::NoAnswer { why } if !why.contains("PermissionDenied") => {}
             fault => break fault,
         }
@@ -106,7 +106,7 @@ async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_wa
     };
     tokio::select! {
         fault = send() => assert!(matches!(fault, PeerFault::NoAnswer { .. }), "{fault}"),
-        _ = async { pretend(accept().await, honest).await } => panic!("the link stays open"),
+        _ = async { fake_listener(accept().await, honest).await } => panic!("the link stays open"),
     }
     for trick in ["none", "replay", "public id", "other member", "reflect", "relay", "rewrite"] {
         let greet = |pb::Hello { nonce }| {
@@ -120,14 +120,15 @@ async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_wa
             let to = cluster.node(if trick == "reflect" { 1 } else { 2 }).own().clone();
             let here = member.peer_address.to_string();
             async move {
-                let (_, mut relayed) = greeted(&to.peer_address, &nonce).await;
+                let (_, mut relayed) = connect_and_greet(&to.peer_address, &nonce).await;
                 if trick == "rewrite" {
                     relayed.peer_address = here;
                 }
                 made.unwrap_or(relayed)
             }
         };
-        let (fault, calls) = tokio::join!(send(), async { pretend(accept().await, greet).await });
+        let (fault, calls) =
+            tokio::join!(send(), async { fake_listener(accept().await, greet).await });
         assert_eq!(calls, 0, "{trick}");
         assert!(matches!(fault, PeerFault::Rejected { .. } | PeerFault::Misdirected { .. }));
     }
@@ -135,27 +136,32 @@ async fn a_listener_that_cannot_prove_itself_gets_no_call_even_on_a_link_that_wa
 }
 
 #[tokio::test]
-async fn a_proof_opens_only_the_connection_that_it_was_made_for() {
-    let cluster = joined().await;
+async fn a_proof_is_valid_only_on_its_own_connection() {
+    let cluster = initialised_cluster().await;
     let (node, ask) = (cluster.node(2), pb::IntroduceRequest::default());
-    let (port, to_it) = (port_of(node).await, call(cluster.node(1), node.own()));
-    let (mut client, greeting) = greeted(&port, &[]).await;
+    let (port, to_it) = (serve_extra_port(node).await, call(cluster.node(1), node.own()));
+    let (mut client, greeting) = connect_and_greet(&port, &[]).await;
     let good = proof(node.identity().secret().unwrap(), &greeting);
     client.introduce(request(&to_it, &good, ask.clone())).await.expect("its own connection");
     let others = [[9; 16], node.own().disk_id.0].map(|key| proof(key, &greeting));
     for bad in [&[][..], &good[..31], &greeting.proof, &others[0], &others[1]] {
         client.introduce(request(&to_it, bad, ask.clone())).await.expect_err("no proof");
     }
-    for (port, to) in [(port, node), (port_of(cluster.node(3)).await, cluster.node(3))] {
+    for (port, to) in [(port, node), (serve_extra_port(cluster.node(3)).await, cluster.node(3))] {
         let replayed = request(&call(cluster.node(1), to.own()), &good, ask.clone());
-        greeted(&port, &[]).await.0.introduce(replayed).await.expect_err("another connection");
+        connect_and_greet(&port, &[])
+            .await
+            .0
+            .introduce(replayed)
+            .await
+            .expect_err("another connection");
     }
     cluster.shutdown().await;
 }
 
 #[tokio::test]
 async fn members_that_have_exchanged_their_addresses_find_each_other() {
-    let mut cluster = joined().await;
+    let mut cluster = initialised_cluster().await;
     let addresses = [2, 3, 1].map(|id| cluster.node(id).own().peer_address.clone());
     for (id, address) in (1..=3).zip(addresses) {
         cluster.kill(id).await;
@@ -169,7 +175,7 @@ async fn members_that_have_exchanged_their_addresses_find_each_other() {
 }
 
 #[tokio::test]
-async fn a_refused_call_leaves_nothing_behind_even_if_its_caller_knows_the_secret() {
+async fn a_refused_call_has_no_side_effects_even_if_authenticated() {
     let mut cluster = Cluster::start(Options::default()).await;
     let to = cluster.leader().await;
     cluster.settle().await;

@@ -1,12 +1,11 @@
-//! All integration tests of this crate. They are one program, because each test program is linked
-//! separately.
+//! All integration tests of this crate, in one binary to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod any_runtime;
 mod broken_entries;
+mod data_loss;
 mod faults;
-mod forgotten;
 mod grpc;
 mod impostors;
 mod members;
@@ -18,14 +17,13 @@ mod queue;
 mod replication;
 mod snapshots;
 mod stamps;
-mod strangers;
 mod support;
 mod time;
+mod unauthenticated;
 mod virtual_clock;
 mod votes;
 
-/// Every `step`-th of these seeds or cases. With `ALL_SEEDS=1`, as in `tests/run --long`, all of
-/// them.
+/// Samples every `step`-th seed or case. `ALL_SEEDS=1` (set by `tests/run.py --long`) selects all.
 fn sample<T>(all: impl Iterator<Item = T>, step: usize) -> impl Iterator<Item = T> {
     all.step_by(if std::env::var_os("ALL_SEEDS").is_some() { 1 } else { step })
 }

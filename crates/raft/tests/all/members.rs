@@ -1,13 +1,13 @@
-//! Clusters whose members change.
+//! Membership changes.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use crate::any_runtime::World;
+use crate::any_runtime::SimCluster;
 use crate::support::{
-    BOUND, Cluster, Options, acquire, ask, config, grant, host_of, init, renew, token, try_ask,
-    until,
+    Cluster, Options, WAIT_TIMEOUT, acquire, ask, config, grant, host_of, init, renew, token,
+    try_ask, until,
 };
 use futures_util::future::join;
 use leasehold_api::Problem;
@@ -38,7 +38,7 @@ async fn step(
 /// Repeats the steps of a change until it is done.
 async fn change(cluster: &Cluster, add: &[u64], remove: &[u64]) {
     let mut last = None;
-    let done = timeout(BOUND, async {
+    let done = timeout(WAIT_TIMEOUT, async {
         while last != Some(Ok(MembersChange::Done)) {
             tokio::time::sleep(Duration::from_millis(5)).await;
             last = Some(step(cluster, cluster.leader().await, add, remove).await);
@@ -54,16 +54,16 @@ async fn renewed(node: &Node, token: FencingToken) {
     assert!(held, "{outcome:?}");
 }
 
-/// Renews a lease for ever.
-async fn keep(node: Node, token: FencingToken) -> Infallible {
+/// Renews a lease forever.
+async fn keep_renewing(node: Node, token: FencingToken) -> Infallible {
     loop {
         renewed(&node, token).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn stops_as_removed(node: &Node) {
-    let failure = timeout(BOUND, node.failed()).await;
+async fn assert_stops_as_removed(node: &Node) {
+    let failure = timeout(WAIT_TIMEOUT, node.failed()).await;
     assert_eq!(failure, Ok(NodeFailure::Removed), "{:#?}", node.status());
 }
 
@@ -82,12 +82,12 @@ async fn a_cluster_grows_from_one_member_to_five_and_shrinks_to_three_and_no_lea
             change(&cluster, &add, remove).await;
         }
         for removed in [2, 3] {
-            stops_as_removed(cluster.node(removed)).await;
+            assert_stops_as_removed(cluster.node(removed)).await;
         }
         until(cluster.node(1), "three voters", |status| status.voters == ids([1, 4, 5])).await;
     };
     tokio::select! {
-        never = keep(first.clone(), token) => match never {},
+        never = keep_renewing(first.clone(), token) => match never {},
         () = changes => {}
     }
     renewed(&first, token).await;
@@ -104,7 +104,7 @@ async fn a_dead_member_is_replaced_and_stops_when_it_comes_back() {
     cluster.start_node(4).await;
     change(&cluster, &[4], &[dead]).await;
     cluster.start_node(dead).await;
-    stops_as_removed(cluster.node(dead)).await;
+    assert_stops_as_removed(cluster.node(dead)).await;
     cluster.kill(other).await;
     renewed(cluster.node(4), token).await;
     cluster.shutdown().await;
@@ -116,7 +116,7 @@ async fn a_leader_that_is_removed_hands_over_first() {
     let leader = cluster.leader().await;
     let token = grant(cluster.node(leader), "held", 600_000).await;
     change(&cluster, &[], &[leader]).await;
-    stops_as_removed(cluster.node(leader)).await;
+    assert_stops_as_removed(cluster.node(leader)).await;
     renewed(cluster.node(cluster.others(leader)[0]), token).await;
     cluster.shutdown().await;
 }
@@ -127,16 +127,20 @@ async fn the_only_member_is_replaced() {
     let token = grant(cluster.node(1), "held", 600_000).await;
     cluster.start_node(2).await;
     change(&cluster, &[2], &[1]).await;
-    stops_as_removed(cluster.node(1)).await;
+    assert_stops_as_removed(cluster.node(1)).await;
     renewed(cluster.node(2), token).await;
     cluster.shutdown().await;
 }
 
 /// Repeats the steps of a change in virtual time, until it is done.
-pub(crate) async fn change_in(world: &World, add: &[Member], remove: &BTreeSet<NodeId>) {
+pub(crate) async fn change_sim_members(
+    sim: &SimCluster,
+    add: &[Member],
+    remove: &BTreeSet<NodeId>,
+) {
     let mut last = None;
     for _ in 0..1_000 {
-        last = Some(world.nodes[&world.leader().await].change_members(add.to_vec(), remove).await);
+        last = Some(sim.nodes[&sim.leader().await].change_members(add.to_vec(), remove).await);
         if last == Some(Ok(MembersChange::Done)) {
             return;
         }
@@ -148,62 +152,62 @@ pub(crate) async fn change_in(world: &World, add: &[Member], remove: &BTreeSet<N
 #[test]
 fn a_repeated_change_is_not_done_until_a_majority_has_its_last_entry() {
     SimRuntime::with_seed(1).block_on(async {
-        let mut world = World::start_with(1, Options::default()).await;
-        world.empty_disk(4);
-        world.start_node(4).await;
-        let (at, learner) = (world.leader().await, world.nodes[&4].own().clone());
-        let (leader, remove) = (&world.nodes[&at], BTreeSet::from([learner.node_id()]));
+        let mut sim = SimCluster::start_with(1, Options::default()).await;
+        sim.empty_disk(4);
+        sim.start_node(4).await;
+        let (at, learner) = (sim.leader().await, sim.nodes[&4].own().clone());
+        let (leader, remove) = (&sim.nodes[&at], BTreeSet::from([learner.node_id()]));
         leader.change_members(vec![learner], &ids([])).await.expect("all nodes are up");
         SimRuntime::sleep(Duration::from_secs(1)).await;
         assert_eq!(leader.status().members.len(), 4);
         // Heartbeats still arrive, so the leader stays, but it commits nothing.
-        (1..=3).for_each(|node| world.net.hold_entries(node));
+        (1..=3).for_each(|node| sim.net.hold_entries(node));
         for _ in 0..3 {
             assert_ne!(leader.change_members(Vec::new(), &remove).await, Ok(MembersChange::Done));
             assert_eq!(leader.status().members.len(), 3, "the leader has appended the list");
         }
-        world.net.heal();
-        change_in(&world, &[], &remove).await;
+        sim.net.heal();
+        change_sim_members(&sim, &[], &remove).await;
 
         // A leader that is cut off cannot know whether its committed list is the newest.
-        let at = world.leader().await;
-        (1..=3).for_each(|node| world.net.cut(at, node));
-        let answer = world.nodes[&at].change_members(Vec::new(), &remove).await;
+        let at = sim.leader().await;
+        (1..=3).for_each(|node| sim.net.cut(at, node));
+        let answer = sim.nodes[&at].change_members(Vec::new(), &remove).await;
         assert!(matches!(answer, Err(Problem::Fault(_))), "{answer:?}");
-        for node in world.nodes.values() {
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
     });
 }
 
 #[test]
-fn a_new_node_whose_entry_is_lost_with_the_leader_does_not_believe_that_it_was_removed() {
+fn a_new_node_does_not_mistake_a_lost_membership_entry_for_its_removal() {
     SimRuntime::with_seed(1).block_on(async {
-        let mut world = World::start_with(1, Options::default()).await;
-        world.empty_disk(4);
-        world.start_node(4).await;
-        let (dead, new) = (world.leader().await, [world.nodes[&4].own().clone()]);
+        let mut sim = SimCluster::start_with(1, Options::default()).await;
+        sim.empty_disk(4);
+        sim.start_node(4).await;
+        let (dead, new) = (sim.leader().await, [sim.nodes[&4].own().clone()]);
         SimRuntime::sleep(Duration::from_secs(1)).await;
-        (1..=3).for_each(|node| world.net.hold_entries(node));
-        let unknown = world.nodes[&dead].change_members(new.to_vec(), &ids([])).await;
-        assert_eq!(world.nodes[&4].status().members.len(), 4, "{unknown:?}");
-        world.kill(dead).await;
-        (1..=3).for_each(|node| world.net.cut(dead, node));
-        (1..=3).for_each(|node| world.net.pass_entries(node));
+        (1..=3).for_each(|node| sim.net.hold_entries(node));
+        let unknown = sim.nodes[&dead].change_members(new.to_vec(), &ids([])).await;
+        assert_eq!(sim.nodes[&4].status().members.len(), 4, "{unknown:?}");
+        sim.kill(dead).await;
+        (1..=3).for_each(|node| sim.net.cut(dead, node));
+        (1..=3).for_each(|node| sim.net.pass_entries(node));
         // Now the others have a newer list, which lacks the new node.
-        change_in(&world, &[], &ids([dead])).await;
+        change_sim_members(&sim, &[], &ids([dead])).await;
         SimRuntime::sleep(Duration::from_secs(20)).await;
-        assert_eq!(world.nodes[&world.leader().await].status().members.len(), 2);
-        assert_eq!(world.nodes[&4].status().failed, None);
-        change_in(&world, &new, &ids([])).await;
-        for node in world.nodes.values() {
+        assert_eq!(sim.nodes[&sim.leader().await].status().members.len(), 2);
+        assert_eq!(sim.nodes[&4].status().failed, None);
+        change_sim_members(&sim, &new, &ids([])).await;
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
     });
 }
 
 #[tokio::test]
-async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
+async fn a_change_that_would_lose_the_quorum_is_refused() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let [dead, other] = cluster.others(leader)[..] else { panic!("three nodes") };
@@ -239,54 +243,54 @@ async fn a_member_that_moved_to_another_host_is_found_again() {
 }
 
 #[test]
-fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_timeout_ends() {
+fn the_leader_replaces_a_wiped_member_only_after_the_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(6);
     let timing = Timing { replace_emptied: TIMEOUT, ..Timing::quick() };
     let options = Options { timing, ..Options::default() };
     SimRuntime::with_seed(1).block_on(async {
-        let mut world = World::start_with(1, options.clone()).await;
-        let leader = world.leader().await;
+        let mut sim = SimCluster::start_with(1, options.clone()).await;
+        let leader = sim.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         let [emptied, away] = others[..] else { panic!("three nodes") };
-        world.kill(away).await;
+        sim.kill(away).await;
         SimRuntime::sleep(TIMEOUT * 2).await;
-        world.start_node(away).await;
+        sim.start_node(away).await;
         SimRuntime::sleep(TIMEOUT).await;
-        assert_eq!(world.nodes[&leader].status().voters, ids(1..=3), "it kept its disk");
+        assert_eq!(sim.nodes[&leader].status().voters, ids(1..=3), "it kept its disk");
 
-        world.kill(emptied).await;
-        world.empty_disk(emptied);
-        world.start_node(emptied).await;
+        sim.kill(emptied).await;
+        sim.empty_disk(emptied);
+        sim.start_node(emptied).await;
         SimRuntime::sleep(TIMEOUT / 2).await;
-        assert_eq!(world.nodes[&leader].status().voters, ids(1..=3), "its timeout has not ended");
-        // The new node has become a learner, and its disk is emptied as well.
-        while world.nodes[&leader].status().members.len() == 3 {
+        assert_eq!(sim.nodes[&leader].status().voters, ids(1..=3), "its timeout has not ended");
+        // The new node has become a learner, and its disk is wiped as well.
+        while sim.nodes[&leader].status().members.len() == 3 {
             SimRuntime::sleep(Duration::from_millis(1)).await;
         }
-        world.kill(emptied).await;
-        world.empty_disk(emptied);
-        world.start_node(emptied).await;
+        sim.kill(emptied).await;
+        sim.empty_disk(emptied);
+        sim.start_node(emptied).await;
         SimRuntime::sleep(TIMEOUT).await;
-        let new = world.nodes[&emptied].own().node_id();
-        assert_eq!(world.nodes[&emptied].status().voters, ids([leader, away, new.0]));
-        let members = world.nodes[&leader].status().members;
+        let new = sim.nodes[&emptied].own().node_id();
+        assert_eq!(sim.nodes[&emptied].status().voters, ids([leader, away, new.0]));
+        let members = sim.nodes[&leader].status().members;
         assert_eq!(members.len(), 3);
 
-        world.kill(away).await;
-        world.empty_disk(away);
-        let mut stranger = config(away, &options);
-        stranger.name = config(9, &options).name;
-        world.start_configured(away, stranger).await;
+        sim.kill(away).await;
+        sim.empty_disk(away);
+        let mut attacker = config(away, &options);
+        attacker.name = config(9, &options).name;
+        sim.start_configured(away, attacker).await;
         SimRuntime::sleep(TIMEOUT * 3 / 2).await;
-        assert_eq!(world.nodes[&leader].status().members, members, "it has another name");
-        for node in world.nodes.values() {
+        assert_eq!(sim.nodes[&leader].status().members, members, "it has another name");
+        for node in sim.nodes.values() {
             node.shutdown().await;
         }
     });
 }
 
 #[tokio::test]
-async fn an_initialisation_that_is_repeated_changes_nothing_when_two_have_acknowledged_grants() {
+async fn a_repeated_initialisation_loses_no_committed_grant() {
     let mut cluster = Cluster::prepare(Options::default());
     for host in [1, 2, 3] {
         cluster.start_node(host).await;
@@ -311,7 +315,7 @@ async fn an_initialisation_that_is_repeated_changes_nothing_when_two_have_acknow
 }
 
 #[tokio::test]
-async fn a_new_member_takes_a_snapshot_that_is_older_than_its_own_addition() {
+async fn a_new_member_installs_a_snapshot_from_before_it_joined() {
     let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { snapshots, ..Options::default() }).await;
     let leader = cluster.leader().await;
@@ -323,7 +327,7 @@ async fn a_new_member_takes_a_snapshot_that_is_older_than_its_own_addition() {
     cluster.start_node(4).await;
     let mut feed = cluster.node(4).applied();
     change(&cluster, &[4], &[]).await;
-    let first = feed.recv().await.expect("the listener keeps up");
+    let first = feed.recv().await.expect("the receiver keeps up");
     let older =
         matches!(&first, Change::SnapshotInstalled { log_index, .. } if *log_index <= before);
     assert!(older, "{first:?}");
@@ -343,12 +347,12 @@ async fn a_member_that_was_away_accepts_one_that_was_added_meanwhile() {
     cluster.kill(leader).await;
     cluster.start_node(away).await;
     renewed(cluster.node(away), token).await;
-    stops_as_removed(cluster.node(removed)).await;
+    assert_stops_as_removed(cluster.node(removed)).await;
     cluster.shutdown().await;
 }
 
-/// Polls a change of the voters until it has proposed the entry that tests the majority, and waits
-/// until these followers have applied it. The change goes on at its next poll.
+/// Polls a membership change until it proposes its quorum check entry, then waits until these
+/// followers have applied that entry. The change resumes at its next poll.
 async fn commit_the_test_entry(
     cluster: &Cluster,
     change: &mut (impl Future + Unpin),
@@ -394,18 +398,19 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
     cluster.kill(leader).await;
     let stay = ids((1..=5).filter(|id| !removed.contains(id)));
     until(cluster.node(others[1]), "the second step", |status| status.voters == stay).await;
-    stops_as_removed(cluster.node(others[0])).await;
+    assert_stops_as_removed(cluster.node(others[0])).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
+async fn a_reverted_membership_change_causes_no_split_brain() {
     let mut cluster = Cluster::start(Options::default()).await;
     let old_leader = cluster.leader().await;
     let stay = cluster.others(old_leader);
     cluster.start_node(4).await;
-    // The new member gets the log, and then nothing more.
-    while step(&cluster, old_leader, &[4], &[]).await != Ok(MembersChange::UnderWay(Vec::new())) {}
+    // The new member catches up, and then receives no further entries.
+    while step(&cluster, old_leader, &[4], &[]).await != Ok(MembersChange::InProgress(Vec::new())) {
+    }
     until(cluster.node(4), "the log", |status| !status.members.is_empty()).await;
     cluster.settle().await;
     cluster.net.hold_entries(4);
@@ -430,7 +435,7 @@ async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
         () = replace => {}
         () = first_step => {}
     }
-    stay.iter().for_each(|node| cluster.net.mend(*node, old_leader));
+    stay.iter().for_each(|node| cluster.net.heal_path(*node, old_leader));
     for node in &stay {
         let knows = |status: &NodeStatus| status.applied_index == status.last_log_index;
         until(cluster.node(*node), "the commit of the first step", knows).await;
@@ -445,7 +450,7 @@ async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
     stay.iter().for_each(|node| cluster.net.pass_entries(*node));
     // The operator wants the old members back as soon as there is a new leader.
     let leads = |node: &&u64| cluster.node(**node).status().role == leasehold_raft::Role::Leader;
-    let new_leader = timeout(BOUND, async {
+    let new_leader = timeout(WAIT_TIMEOUT, async {
         loop {
             if let Some(new_leader) = stay.iter().find(leads) {
                 return *new_leader;
@@ -460,8 +465,8 @@ async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
         cluster.net.cut(*node, 4);
         cluster.net.cut(4, *node);
     }
-    cluster.net.mend(4, old_leader);
-    cluster.net.mend(old_leader, 4);
+    cluster.net.heal_path(4, old_leader);
+    cluster.net.heal_path(old_leader, 4);
     cluster.net.pass_entries(4);
     let there = try_ask(cluster.node(new_leader), acquire("one", 60_000)).await;
     let here = grant(cluster.node(old_leader), "one", 60_000).await;
@@ -479,7 +484,7 @@ async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet
     cluster.net.hold_entries(2);
     for _ in 0..20 {
         let under_way = step(&cluster, 1, &[2], &[]).await;
-        assert!(matches!(under_way, Ok(MembersChange::UnderWay(_))), "{under_way:?}");
+        assert!(matches!(under_way, Ok(MembersChange::InProgress(_))), "{under_way:?}");
         renewed(cluster.node(1), token).await;
     }
     cluster.net.heal();
@@ -489,22 +494,26 @@ async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet
 }
 
 #[test]
-fn two_initialisations_at_once_do_not_make_two_clusters_that_grant() {
+fn concurrent_initialisations_cause_no_split_brain() {
     let mut both = 0;
     for seed in crate::sample(0..24, 4) {
         both += SimRuntime::with_seed(seed).block_on(async move {
-            let world = World::prepare(seed).await;
-            let members: Vec<_> = world.nodes.values().map(|node| node.own().clone()).collect();
+            let sim = SimCluster::prepare(seed).await;
+            let members: Vec<_> = sim.nodes.values().map(|node| node.own().clone()).collect();
             let second = async {
                 SimRuntime::sleep(Duration::from_micros(10) * seed as u32).await;
-                world.nodes[&2].init(members.clone()).await
+                sim.nodes[&2].init(members.clone()).await
             };
-            let initialised = join(world.nodes[&1].init(members.clone()), second).await;
+            let initialised = join(sim.nodes[&1].init(members.clone()), second).await;
             SimRuntime::sleep(Duration::from_secs(2)).await;
             let mut granted = BTreeSet::new();
-            for (id, node) in &world.nodes {
+            for (id, node) in &sim.nodes {
                 let proposal = node.propose(Source::NODE, acquire(&format!("r/{id}"), 60_000));
-                if proposal.expect("there is room").await.is_ok_and(|one| token(&one).is_some()) {
+                if proposal
+                    .expect("the queue has room")
+                    .await
+                    .is_ok_and(|one| token(&one).is_some())
+                {
                     granted.insert(node.cluster_id().expect("it grants").to_string());
                 }
                 node.shutdown().await;
@@ -513,5 +522,5 @@ fn two_initialisations_at_once_do_not_make_two_clusters_that_grant() {
             u32::from(initialised.0.is_ok() && initialised.1.is_ok())
         });
     }
-    assert!(both > 0, "the initialisations never met");
+    assert!(both > 0, "the initialisations never overlapped");
 }

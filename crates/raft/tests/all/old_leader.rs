@@ -1,7 +1,7 @@
-//! A leader may not notice at once that it was replaced. Until then it must neither expire nor
+//! A leader may not notice immediately that it was replaced. Until then it must neither expire nor
 //! renew leases, even if their deadlines have passed on its clock (etcd#12528, etcd#15247).
 
-use crate::support::{BOUND, Cluster, Options, acquire, ask, renew, token, try_ask, until};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, renew, token, try_ask, until};
 use leasehold_core::{Answer, EventKind};
 use leasehold_raft::{Change, Role};
 use leasehold_types::{NodeId, Source};
@@ -23,7 +23,7 @@ async fn successor_of(cluster: &Cluster, old: u64) -> u64 {
         status.serving
             && status.leader.as_ref().is_some_and(|leader| leader.node_id() != NodeId(old))
     });
-    status.await.leader.expect("waited for").node_id().0
+    status.await.leader.expect("a leader is known").node_id().0
 }
 
 fn is_renewed(answer: &Answer) -> bool {
@@ -52,7 +52,7 @@ async fn a_replaced_leader_ends_no_lease_that_its_successor_renewed() {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
     let waited = cluster.node(old).status().last_log_index;
-    assert!(waited > log_end, "the old leader wrote of time that passed: {waited:?} {log_end:?}");
+    assert!(waited > log_end, "the old leader appended pulses: {waited:?} {log_end:?}");
 
     cluster.net.heal();
     until(cluster.node(old), "the old leader to follow", |now| now.role == Role::Follower).await;
@@ -75,11 +75,11 @@ async fn a_replaced_leader_confirms_no_renewal() {
     isolate(&cluster, old);
     let before = cluster.node(old).status();
     assert!(before.role == Role::Leader && before.serving, "it has not noticed: {before:?}");
-    let renewed = timeout(BOUND, try_ask(cluster.node(old), renew(lease))).await;
+    let renewed = timeout(WAIT_TIMEOUT, try_ask(cluster.node(old), renew(lease))).await;
     let fault = renewed.expect("every request is answered").expect_err("no majority heard of it");
 
     let next = successor_of(&cluster, old).await;
-    let again = timeout(BOUND, async {
+    let again = timeout(WAIT_TIMEOUT, async {
         loop {
             let outcome = ask(cluster.node(next), acquire("lost", 60_000)).await;
             if let Some(token) = token(&outcome) {
@@ -95,21 +95,23 @@ async fn a_replaced_leader_confirms_no_renewal() {
 }
 
 #[tokio::test]
-async fn what_a_replaced_leader_had_in_its_log_is_unknown_and_not_proposed_again() {
+async fn uncommitted_commands_of_a_deposed_leader_are_not_proposed_again() {
     let cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
     cluster.settle().await;
     isolate(&cluster, old);
     let log_end = cluster.node(old).status().last_log_index;
-    let proposal =
-        cluster.node(old).propose(Source::NODE, acquire("perhaps", 60_000)).expect("there is room");
+    let proposal = cluster
+        .node(old)
+        .propose(Source::NODE, acquire("perhaps", 60_000))
+        .expect("the queue has room");
     let grown = |status: &leasehold_raft::NodeStatus| status.last_log_index > log_end;
     until(cluster.node(old), "the entry in its log", grown).await;
     successor_of(&cluster, old).await;
     cluster.net.heal();
     // The old leader must not propose the command again. The new leader's log may contain it too,
     // so the command could be applied twice.
-    let outcome = timeout(BOUND, proposal).await.expect("every request is answered");
+    let outcome = timeout(WAIT_TIMEOUT, proposal).await.expect("every request is answered");
     let fault = outcome.expect_err("the entry was replaced");
     assert!(!fault.surely_not_applied(), "{fault}");
     cluster.shutdown().await;

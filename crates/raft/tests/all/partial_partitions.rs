@@ -1,9 +1,9 @@
 //! Partial partitions, in virtual time: only some pairs of nodes can communicate.
 //!
-//! The cluster must have a stable leader if the nodes of a majority can all call each other. Of five
-//! nodes, one that reaches a majority is not always enough, because Raft does not elect it if its log
-//! is behind. (In an outage at Cloudflare on 2 November 2020, terms rose for hours, because the
-//! leader had lost its majority while another node had one.)
+//! The cluster must have a stable leader if the nodes of a majority can all call each other. Of
+//! five nodes, one that reaches a majority is not always enough, because Raft does not elect it if
+//! its log is behind. (In an outage at Cloudflare on 2 November 2020, terms rose for hours, because
+//! the leader had lost its majority while another node had one.)
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use leasehold_types::Source;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
-struct World {
+struct SimCluster {
     net: Net,
     nodes: BTreeMap<u64, Node>,
 }
 
-impl World {
+impl SimCluster {
     async fn start(count: u64) -> Self {
-        let mut world = Self { net: Net::new(), nodes: BTreeMap::new() };
+        let mut sim = Self { net: Net::new(), nodes: BTreeMap::new() };
         let options = Options { nodes: count, ..Options::default() };
         for id in 1..=count {
             let disk = FakeDisk::new(id).mount();
@@ -37,7 +37,7 @@ impl World {
             let identity = identity.expect("a new disk");
             let execution = Execution::Tasks { sync: Duration::from_micros(150) };
             let config = NodeConfig { execution, ..config(id, &options) };
-            let transport = world.net.transport_on::<SimRuntime>(id, Duration::from_micros(100));
+            let transport = sim.net.transport_on::<SimRuntime>(id, Duration::from_micros(100));
             let node = Node::start(
                 Runtime::of::<SimRuntime>(),
                 config,
@@ -47,11 +47,11 @@ impl World {
                 transport,
             );
             let node = node.await.expect("the node starts");
-            world.net.attach(id, node.peer_handler());
-            world.nodes.insert(id, node);
+            sim.net.attach(id, node.peer_handler());
+            sim.nodes.insert(id, node);
         }
-        init(world.nodes.values()).await;
-        world
+        init(sim.nodes.values()).await;
+        sim
     }
 
     /// Cuts all paths except those between these pairs.
@@ -81,12 +81,12 @@ impl World {
         let leads = |status: &NodeStatus| status.role == Role::Leader && status.serving;
         self.wait_until("a leader", |all| all.iter().any(leads)).await;
         let statuses = self.nodes.values().map(Node::status);
-        statuses.filter(leads).max_by_key(|status| status.term).expect("waited for")
+        statuses.filter(leads).max_by_key(|status| status.term).expect("a leader is known")
     }
 
     /// Heals the network, and waits until all nodes have the same leader and the same log. Returns
     /// all node ids, the leader first.
-    async fn whole_again(&self) -> Vec<u64> {
+    async fn heal(&self) -> Vec<u64> {
         self.net.heal();
         self.wait_until("the same log and leader everywhere", |all| {
             let seen = |one: &NodeStatus| (one.last_log_index, one.term, one.leader.clone());
@@ -100,13 +100,13 @@ impl World {
 
     /// Checks that a request to `hub` is granted within ten election timeouts, and that the term
     /// does not change for five more.
-    async fn is_led_in_peace(&self, hub: u64, resource: &str) {
+    async fn assert_stable_leader(&self, hub: u64, resource: &str) {
         let timeout = Timing::quick().election_max * 10;
-        let wish = acquire(resource, 60_000);
+        let command = acquire(resource, 60_000);
         let granted = SimRuntime::timeout(timeout, async {
             loop {
-                let asked = self.nodes[&hub].propose(Source::NODE, wish.clone());
-                if let Ok(outcome) = asked.expect("there is room").await {
+                let asked = self.nodes[&hub].propose(Source::NODE, command.clone());
+                if let Ok(outcome) = asked.expect("the queue has room").await {
                     return token(&outcome);
                 }
                 SimRuntime::sleep(Duration::from_millis(10)).await;
@@ -143,38 +143,38 @@ fn subset(bits: u32, pairs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
 }
 
 #[test]
-fn a_leader_that_a_majority_hears_is_not_disturbed_by_those_that_do_not_hear_it() {
+fn a_partitioned_minority_does_not_depose_the_leader() {
     for seed in crate::sample(0..10, 3) {
         SimRuntime::with_seed(seed).block_on(async move {
-            let world = World::start(3).await;
-            let [leader, hub, deaf] = world.whole_again().await[..] else { panic!("three nodes") };
-            let term = world.leader().await.term;
-            world.connect_only(&[(leader, hub), (hub, deaf)]);
-            world.is_led_in_peace(hub, "chain").await;
-            let now = world.nodes[&leader].status();
+            let sim = SimCluster::start(3).await;
+            let [leader, hub, deaf] = sim.heal().await[..] else { panic!("three nodes") };
+            let term = sim.leader().await.term;
+            sim.connect_only(&[(leader, hub), (hub, deaf)]);
+            sim.assert_stable_leader(hub, "chain").await;
+            let now = sim.nodes[&leader].status();
             assert_eq!((now.role, now.term), (Role::Leader, term), "seed {seed}");
             // The term does not change after the partition has healed either.
-            world.whole_again().await;
-            assert_eq!(world.leader().await.term, term, "seed {seed}");
-            world.shutdown().await;
+            sim.heal().await;
+            assert_eq!(sim.leader().await.term, term, "seed {seed}");
+            sim.shutdown().await;
         });
     }
 }
 
 #[test]
-fn five_nodes_of_which_one_hears_all_are_led_in_peace_whoever_else_hears_whom() {
+fn five_nodes_have_a_stable_leader_if_one_reaches_all_others() {
     for (seed, hub_leads) in [(1, true), (2, false)] {
         SimRuntime::with_seed(seed).block_on(async move {
-            let world = World::start(5).await;
+            let sim = SimCluster::start(5).await;
             for set in crate::sample(0..1 << 6, 9) {
-                let mut nodes = world.whole_again().await;
+                let mut nodes = sim.heal().await;
                 let hub = nodes.remove(usize::from(!hub_leads));
                 let mut pairs: Vec<_> = nodes.iter().map(|other| (hub, *other)).collect();
                 pairs.extend(subset(set, &pairs_of(&nodes)));
-                world.connect_only(&pairs);
-                world.is_led_in_peace(hub, &format!("hub leads {hub_leads}/set {set}")).await;
+                sim.connect_only(&pairs);
+                sim.assert_stable_leader(hub, &format!("hub leads {hub_leads}/set {set}")).await;
             }
-            world.shutdown().await;
+            sim.shutdown().await;
         });
     }
 }
@@ -184,31 +184,31 @@ fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
     for seed in crate::sample(6..54, 12) {
         SimRuntime::with_seed(seed).block_on(async move {
             let mut random = SimRuntime::thread_rng();
-            let world = World::start(if random.random_bool(0.3) { 3 } else { 5 }).await;
-            let mut nodes = world.whole_again().await;
+            let sim = SimCluster::start(if random.random_bool(0.3) { 3 } else { 5 }).await;
+            let mut nodes = sim.heal().await;
             for round in 0..2 {
                 nodes.shuffle(&mut random);
                 let majority = &nodes[..=nodes.len() / 2];
-                world.net.heal();
+                sim.net.heal();
                 let others = pairs_of(&nodes).into_iter().filter(|(_, b)| !majority.contains(b));
                 for (from, to) in others.flat_map(|(a, b)| [(a, b), (b, a)]) {
                     match random.random_range(0..8) {
-                        0 => world.net.cut(from, to),
-                        1..5 => world.net.block_calls(from, to),
+                        0 => sim.net.cut(from, to),
+                        1..5 => sim.net.block_calls(from, to),
                         _ => {}
                     }
                 }
                 SimRuntime::sleep(Duration::from_secs(5)).await;
                 let name = format!("seed {seed}/round {round}");
                 let asks = majority.iter().map(|id| {
-                    let asked = world.nodes[id].propose(Source::NODE, acquire(&name, 60_000));
+                    let asked = sim.nodes[id].propose(Source::NODE, acquire(&name, 60_000));
                     Box::pin(async move { asked?.await.map(|_| *id) })
                 });
                 let served = futures_util::future::select_ok(asks).await;
                 let (hub, _) = served.unwrap_or_else(|fault| panic!("{name}: {fault}"));
-                world.is_led_in_peace(hub, &format!("{name}/again")).await;
+                sim.assert_stable_leader(hub, &format!("{name}/again")).await;
             }
-            world.shutdown().await;
+            sim.shutdown().await;
         });
     }
 }
@@ -216,15 +216,15 @@ fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
 #[test]
 fn a_leader_does_not_hand_over_to_a_voter_that_cannot_ask_for_votes() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::start(3).await;
-        let [leader, other, mute] = world.whole_again().await[..] else { panic!("three nodes") };
-        let term = world.leader().await.term;
-        world.net.block_calls(mute, leader);
-        world.net.block_calls(mute, other);
+        let sim = SimCluster::start(3).await;
+        let [leader, other, mute] = sim.heal().await[..] else { panic!("three nodes") };
+        let term = sim.leader().await.term;
+        sim.net.block_calls(mute, leader);
+        sim.net.block_calls(mute, other);
         SimRuntime::sleep(Duration::from_secs(3)).await;
-        assert!(!world.nodes[&leader].hand_over_to(|id| id.0 == mute).await);
-        world.is_led_in_peace(leader, "later").await;
-        assert_eq!(world.leader().await.term, term);
-        world.shutdown().await;
+        assert!(!sim.nodes[&leader].hand_over_to(|id| id.0 == mute).await);
+        sim.assert_stable_leader(leader, "later").await;
+        assert_eq!(sim.leader().await.term, term);
+        sim.shutdown().await;
     });
 }

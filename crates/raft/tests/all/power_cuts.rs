@@ -18,7 +18,7 @@ async fn cut_the_power_of_all(cluster: &mut Cluster) {
 
 /// Checks that all granted leases are still held, and that revisions continue after `revision`.
 /// Returns the last revision.
-async fn still_held(cluster: &Cluster, leases: &[FencingToken], mut revision: u64) -> u64 {
+async fn assert_still_held(cluster: &Cluster, leases: &[FencingToken], mut revision: u64) -> u64 {
     let leader = cluster.leader().await;
     for lease in leases {
         let outcome = ask(cluster.node(leader), renew(*lease)).await;
@@ -32,12 +32,12 @@ async fn still_held(cluster: &Cluster, leases: &[FencingToken], mut revision: u6
 
 /// Cuts the power of all nodes after each round. Each round writes a different number of entries,
 /// so that the power fails at different points between two snapshots.
-async fn power_goes_again_and_again(nodes: u64, rounds: u64) {
+async fn repeat_power_cuts(nodes: u64, rounds: u64) {
     let snapshots = SnapshotPolicy { entries: 5, keep: 1, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes, snapshots, ..Options::default() }).await;
     let (mut leases, mut revision) = (Vec::new(), 0);
     for round in 0..rounds {
-        revision = still_held(&cluster, &leases, revision).await;
+        revision = assert_still_held(&cluster, &leases, revision).await;
         let leader = cluster.leader().await;
         for n in 0..=round {
             let lease = grant(cluster.node(leader), &format!("r/{round}/{n}"), 600_000).await;
@@ -46,18 +46,18 @@ async fn power_goes_again_and_again(nodes: u64, rounds: u64) {
         }
         cut_the_power_of_all(&mut cluster).await;
     }
-    still_held(&cluster, &leases, revision).await;
+    assert_still_held(&cluster, &leases, revision).await;
     let status = cluster.node(cluster.leader().await).status();
     assert!(status.snapshot_index > Some(rounds), "snapshots were taken: {status:?}");
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn one_node_alone_loses_nothing_that_it_answered() {
-    power_goes_again_and_again(1, 6).await;
+async fn a_single_node_loses_no_acknowledged_command() {
+    repeat_power_cuts(1, 6).await;
 }
 
 #[tokio::test]
-async fn power_cuts_around_snapshots_lose_nothing_that_was_answered() {
-    power_goes_again_and_again(3, 5).await;
+async fn power_cuts_around_snapshots_lose_no_acknowledged_command() {
+    repeat_power_cuts(3, 5).await;
 }

@@ -1,13 +1,13 @@
-//! A full queue refuses commands at once, and does not delay renewals.
+//! A full queue refuses commands immediately, and does not delay renewals.
 
-use crate::support::{BOUND, Cluster, Options, acquire, grant, renew};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, grant, renew};
 use leasehold_core::Answer;
 use leasehold_limits::NodeLimits;
 use leasehold_raft::Limits;
 use leasehold_types::{Fault, Source};
 use tokio::time::timeout;
 
-fn narrow() -> Options {
+fn small_queue() -> Options {
     let limits = Limits::from(&NodeLimits {
         batch_commands_max: 8,
         batches_in_flight_max: 1,
@@ -19,7 +19,7 @@ fn narrow() -> Options {
 
 #[tokio::test]
 async fn a_renewal_gets_through_a_queue_full_of_acquires() {
-    let cluster = Cluster::start(narrow()).await;
+    let cluster = Cluster::start(small_queue()).await;
     let leader = cluster.node(cluster.leader().await);
     let token = grant(leader, "kept", 60_000).await;
     let mut flood = Vec::new();
@@ -32,16 +32,16 @@ async fn a_renewal_gets_through_a_queue_full_of_acquires() {
     assert_eq!(full, leasehold_limits::table::QUEUE_COMMANDS.with(64).share().exceeded());
     let renewal =
         leader.propose(Source::NODE, renew(token)).expect("renewals have a lane of their own");
-    let renewed = timeout(BOUND, renewal).await.expect("in time").expect("a majority lives");
+    let renewed = timeout(WAIT_TIMEOUT, renewal).await.expect("in time").expect("a majority is up");
     assert!(matches!(&renewed.answer, Answer::Renewed(items) if items[0].is_ok()), "{renewed:?}");
-    let last = timeout(BOUND, flood.pop().expect("there was a flood")).await;
-    let last = last.expect("in time").expect("a majority lives");
+    let last = timeout(WAIT_TIMEOUT, flood.pop().expect("there was a flood")).await;
+    let last = last.expect("in time").expect("a majority is up");
     assert!(renewed.revision < last.revision, "the renewal overtook the flood");
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn thousands_of_commands_through_a_follower_are_answered_each_with_its_own_outcome() {
+async fn thousands_of_forwarded_commands_each_get_their_own_outcome() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let follower = cluster.node(cluster.others(leader)[0]);
@@ -49,11 +49,12 @@ async fn thousands_of_commands_through_a_follower_are_answered_each_with_its_own
         .map(|n| {
             follower
                 .propose(Source::NODE, acquire(&format!("r/{n}"), 60_000))
-                .expect("there is room")
+                .expect("the queue has room")
         })
         .collect();
     for (n, proposal) in proposals.into_iter().enumerate() {
-        let outcome = timeout(BOUND, proposal).await.expect("in time").expect("a majority lives");
+        let outcome =
+            timeout(WAIT_TIMEOUT, proposal).await.expect("in time").expect("a majority is up");
         let Answer::Claim(claim) = outcome.answer else { panic!("{outcome:?}") };
         assert_eq!(claim.resource.as_str(), format!("r/{n}"));
     }
@@ -61,18 +62,19 @@ async fn thousands_of_commands_through_a_follower_are_answered_each_with_its_own
 }
 
 #[tokio::test]
-async fn a_node_that_shuts_down_answers_what_waits() {
-    let mut cluster = Cluster::start(narrow()).await;
+async fn shutdown_resolves_all_pending_proposals() {
+    let mut cluster = Cluster::start(small_queue()).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
     let proposals: Vec<_> = (0..30)
         .map(|n| {
-            node.propose(Source::NODE, acquire(&format!("r/{n}"), 60_000)).expect("there is room")
+            node.propose(Source::NODE, acquire(&format!("r/{n}"), 60_000))
+                .expect("the queue has room")
         })
         .collect();
     cluster.stop(leader).await;
     for proposal in proposals {
-        let answer = timeout(BOUND, proposal).await.expect("every request is answered");
+        let answer = timeout(WAIT_TIMEOUT, proposal).await.expect("every request is answered");
         let known =
             matches!(answer, Ok(_) | Err(Fault::ShuttingDown | Fault::OutcomeUnknown { .. }));
         assert!(known, "{answer:?}");

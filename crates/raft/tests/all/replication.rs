@@ -6,12 +6,12 @@ use leasehold_core::Standing;
 use leasehold_types::NodeId;
 
 use crate::support;
-use crate::support::{BOUND, Cluster, Options, ask, grant, renew, token, until};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, ask, grant, renew, token, until};
 use leasehold_raft::Role;
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn every_node_takes_commands_and_all_apply_the_same() {
+async fn every_node_accepts_commands_and_all_reach_the_same_state() {
     let cluster = Cluster::start(Options::default()).await;
     let mut tokens = Vec::new();
     for id in 1..=3 {
@@ -30,12 +30,12 @@ async fn every_node_takes_commands_and_all_apply_the_same() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(BOUND, alike).await.expect("the same state everywhere");
+    timeout(WAIT_TIMEOUT, alike).await.expect("the same state everywhere");
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_barrier_on_a_follower_shows_what_was_answered_before_it() {
+async fn a_follower_read_after_a_barrier_sees_earlier_writes() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     for follower in cluster.others(leader) {
@@ -54,7 +54,7 @@ async fn a_barrier_on_a_follower_shows_what_was_answered_before_it() {
 }
 
 #[tokio::test]
-async fn a_follower_that_is_behind_lets_nobody_pass_its_barrier() {
+async fn a_barrier_does_not_pass_on_a_lagging_follower() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
@@ -86,7 +86,7 @@ async fn a_follower_that_is_behind_lets_nobody_pass_its_barrier() {
 }
 
 #[tokio::test]
-async fn a_killed_leader_is_replaced_and_tokens_grow_and_leases_keep_their_time() {
+async fn a_failover_preserves_token_order_and_lease_deadlines() {
     let mut cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
     let first = grant(cluster.node(old), "kept", 60_000).await;
@@ -104,7 +104,7 @@ async fn a_killed_leader_is_replaced_and_tokens_grow_and_leases_keep_their_time(
 }
 
 #[tokio::test]
-async fn all_nodes_may_be_killed_at_once_and_nothing_answered_is_lost() {
+async fn killing_all_nodes_loses_no_acknowledged_command() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut tokens = Vec::new();

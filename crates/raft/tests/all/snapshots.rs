@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::support::{BOUND, Cluster, Options, acquire, ask, grant, until};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, grant, until};
 use leasehold_core::{Command, LeaseState, Standing};
 use leasehold_disk::Disk;
 use leasehold_fake_disk::FakeDisk;
-use leasehold_raft::{Change, Node, NodeStatus, SnapshotPolicy, read_stopped};
+use leasehold_raft::{Change, Node, NodeStatus, SnapshotPolicy, read_offline_state};
 use leasehold_types::FencingToken;
 use tokio::time::timeout;
 
-fn often() -> Options {
+fn frequent_snapshots() -> Options {
     let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
     Options { snapshots, ..Options::default() }
 }
 
-async fn many_entries(cluster: &Cluster, through: u64, entries: usize) {
+async fn append_many_entries(cluster: &Cluster, through: u64, entries: usize) {
     for _ in 0..entries {
         ask(cluster.node(through), Command::Pulse).await;
     }
@@ -23,32 +23,32 @@ async fn many_entries(cluster: &Cluster, through: u64, entries: usize) {
 
 /// Stops one follower until the log no longer has all entries that this follower needs. Returns the
 /// cluster, the follower, and the token of the lease on "held", which was granted meanwhile.
-async fn one_far_behind() -> (Cluster, u64, FencingToken) {
-    let mut cluster = Cluster::start(often()).await;
+async fn cluster_with_lagging_follower() -> (Cluster, u64, FencingToken) {
+    let mut cluster = Cluster::start(frequent_snapshots()).await;
     let leader = cluster.leader().await;
     let behind = cluster.others(leader)[0];
     cluster.kill(behind).await;
     let token = grant(cluster.node(leader), "held", 600_000).await;
-    many_entries(&cluster, leader, 150).await;
+    append_many_entries(&cluster, leader, 150).await;
     until(cluster.node(leader), "a snapshot", |status| status.snapshot_index > Some(100)).await;
     (cluster, behind, token)
 }
 
-/// The standing of the claim on "held", according to this node.
-async fn holds(node: &Node) -> Option<Standing> {
+/// The state of the claim on the resource "held", according to this node.
+async fn held_claim_standing(node: &Node) -> Option<Standing> {
     let held = node.query(|state| state.get("held")).await.expect("initialised");
     held.map(|view| view.lease.as_ref().expect("held").claim.standing)
 }
 
 #[tokio::test]
-async fn a_follower_far_behind_is_sent_a_snapshot_and_its_listeners_are_told() {
-    let (mut cluster, behind, token) = one_far_behind().await;
+async fn a_lagging_follower_installs_a_snapshot_and_notifies_subscribers() {
+    let (mut cluster, behind, token) = cluster_with_lagging_follower().await;
 
     cluster.start_node(behind).await;
     let mut feed = cluster.node(behind).applied();
-    let installed = timeout(BOUND, async {
+    let installed = timeout(WAIT_TIMEOUT, async {
         loop {
-            let change: Change = feed.recv().await.expect("the listener keeps up");
+            let change: Change = feed.recv().await.expect("the receiver keeps up");
             if let Change::SnapshotInstalled { log_index, .. } = &change {
                 return *log_index;
             }
@@ -56,16 +56,17 @@ async fn a_follower_far_behind_is_sent_a_snapshot_and_its_listeners_are_told() {
     });
     assert!(installed.await.expect("a snapshot is installed") > 100);
     cluster.settle().await;
-    assert_eq!(holds(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_standing(cluster.node(behind)).await, Some(Standing::Held { token }));
     cluster.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
-    let (cluster, ..) = one_far_behind().await;
+    let (cluster, ..) = cluster_with_lagging_follower().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    // A read would now stop the leader. It retries the transfer while it writes these stamps.
+    // Reading the snapshot would now stop the leader. It retries the transfer during the next ten
+    // entries.
     cluster.disks[&leader].lose("snapshot").expect("the leader has one");
     let index = node.status().applied_index.map(|index| index + 10);
     tokio::select! {
@@ -76,11 +77,11 @@ async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
 }
 
 #[tokio::test]
-async fn one_node_serves_again_after_the_entry_that_opened_its_leadership_was_purged() {
+async fn a_single_node_restarts_after_the_first_entry_of_its_term_was_purged() {
     let snapshots = SnapshotPolicy { entries: 5, keep: 0, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
     let first = grant(cluster.node(1), "held", 600_000).await;
-    many_entries(&cluster, 1, 30).await;
+    append_many_entries(&cluster, 1, 30).await;
     until(cluster.node(1), "a snapshot", |status| status.snapshot_index > Some(20)).await;
     for _ in 0..2 {
         cluster.stop(1).await;
@@ -94,7 +95,7 @@ async fn one_node_serves_again_after_the_entry_that_opened_its_leadership_was_pu
 
 #[tokio::test]
 async fn a_cluster_restarts_from_snapshots_with_everything_it_held() {
-    let mut cluster = Cluster::start(often()).await;
+    let mut cluster = Cluster::start(frequent_snapshots()).await;
     let leader = cluster.leader().await;
     let mut tokens = Vec::new();
     for n in 0..60 {
@@ -119,7 +120,7 @@ async fn a_cluster_restarts_from_snapshots_with_everything_it_held() {
 }
 
 #[tokio::test]
-async fn a_log_that_grows_large_is_cut_before_it_grows_long() {
+async fn the_byte_limit_triggers_a_snapshot_before_the_entry_limit() {
     let snapshots = SnapshotPolicy { entries: 1_000_000, bytes: 4_000, keep: 5 };
     let cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
     for n in 0..100 {
@@ -130,10 +131,10 @@ async fn a_log_that_grows_large_is_cut_before_it_grows_long() {
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_named_and_the_node_does_not_start() {
+async fn a_damaged_snapshot_is_reported_and_the_node_does_not_start() {
     let snapshots = SnapshotPolicy { entries: 5, keep: 0, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
-    many_entries(&cluster, 1, 30).await;
+    append_many_entries(&cluster, 1, 30).await;
     until(cluster.node(1), "a snapshot", |status| status.snapshot_index > Some(20)).await;
     cluster.stop(1).await;
     let bytes = cluster.disks[&1].contents("snapshot").expect("the one snapshot file");
@@ -144,7 +145,7 @@ async fn a_damaged_snapshot_is_named_and_the_node_does_not_start() {
 
 #[tokio::test]
 async fn a_snapshot_that_was_sent_survives_a_power_cut() {
-    let (mut cluster, behind, token) = one_far_behind().await;
+    let (mut cluster, behind, token) = cluster_with_lagging_follower().await;
     cluster.start_node(behind).await;
     cluster.settle().await;
     assert!(cluster.node(behind).status().snapshot_index > Some(100), "it was sent one");
@@ -157,14 +158,14 @@ async fn a_snapshot_that_was_sent_survives_a_power_cut() {
     }
     // The node is isolated, so no other node can send the snapshot again.
     cluster.start_node(behind).await;
-    assert_eq!(holds(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_standing(cluster.node(behind)).await, Some(Standing::Held { token }));
     cluster.net.heal();
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
-    let mut cluster = Cluster::start(often()).await;
+async fn the_state_of_a_stopped_node_can_be_read_from_its_disk() {
+    let mut cluster = Cluster::start(frequent_snapshots()).await;
     let leader = cluster.leader().await;
     for (round, wants_snapshot) in [(0, false), (1, true)] {
         for n in 0..if wants_snapshot { 50 } else { 5 } {
@@ -178,7 +179,7 @@ async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
         cluster.node(follower).barrier().await.expect("there is a leader");
         cluster.settle().await;
         let cluster_id = cluster.node(follower).cluster_id();
-        // Without the lease time, because a pulse may still arrive before the kill.
+        // The comparison ignores lease time, because a pulse may still arrive before the kill.
         let summary = |state: &LeaseState| state.freeze().summary(100);
         let before = cluster.node(follower).query(summary).await.unwrap();
         cluster.kill(follower).await;
@@ -188,13 +189,13 @@ async fn the_disk_of_a_stopped_node_gives_the_state_that_it_had() {
             names.into_iter().map(|name| (disk.read(&name).unwrap(), name)).collect()
         };
         let untouched = files(&disk);
-        let (id, state) = read_stopped(&disk).unwrap().expect("it belongs to a cluster");
+        let (id, state) = read_offline_state(&disk).unwrap().expect("it belongs to a cluster");
         assert_eq!((Some(id), summary(&state)), (cluster_id, before));
         assert_eq!(files(&disk), untouched);
         drop(disk);
         cluster.start_node(follower).await;
     }
     let empty: Arc<dyn Disk> = FakeDisk::new(9).mount();
-    assert!(read_stopped(&empty).unwrap().is_none());
+    assert!(read_offline_state(&empty).unwrap().is_none());
     cluster.shutdown().await;
 }

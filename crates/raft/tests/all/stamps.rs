@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::support::{BOUND, Cluster, Options, acquire, ask};
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask};
 use leasehold_clock::{Clock, Reading};
 use leasehold_raft::{Node, Proposal};
 use leasehold_types::Source;
@@ -72,7 +72,9 @@ async fn no_stamp_is_older_than_a_command_it_covers() {
             ask(node, acquire(&format!("more/{n}"), 60_000)).await;
         }
     };
-    tokio::time::timeout(BOUND, all_arrived).await.expect("the clock is read again and again");
+    tokio::time::timeout(WAIT_TIMEOUT, all_arrived)
+        .await
+        .expect("the clock is read again and again");
     // The clock stands still from here on. So this last stamp shows the difference between the
     // clock and lease time.
     let last = ask(node, acquire("last", 60_000)).await.at.0;

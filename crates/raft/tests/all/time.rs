@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support;
-use crate::support::{BOUND, Cluster, HandClock, Options, ask, grant, release};
+use crate::support::{Cluster, ManualClock, Options, WAIT_TIMEOUT, ask, grant, release};
 use leasehold_core::{EventKind, Settings};
 use leasehold_raft::Change;
 use leasehold_types::EndReason;
@@ -12,9 +12,9 @@ use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
 async fn next_end(feed: &mut Receiver<Change>) -> (EndReason, u64) {
-    let next = timeout(BOUND, async {
+    let next = timeout(WAIT_TIMEOUT, async {
         loop {
-            let change = feed.recv().await.expect("the listener keeps up");
+            let change = feed.recv().await.expect("the receiver keeps up");
             let Change::Batch(batch) = &change else { continue };
             for event in &batch.events {
                 if let EventKind::Ended { why, .. } = event.kind {
@@ -27,7 +27,7 @@ async fn next_end(feed: &mut Receiver<Change>) -> (EndReason, u64) {
 }
 
 #[tokio::test]
-async fn a_lease_ends_by_itself_on_an_idle_cluster_and_not_early() {
+async fn a_lease_expires_on_time_on_an_idle_cluster() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut feed = cluster.node(leader).applied();
@@ -39,15 +39,17 @@ async fn a_lease_ends_by_itself_on_an_idle_cluster_and_not_early() {
 }
 
 #[tokio::test]
-async fn time_is_committed_while_somebody_waits_for_it_and_stands_still_otherwise() {
+async fn lease_time_is_committed_only_while_the_state_depends_on_it() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut feed = cluster.node(leader).applied();
     let begun = ask(cluster.node(leader), support::acquire("long", 60_000)).await;
     let mut stamps = Vec::new();
     while stamps.len() < 4 {
-        let change =
-            timeout(BOUND, feed.recv()).await.expect("pulses come").expect("the listener keeps up");
+        let change = timeout(WAIT_TIMEOUT, feed.recv())
+            .await
+            .expect("pulses come")
+            .expect("the receiver keeps up");
         if let Change::Batch(batch) = &change {
             stamps.push(batch.at.0);
         }
@@ -57,7 +59,7 @@ async fn time_is_committed_while_somebody_waits_for_it_and_stands_still_otherwis
 }
 
 #[tokio::test]
-async fn stamps_and_revisions_never_run_back_over_changes_of_leader() {
+async fn stamps_and_revisions_never_decrease_across_failovers() {
     let cluster = Cluster::start(Options::default()).await;
     let observer = 1;
     let mut feed = cluster.node(observer).applied();
@@ -108,8 +110,8 @@ async fn time_without_a_leader_does_not_count_against_a_lease() {
 }
 
 #[tokio::test]
-async fn lease_time_follows_the_leaders_clock_and_a_leap_of_it_ends_no_lease() {
-    let clock = HandClock::default();
+async fn lease_time_follows_the_leaders_clock_but_caps_jumps() {
+    let clock = ManualClock::default();
     let options = Options { clock: Arc::new(clock.clone()), ..Options::default() };
     let cluster = Cluster::start(options).await;
     let leader = cluster.leader().await;
@@ -132,8 +134,8 @@ async fn lease_time_follows_the_leaders_clock_and_a_leap_of_it_ends_no_lease() {
 }
 
 #[tokio::test]
-async fn what_one_entry_leaves_ends_without_time_moving_on() {
-    let clock = HandClock::default();
+async fn leftover_overdue_claims_expire_without_the_clock_advancing() {
+    let clock = ManualClock::default();
     let settings = Settings { ends_per_entry: 3, ..Settings::default() };
     let options = Options { clock: Arc::new(clock.clone()), settings, ..Options::default() };
     let cluster = Cluster::start(options).await;
@@ -149,8 +151,8 @@ async fn what_one_entry_leaves_ends_without_time_moving_on() {
     clock.advance(990);
     let mut ends = Vec::new();
     while ends.iter().sum::<usize>() < 20 {
-        let change = timeout(BOUND, feed.recv()).await.expect("the rest ends as well");
-        let Change::Batch(batch) = &change.expect("the listener keeps up") else { continue };
+        let change = timeout(WAIT_TIMEOUT, feed.recv()).await.expect("the rest ends as well");
+        let Change::Batch(batch) = &change.expect("the receiver keeps up") else { continue };
         let ended = |kind: &EventKind| matches!(kind, EventKind::Ended { .. });
         let count = batch.events.iter().filter(|event| ended(&event.kind)).count();
         ends.extend((count > 0).then_some(count));

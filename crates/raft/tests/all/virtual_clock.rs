@@ -3,7 +3,7 @@
 use leasehold_clock::{Clock, Reading};
 pub(crate) use leasehold_sim_runtime::virtual_now;
 
-/// Shows virtual time, which is the same for all nodes.
+/// A clock that reads virtual time, which is the same for all nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VirtualClock;
 

@@ -28,7 +28,7 @@ async fn ask_for_vote(
 }
 
 /// Cuts all paths, so that only the calls of the test reach a node.
-fn silence(cluster: &Cluster) {
+fn cut_all_links(cluster: &Cluster) {
     for from in 1..=3 {
         for to in 1..=3 {
             cluster.net.cut(from, to);
@@ -37,12 +37,12 @@ fn silence(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_candidate_whose_log_ends_earlier_is_not_elected_whatever_its_term() {
+async fn a_candidate_with_an_older_log_is_not_elected_in_any_term() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     grant(cluster.node(leader), "committed", 60_000).await;
     cluster.settle().await;
-    silence(&cluster);
+    cut_all_links(&cluster);
     let [id, voter] = cluster.others(leader)[..] else { panic!("three nodes") };
     let mut term = cluster.node(voter).status().term;
     let reply = ask_for_vote(&cluster, voter, &Candidate { id, term, last_log_id: None }).await;
@@ -73,7 +73,7 @@ async fn a_vote_that_was_given_is_remembered_after_a_power_cut() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let index = cluster.settle().await;
-    silence(&cluster);
+    cut_all_links(&cluster);
     let [first, voter] = cluster.others(leader)[..] else { panic!("three nodes") };
     let term = cluster.node(voter).status().term;
     let last_log_id = Some(pb::LogId { term, index: index + 100 });
@@ -83,7 +83,7 @@ async fn a_vote_that_was_given_is_remembered_after_a_power_cut() {
         let reply = ask_for_vote(&cluster, voter, &given).await.expect("it is a member");
         assert!(reply.granted, "round {round}: {reply:?}");
         cluster.kill(voter).await;
-        silence(&cluster);
+        cut_all_links(&cluster);
         cluster.disks[&voter].crash();
         cluster.start_node(voter).await;
         let other = Candidate { id: leader, term, last_log_id };
@@ -96,9 +96,9 @@ async fn a_vote_that_was_given_is_remembered_after_a_power_cut() {
 }
 
 #[tokio::test]
-async fn a_leader_that_restarts_is_elected_anew() {
-    // A leader must not continue after a restart. Its lease clock needs a note of lease time and
-    // clock, and the new process has not taken this note.
+async fn a_restarted_leader_must_win_a_new_election() {
+    // A leader must not resume after a restart, because the anchor of its lease clock was lost with
+    // the process.
     let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
     let mut terms = Vec::new();
     for _ in 0..3 {

@@ -12,7 +12,7 @@ use leasehold_types::{
 };
 
 use crate::disconnects::{Waiter, withdraw_later};
-use crate::hub::Follower;
+use crate::hub::Subscriber;
 use crate::pipeline::{Pipeline, unexpected};
 use crate::waiting::Verdict;
 
@@ -37,14 +37,14 @@ async fn acquire_and_wait(
     let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
     let began = pipeline.node.runtime().now();
     let outcome = pipeline.commit(context, command).await;
-    // The wait for the resource is no part of the call's latency.
+    // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
     let Outcome { answer, at, mut revision } = outcome?;
     let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
     if matches!(claim.standing, Standing::Waiting { .. }) {
-        // A call that did not ask to wait can repeat the request id of one that did.
+        // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
         let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
-        let _permit = permit.map_err(|full| unknown(&full))?;
+        let _permit = permit.map_err(|full| outcome_unknown(&full))?;
         let (call, waiter) = (context.call.clone(), Some((claim.request, revision)));
         let mut guard = DisconnectGuard { pipeline, call, waiter };
         // Boxed, because this future is large and most calls do not need it.
@@ -61,7 +61,7 @@ async fn acquire_and_wait(
     })
 }
 
-/// Withdraws the claim of a waiting call that is dropped before its answer.
+/// Withdraws the claim of a waiting call that is dropped before its response.
 struct DisconnectGuard<'a> {
     pipeline: &'a Pipeline,
     call: CallInfo,
@@ -86,43 +86,45 @@ async fn wait_for_grant(
     after: Revision,
 ) -> Result<(ClaimAnswer, Revision), Problem> {
     let mut verdict = pipeline.waiting_room.keep_alive(context.caller(), claim.clone()).await;
-    let (follower, mut following) = Follower::new();
-    let followed = pipeline.hub.follow(vec![(claim.request, after)], &follower).await;
-    followed.map_err(|fault| unknown(&fault))?;
+    let (subscriber, mut event_receiver) = Subscriber::new();
+    let followed = pipeline.hub.follow(vec![(claim.request, after)], &subscriber).await;
+    followed.map_err(|fault| outcome_unknown(&fault))?;
     let (held, deadline, revision) = loop {
         tokio::select! {
             biased;
-            Some(event) = following.events.recv() => match event.kind {
+            Some(event) = event_receiver.events.recv() => match event.kind {
                 EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
                 EventKind::Granted { token, ttl, deadline } => {
-                    let renewed = renew_to_whole_ttl(pipeline, context, &event, ttl).await;
+                    let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
                     let standing = Standing::Held { token };
                     let held = ClaimAnswer { standing, ttl, slot: event.slot, ..claim };
                     // If the renewal fails, the earlier deadline is also correct.
                     break (held, renewed.unwrap_or(deadline), event.revision);
                 }
-                EventKind::Ended { why, .. } => return Err(ended(why).into()),
+                EventKind::Ended { why, .. } => return Err(refusal_for_end(why).into()),
             },
             verdict = &mut verdict => match verdict {
                 Ok(Verdict::Held { claim, deadline, revision }) => {
                     break (claim, deadline, revision);
                 }
-                Ok(Verdict::Gone(Refusal::Ended { why })) => return Err(ended(why).into()),
+                Ok(Verdict::Gone(Refusal::Ended { why })) => {
+                    return Err(refusal_for_end(why).into())
+                }
                 Ok(Verdict::Gone(refusal)) => return Err(refusal.into()),
-                Ok(Verdict::OutOfReach(fault)) => return Err(unknown(&fault)),
-                Err(_) => return Err(unknown(&Fault::ShuttingDown)),
+                Ok(Verdict::Unreachable(fault)) => return Err(outcome_unknown(&fault)),
+                Err(_) => return Err(outcome_unknown(&Fault::ShuttingDown)),
             },
             () = context.rules_changed() => {
                 if let Err(refusal) = context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
                     let outcome = async { pipeline.withdraw(context, claim.request)?.await };
-                    let answer = outcome.await.map_err(|fault| unknown(&fault))?.answer;
+                    let answer = outcome.await.map_err(|fault| outcome_unknown(&fault))?.answer;
                     // Otherwise the claim was granted or ended meanwhile. Its event follows.
                     if matches!(answer, Answer::Cancelled { ended: Some(_) }) {
                         return Err(refusal.into());
                     }
                 }
             }
-            () = pipeline.stopping.cancelled() => return Err(unknown(&Fault::ShuttingDown)),
+            () = pipeline.stopping.cancelled() => return Err(outcome_unknown(&Fault::ShuttingDown)),
         }
     };
     Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
@@ -130,7 +132,7 @@ async fn wait_for_grant(
 
 /// Renews a new lease once if its ttl is long, and returns the new deadline. While a claim waits,
 /// its ttl is at most 30 s, and the grant does not extend that deadline.
-async fn renew_to_whole_ttl(
+async fn renew_to_full_ttl(
     pipeline: &Pipeline,
     context: &Context,
     grant: &Event,
@@ -147,7 +149,7 @@ async fn renew_to_whole_ttl(
 }
 
 /// The refusal for a claim that ended. A wait that timed out has a refusal of its own.
-fn ended(why: EndReason) -> Refusal {
+fn refusal_for_end(why: EndReason) -> Refusal {
     match why {
         EndReason::WaitOver => Refusal::WaitOver,
         _ => Refusal::Ended { why },
@@ -155,7 +157,7 @@ fn ended(why: EndReason) -> Refusal {
 }
 
 /// Reports any fault as an unknown outcome, because the claim is queued and may still be granted.
-fn unknown(fault: &Fault) -> Problem {
+fn outcome_unknown(fault: &Fault) -> Problem {
     let why = format!("the claim may still be granted, but this node cannot wait for it: {fault}");
     Fault::OutcomeUnknown { why }.into()
 }
@@ -179,7 +181,7 @@ mod tests {
              client_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
             directory.path()
         );
-        let config = Config::parse(&text).expect("a good config");
+        let config = Config::parse(&text).expect("a valid config");
         let machine = Machine::open(&config).expect("a disk");
         let node: leasehold_raft::Node =
             crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))

@@ -1,4 +1,4 @@
-//! Calls for operators: initialising a cluster, and changing its members.
+//! Admin calls: initialising a cluster, and changing its members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use leasehold_core::{
     Answer, Command, FrozenState, LeaseState, LongLease, Settings, SettingsChange, Summary,
 };
 use leasehold_disk::DiskId;
-use leasehold_host::{Act, Context};
+use leasehold_host::{AuditGuard, Context};
 use leasehold_raft::pb::IntroduceReply;
 use leasehold_raft::transport::PeerFault;
 use leasehold_raft::{
@@ -28,10 +28,10 @@ use crate::config::{settings_as_text, with_setting, with_settings};
 use crate::pipeline::{Call, Pipeline};
 
 /// How long a transfer of leadership may take.
-const TAKE_OVER: Duration = Duration::from_secs(5);
-/// How many claims a backup names.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many of the longest-lasting claims a backup lists.
 const LONGEST_MAX: usize = 10;
-/// The longest time for which a new cluster may be closed.
+/// The maximum grace period of a new cluster.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
 impl Call for pb::NodeInfoRequest {
@@ -43,7 +43,7 @@ impl Call for pb::NodeInfoRequest {
         let mut own = pipeline.node.own().clone();
         let initial = pipeline.node.initial_state();
         if initial.is_some() {
-            // With the key, a stranger could pretend to be this node before it got the log.
+            // With the key, an attacker could impersonate this node before it has received the log.
             own.disk_id = own.disk_id.without_key();
         }
         Ok(pb::NodeInfoResponse {
@@ -73,8 +73,8 @@ impl Call for pb::InitRequest {
     ) -> Result<Self::Response, Problem> {
         let init = init_from_wire(&pipeline.settings, self)?;
         let members = names(&init.members);
-        let act = Act::begin(&context, "initialises the cluster", "", &members);
-        let cluster_id = act.run(pipeline.node.init(init)).await;
+        let audit = AuditGuard::begin(&context, "initialises the cluster", "", &members);
+        let cluster_id = audit.run(pipeline.node.init(init)).await;
         Ok(pb::InitResponse { cluster_id: cluster_id?.to_string() })
     }
 }
@@ -92,18 +92,19 @@ impl Call for pb::ChangeMembersRequest {
         let add = nodes_from_wire("add", self.add)?;
         let reason = format!("adds {}; removes {remove:?}", names(&add));
         let only_reads = add.is_empty() && remove.is_empty();
-        let act = (!only_reads).then(|| Act::begin(&context, "changes the members", "", &reason));
+        let audit =
+            (!only_reads).then(|| AuditGuard::begin(&context, "changes the members", "", &reason));
         let changed = pipeline.node.change_members(add, &remove).await;
-        if let Some(mut act) = act {
+        if let Some(mut audit) = audit {
             match changed {
-                Ok(MembersChange::UnderWay(_)) => act.record_progress(),
-                _ => act.record(&changed),
+                Ok(MembersChange::InProgress(_)) => audit.record_progress(),
+                _ => audit.record(&changed),
             }
         }
-        let MembersChange::UnderWay(lacking) = changed? else {
-            // If another change has begun meanwhile, the client asks again.
+        let MembersChange::InProgress(lacking) = changed? else {
+            // If another change has begun meanwhile, the client retries.
             let members = pipeline.node.committed_members();
-            return Ok(members.as_ref().map(done_to_wire).unwrap_or_default());
+            return Ok(members.as_ref().map(completed_change_to_wire).unwrap_or_default());
         };
         let lacking = lacking.into_iter().map(|lacking| pb::CatchingUp {
             node_id: lacking.member.node_id().0,
@@ -125,12 +126,16 @@ impl Call for pb::ReaddressRequest {
     ) -> Result<Self::Response, Problem> {
         let nodes = nodes_from_wire("nodes", self.nodes)?;
         let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
-        let mut act =
-            Act::begin(&context, "readdresses members", "", &each.collect::<Vec<_>>().join(", "));
+        let mut audit = AuditGuard::begin(
+            &context,
+            "readdresses members",
+            "",
+            &each.collect::<Vec<_>>().join(", "),
+        );
         let done = pipeline.node.readdress(&nodes).await;
         match done {
-            Ok(false) => act.record_progress(),
-            _ => act.record(&done),
+            Ok(false) => audit.record_progress(),
+            _ => audit.record(&done),
         }
         Ok(pb::ReaddressResponse { done: done? })
     }
@@ -145,7 +150,7 @@ impl Call for pb::PingRequest {
             return Ok(pb::PingResponse { error: "no such member".into(), ..Default::default() });
         };
         let error = large.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        // The handshake has proven the member's id, so only its disk can be wrong.
+        // The handshake has verified the member's id, so only its disk id can mismatch.
         let is_refused = matches!(large, Err(PeerFault::AnswerRejected { .. }));
         let reply = small.or(large);
         let answered = reply.is_ok() || is_refused;
@@ -165,9 +170,10 @@ impl Call for pb::ConfigureRequest {
     ) -> Result<Self::Response, Problem> {
         let Self { setting, value } = &self;
         let change = change_setting(pipeline, &context, setting, value);
-        let act =
-            || Act::begin(&context, "changes a setting", "", &format!("{setting} = {value:?}"));
-        let changed = if setting.is_empty() { change.await } else { act().run(change).await };
+        let audit = || {
+            AuditGuard::begin(&context, "changes a setting", "", &format!("{setting} = {value:?}"))
+        };
+        let changed = if setting.is_empty() { change.await } else { audit().run(change).await };
         Ok(pb::ConfigureResponse { settings: settings_as_text(&changed?).into_iter().collect() })
     }
 }
@@ -190,13 +196,13 @@ impl Call for pb::BackupRequest {
                 pipeline.node.query(LeaseState::freeze).await?
             };
             let cluster_id = pipeline.cluster_id();
-            // On another thread, because it reads every claim. The thread keeps the permit, because
-            // it goes on when the call is cancelled.
+            // Runs on another thread, because it reads every claim. The thread keeps the permit,
+            // because it continues when the call is cancelled.
             let read = move || (backup_to_wire(cluster_id, &state), permit).0;
             let read = tokio::task::spawn_blocking(read).await;
             read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })
         };
-        Ok(Act::begin(&context, "takes a backup of the cluster", "", "").run(backup).await?)
+        Ok(AuditGuard::begin(&context, "takes a backup of the cluster", "", "").run(backup).await?)
     }
 }
 
@@ -210,8 +216,9 @@ impl Call for pb::TransferLeaderRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let to = self.to_node_id;
-        let act = Act::begin(&context, "transfers the leadership", "", &format!("to node {to}"));
-        act.run(transfer_leader_to(&pipeline.node, to)).await
+        let audit =
+            AuditGuard::begin(&context, "transfers the leadership", "", &format!("to node {to}"));
+        audit.run(transfer_leader_to(&pipeline.node, to)).await
     }
 }
 
@@ -234,7 +241,7 @@ impl Call for pb::ForceReleaseRequest {
         let (own, (reply, outcome)) = (pipeline.clone(), tokio::sync::oneshot::channel());
         let release = async move {
             let released = release_in_steps(&own, &context, &resource, token, work_stopped).await;
-            let act =
+            let audit =
                 if work_stopped { "forced release without lock-delay" } else { "forced release" };
             if released.is_ok() {
                 own.history.on_forced_release(pb::ForcedRelease {
@@ -245,11 +252,11 @@ impl Call for pb::ForceReleaseRequest {
                 });
             }
             let reason = format!("token {token}: {reason}");
-            Act::begin(&context, act, resource.as_str(), &reason).record(&released);
+            AuditGuard::begin(&context, audit, resource.as_str(), &reason).record(&released);
             drop(reply.send(released));
         };
-        // A task of its own, because a cancelled call must not leave half of a group, or an act
-        // without its audit line.
+        // Runs in a separate task, so that cancelling the call cannot leave shared leases partly
+        // released or skip the audit line.
         pipeline.node.runtime().spawn(release.boxed());
         outcome.await.map_err(|_| Fault::OutcomeUnknown { why: "the node stopped".to_owned() })?
     }
@@ -272,7 +279,7 @@ async fn release_in_steps(
         let next = Command::ReleaseRest { resource: resource.clone(), token, work_stopped, up_to };
         outcome = pipeline.commit(context, next).await.map_err(|problem| Fault::OutcomeUnknown {
             why: format!(
-                "some shared leases have ended, but others may remain ({problem}); repeat the call"
+                "some shared leases have ended, but others may remain ({problem}); retry the call"
             ),
         })?;
     }
@@ -295,7 +302,7 @@ fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<Clust
         let allowed = format!("at most {GRACE_PERIOD_MAX_MS} (a year)");
         return Err(BadField::new("grace_period_ms", grace_period_ms.to_string(), allowed));
     }
-    let state = Some(LeaseState::succeeding(settings, first_token, grace_period_ms));
+    let state = Some(LeaseState::after_lost_cluster(settings, first_token, grace_period_ms));
     Ok(ClusterInit { members, state })
 }
 
@@ -333,12 +340,13 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
         return Err(BadField::new("to_node_id", to.to_string(), allowed).into());
     }
     if node.hand_over_to(|id| to == 0 || id.0 == to).await {
-        // The status follows a moment later.
+        // The node's status is updated slightly later, so wait for it.
         let mut status = node.watch_status();
         let is_new = |status: &NodeStatus| {
             status.leader.as_ref().is_some_and(|leader| leader.node_id() != own)
         };
-        if let Some(Ok(status)) = node.runtime().timeout(TAKE_OVER, status.wait_for(is_new)).await
+        if let Some(Ok(status)) =
+            node.runtime().timeout(TRANSFER_TIMEOUT, status.wait_for(is_new)).await
             && let Some(leader) = &status.leader
         {
             return Ok(pb::TransferLeaderResponse { leader_id: leader.node_id().0 });
@@ -348,7 +356,7 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
     Err(Fault::OutcomeUnknown { why }.into())
 }
 
-/// Reads every claim.
+/// Builds the backup response. Slow for a large state, because it scans every claim.
 pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
     let Summary { settings, next_token, grace_period_ms, claims, longest } =
         state.summary(LONGEST_MAX);
@@ -362,7 +370,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
         // A second restore must wait for the leases of the first lost cluster, too. No claim exists
         // during a grace period.
         let (resource, holder) =
-            ("any resource".to_owned(), "clients of the cluster before".to_owned());
+            ("any resource".to_owned(), "clients of the previous cluster".to_owned());
         longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });
     }
     pb::BackupResponse {
@@ -374,7 +382,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     }
 }
 
-fn done_to_wire(list: &CommittedMembers) -> pb::ChangeMembersResponse {
+fn completed_change_to_wire(list: &CommittedMembers) -> pb::ChangeMembersResponse {
     let listed = |node: &Member| pb::ListedNode {
         node_id: node.node_id().0,
         name: node.name.to_string(),

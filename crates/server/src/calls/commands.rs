@@ -1,6 +1,6 @@
 //! The commands that clients send through the log.
 
-use leasehold_access::Right;
+use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
@@ -95,7 +95,7 @@ impl LeaseCommand for pb::SetNoteRequest {
 
     fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
         let CheckedSetNote { request, note, sequence } = self.try_into()?;
-        let may_hold = context.resources_with(Right::Hold);
+        let may_hold = context.resources_with(Permission::Hold);
         let author = may_hold.map(|may_hold| Author { caller: context.caller(), may_hold });
         Ok(Command::SetNote { request, note, sequence, author })
     }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use leasehold_access::Right;
+use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::{Problem, kind_to_wire};
-use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
+use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
     BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, resource_of_slot,
@@ -17,11 +17,12 @@ use crate::admission::Policy;
 use crate::history::View;
 use crate::pipeline::{Call, Pipeline};
 
-/// The most resources with living claims in an answer.
+/// The maximum number of resources with live claims in a response.
 const RESOURCES_MAX: usize = 100;
-/// The most claims of each state for one resource: in an answer for it alone, and in others.
-const CROWD_MAX: usize = 100;
-const CROWD_OF_MANY_MAX: usize = 8;
+/// The maximum claims listed per state and resource, in a single-resource and in a multi-resource
+/// response.
+const LISTED_CLAIMS_MAX: usize = 100;
+const OVERVIEW_CLAIMS_MAX: usize = 8;
 
 impl Call for pb::DiagnoseRequest {
     const RPC: Rpc = rpcs::DIAGNOSE;
@@ -37,7 +38,7 @@ impl Call for pb::DiagnoseRequest {
         if self.only_clocks {
             return Ok(monitor.clocks());
         }
-        pipeline.admission.turn_for_large_answer(&context).await?;
+        pipeline.admission.wait_for_large_response_turn(&context).await?;
         Ok(pb::DiagnoseResponse {
             unready: monitor.check_ready().await.err().unwrap_or_default(),
             heartbeat_us: timing.heartbeat.as_micros() as u64,
@@ -69,7 +70,7 @@ impl Call for pb::HistoryRequest {
         &self.prefix
     }
 
-    /// The history of one resource needs the same right as a Get.
+    /// The history of one resource needs the same permission as a Get.
     fn rpc(&self) -> Rpc {
         if self.exact { rpcs::GET } else { Self::RPC }
     }
@@ -85,23 +86,24 @@ impl Call for pb::HistoryRequest {
                 (format!("the slot {}", request.prefix), format!("its resource, {whole}"));
             return Err(BadField::new("prefix", got, allowed).into());
         }
-        pipeline.admission.turn_for_large_answer(&context).await?;
-        // The state comes first. A lease that ends meanwhile is then in both, and never in neither.
-        let living = match request.limit {
+        pipeline.admission.wait_for_large_response_turn(&context).await?;
+        // Reads the state before the history, so that a lease that ends in between appears in both
+        // rather than in neither.
+        let live = match request.limit {
             0 => None,
-            _ => Some(read_living(pipeline, &request).await?),
+            _ => Some(read_live(pipeline, &request).await?),
         };
         let mut answer = history.coverage(&request);
-        let may_force = |resource: &str| context.may(Right::Force, resource);
+        let may_force = |resource: &str| context.may(Permission::Force, resource);
         let hidden = answer.forced_releases.iter_mut().filter(|it| !may_force(&it.resource));
         hidden.for_each(|forced| forced.principal.clear());
-        let Some((now, mut living)) = living else { return Ok(answer) };
+        let Some((now, mut live)) = live else { return Ok(answer) };
         history.search(&request, &mut answer).await;
-        answer.more_resources = living.len() > RESOURCES_MAX;
-        living.truncate(RESOURCES_MAX);
+        answer.more_resources = live.len() > RESOURCES_MAX;
+        live.truncate(RESOURCES_MAX);
         let (times, ended) = (history.view(), answer.claims.len());
-        for (view, crowd, slot_map) in living {
-            let mut claims = living_claims(&view, &crowd, now, &times);
+        for (view, crowd, slot_map) in live {
+            let mut claims = live_claims(&view, &crowd, now, &times);
             let has_ended = |held: &pb::ClaimRecord| {
                 let is_same = |it: &pb::ClaimRecord| {
                     (it.token, it.since_ms) == (held.token, held.since_ms)
@@ -123,38 +125,39 @@ impl Call for pb::HistoryRequest {
     }
 }
 
-/// The lease time and the resources in this node's state. Waits until the history has every lease
-/// that has ended before.
-async fn read_living(
+/// The lease time and the resources in this node's state. Waits until the history has caught up
+/// with that state.
+async fn read_live(
     pipeline: &Pipeline,
     request: &pb::HistoryRequest,
-) -> Result<(LeaseTime, Vec<(ResourceView, Crowd, Option<SlotMap>)>), Fault> {
+) -> Result<(LeaseTime, Vec<(ResourceView, ResourceClaims, Option<SlotMap>)>), Fault> {
     let (prefix, exact) = (request.prefix.clone(), request.exact);
     let read = move |state: &LeaseState| {
         let (views, limit) = match exact {
-            true => (Vec::from_iter(state.get(&prefix)), CROWD_MAX),
-            false => (state.list(&prefix, None, RESOURCES_MAX + 1), CROWD_OF_MANY_MAX),
+            true => (Vec::from_iter(state.get(&prefix)), LISTED_CLAIMS_MAX),
+            false => (state.list(&prefix, None, RESOURCES_MAX + 1), OVERVIEW_CLAIMS_MAX),
         };
         let mut budget = SlotMap::LEASES_MAX;
-        let living = views.into_iter().map(|view| {
+        let live = views.into_iter().map(|view| {
             let name = view.resource.as_str();
-            let (crowd, slot_map) = (state.crowd(name, limit), state.slot_map(name, &mut budget));
+            let (crowd, slot_map) =
+                (state.resource_claims(name, limit), state.slot_map(name, &mut budget));
             (view, crowd, slot_map)
         });
-        (state.revision(), state.now(), living.collect())
+        (state.revision(), state.now(), live.collect())
     };
-    let (revision, now, living) = pipeline.node.query(read).await?;
+    let (revision, now, live) = pipeline.node.query(read).await?;
     // The first revision of a cluster has no batch, so the hub never reaches it.
     if now > LeaseTime(0) {
         let mut reached = pipeline.hub.reached();
         reached.wait_for(|it| *it >= revision).await.map_err(|_| Fault::ShuttingDown)?;
     }
-    Ok((now, living))
+    Ok((now, live))
 }
 
-fn living_claims(
+fn live_claims(
     view: &ResourceView,
-    crowd: &Crowd,
+    crowd: &ResourceClaims,
     now: LeaseTime,
     times: &View<'_>,
 ) -> Vec<pb::ClaimRecord> {

@@ -1,4 +1,4 @@
-//! What each call does, whatever its transport. A call implements
+//! The transport-independent handlers of all calls. A call implements
 //! [`Call`](crate::pipeline::Call), but a command for the log implements
 //! [`LeaseCommand`](crate::pipeline::LeaseCommand).
 

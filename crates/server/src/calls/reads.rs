@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_access::rpcs::{self, Rpc};
-use leasehold_access::{Principal, Right, Scope};
+use leasehold_access::{Permission, Principal, Scope};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
     CheckedList, Problem, claim_page_token, duration_from_ms, lease_from_answer,
     waiting_from_answer,
 };
-use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
+use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
     BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, SlotMap, Standing,
@@ -19,11 +19,11 @@ use leasehold_types::{
 use crate::admission::Policy;
 use crate::pipeline::{Call, Pipeline};
 
-/// Maximum number of other holders and of waiting claims in the answer to a Get.
-const CROWD_MAX: usize = 100;
-/// A Get with more holders or waiting claims has the limits of a List, because its answer can be as
-/// large.
-const CROWD_SMALL: usize = 4;
+/// Maximum number of other holders and of waiting claims in the response to a Get.
+const LISTED_CLAIMS_MAX: usize = 100;
+/// A Get with more holders or waiting claims than this is throttled like a List, because its
+/// response can be as large.
+const SMALL_GET_CLAIMS_MAX: usize = 4;
 /// The longest time for which a read keeps its permit while it waits for a majority.
 const PERMIT_TIME_MAX: Duration = Duration::from_millis(10);
 
@@ -43,13 +43,13 @@ impl Call for pb::GetRequest {
     ) -> Result<Self::Response, Problem> {
         let resource = ResourceName::try_from(self)?;
         catch_up(pipeline, &context).await?;
-        let answer = look_at(pipeline, &context, &resource, CROWD_SMALL).await?;
+        let answer = read_resource(pipeline, &context, &resource, SMALL_GET_CLAIMS_MAX).await?;
         let crowd = |it: &pb::ResourceState| it.holders.max(it.queue_length).max(it.in_lock_delay);
-        if answer.state.as_ref().map_or(0, crowd) <= CROWD_SMALL as u64 {
+        if answer.state.as_ref().map_or(0, crowd) <= SMALL_GET_CLAIMS_MAX as u64 {
             return Ok(answer);
         }
-        pipeline.admission.turn_for_large_answer(&context).await?;
-        Ok(look_at(pipeline, &context, &resource, CROWD_MAX).await?)
+        pipeline.admission.wait_for_large_response_turn(&context).await?;
+        Ok(read_resource(pipeline, &context, &resource, LISTED_CLAIMS_MAX).await?)
     }
 }
 
@@ -69,7 +69,7 @@ impl Call for pb::ListRequest {
     ) -> Result<Self::Response, Problem> {
         let mut owner = None;
         if !self.principal.is_empty() {
-            context.require(Right::Force, Scope::Prefix(&self.prefix))?;
+            context.require(Permission::Force, Scope::Prefix(&self.prefix))?;
             if self.principal.ends_with('*') {
                 let got = format!("{:?}", format!("{:.256}", self.principal));
                 return Err(BadField::new("principal", got, "one whole name, without `*`").into());
@@ -78,7 +78,7 @@ impl Call for pb::ListRequest {
         }
         let CheckedList { prefix, page_size, after, position } = self.try_into()?;
         catch_up(pipeline, &context).await?;
-        pipeline.admission.turn_for_large_answer(&context).await?;
+        pipeline.admission.wait_for_large_response_turn(&context).await?;
         let read = move |state: &LeaseState| {
             if let Some(owner) = owner {
                 let start = after.map(|name| (name, position));
@@ -89,12 +89,16 @@ impl Call for pb::ListRequest {
             let views =
                 state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
             let next = (views.len() > page_size).then(|| views[page_size - 1].resource.to_string());
-            let items = views.into_iter().take(page_size).map(|view| (view, Crowd::default()));
+            let items =
+                views.into_iter().take(page_size).map(|view| (view, ResourceClaims::default()));
             (items.collect(), next, state.revision(), state.next_token())
         };
         let (items, next, revision, next_token) = pipeline.node.query(read).await?;
         Ok(pb::ListResponse {
-            resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
+            resources: items
+                .iter()
+                .map(|(view, crowd)| taken_resource_to_wire(&context, view, crowd))
+                .collect(),
             next_page_token: next.unwrap_or_default(),
             revision: revision.0,
             next_token: next_token.get(),
@@ -103,8 +107,8 @@ impl Call for pb::ListRequest {
 }
 
 /// Waits until this node's state includes every outcome that any node had returned before this
-/// call. Gives its permit back early if that is slow, because permits share the processor, and a
-/// read that waits does not use it.
+/// call. Releases its permit early if that is slow, because permits ration CPU time and a waiting
+/// read uses none.
 async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
     let permit = pipeline.admission.read_turns.acquire(context.source()).await?;
     let mut barrier = std::pin::pin!(pipeline.node.barrier());
@@ -116,7 +120,7 @@ async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
 }
 
 /// This node's state of a resource, with at most `limit` other holders and as many waiting claims.
-async fn look_at(
+async fn read_resource(
     pipeline: &Pipeline,
     context: &Context,
     resource: &ResourceName,
@@ -125,30 +129,45 @@ async fn look_at(
     let name = resource.clone();
     let read = move |state: &LeaseState| {
         let name = name.as_str();
-        // A small answer has up to `limit` leases, and as many lock-delays.
-        let mut budget = if limit == CROWD_SMALL { 2 * limit } else { SlotMap::LEASES_MAX };
+        // A small response has up to `limit` leases, and as many lock-delays.
+        let mut budget =
+            if limit == SMALL_GET_CLAIMS_MAX { 2 * limit } else { SlotMap::LEASES_MAX };
         let slot_map = state.slot_map(name, &mut budget).map(Into::into);
-        (state.get(name), state.crowd(name, limit), slot_map, state.revision())
+        (state.get(name), state.resource_claims(name, limit), slot_map, state.revision())
     };
     let (view, crowd, slot_map, revision) = pipeline.node.query(read).await?;
     let state = match &view {
-        Some(view) => pb::ResourceState { slot_map, ..taken(context, view, &crowd) },
+        Some(view) => {
+            pb::ResourceState { slot_map, ..taken_resource_to_wire(context, view, &crowd) }
+        }
         None => pb::ResourceState { resource: resource.to_string(), ..Default::default() },
     };
     Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
 }
 
-fn taken(context: &Context, view: &ResourceView, crowd: &Crowd) -> pb::ResourceState {
-    let may_force = context.may(Right::Force, view.resource.as_str());
+fn taken_resource_to_wire(
+    context: &Context,
+    view: &ResourceView,
+    crowd: &ResourceClaims,
+) -> pb::ResourceState {
+    let may_force = context.may(Permission::Force, view.resource.as_str());
     let shown = |name: &PrincipalName| if may_force { name.as_str() } else { "" }.to_owned();
     let lease_to_wire = |lease: &LeaseView| {
         let (note, principal) = (lease.note.to_string(), shown(&lease.principal));
-        lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, principal, ..lease })
+        lease_from_answer(&redact_request_id(&lease.claim)).map(|lease| pb::Lease {
+            note,
+            principal,
+            ..lease
+        })
     };
     let queue = crowd.waiting.iter().filter_map(|(claim, owner, waited_ms)| {
         let Standing::Waiting { place } = claim.standing else { return None };
         let (principal, waited_for) = (shown(owner), Some(duration_from_ms(*waited_ms)));
-        Some(pb::Waiting { principal, waited_for, ..waiting_from_answer(&hidden(claim), place) })
+        Some(pb::Waiting {
+            principal,
+            waited_for,
+            ..waiting_from_answer(&redact_request_id(claim), place)
+        })
     });
     let lock_delays = crowd.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
         token: lease.token.get(),
@@ -173,7 +192,7 @@ fn taken(context: &Context, view: &ResourceView, crowd: &Crowd) -> pb::ResourceS
     }
 }
 
-/// Hides the request id, because it is the key to the claim.
-fn hidden(claim: &ClaimAnswer) -> ClaimAnswer {
+/// Hides the request id, because knowing it gives control of the claim.
+fn redact_request_id(claim: &ClaimAnswer) -> ClaimAnswer {
     ClaimAnswer { request: RequestId::HIDDEN, ..claim.clone() }
 }

@@ -35,7 +35,7 @@ impl Call for pb::StatusRequest {
         let LatencyReport { sync, round_trips } = pipeline.node.latencies();
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
-        // A new member counts as quick until its first probe.
+        // A new member is assumed to have zero latency until its first probe.
         let took = |id| round_trips.get(&id).copied().unwrap_or(Some(Duration::ZERO));
         let round_trips = others.filter_map(|id| Some((id.0, us(took(id)?))));
         Ok(pb::StatusResponse {

@@ -1,15 +1,15 @@
 //! The Watch call: a stream of all events after a revision, past and future.
 //!
-//! A watch is a cursor into the hub's buffer of recent events, not a queue. It reads on only when
-//! its client has room, so a slow client costs no memory. If events that it still needs were
+//! A watch is a cursor into the hub's buffer of recent events, not a queue. It advances only as
+//! fast as its client reads, so a slow client costs no memory. If events that it still needs were
 //! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
 //! Watches take turns. Each has a task of its own, because a stream that its client does not read
-//! would keep its turn for ever.
+//! would keep its turn forever.
 //!
-//! A node that was removed or cut off hears of no event, and one with a hung disk applies none. So
-//! a watch ends with `NO_LEADER` if its node knows no leader for some time, or cannot confirm its
-//! progress. The client then goes on with another node.
+//! A node that was removed or partitioned receives no events, and one with a hung disk applies
+//! none. So a watch ends with `NO_LEADER` if its node knows no leader for some time, or cannot
+//! confirm its progress. The client then resumes on another node.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Call for pb::WatchRequest {
         &self.prefix
     }
 
-    /// A watch of one resource needs the same right as a Get.
+    /// A watch of one resource needs the same permission as a Get.
     fn rpc(&self) -> Rpc {
         if self.exact { rpcs::GET } else { Self::RPC }
     }
@@ -65,8 +65,8 @@ impl Call for pb::WatchRequest {
         if start > current {
             return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
         }
-        // Smaller revisions are those of a lost cluster, whose leases end without an event here. 0
-        // is no cluster's revision.
+        // Smaller revisions are those of a lost cluster, whose leases end without an event here.
+        // Revision 0 belongs to no cluster.
         let oldest = node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
@@ -100,7 +100,7 @@ struct Cursor {
     context: Context,
     rpc: Rpc,
     prefix: String,
-    /// Whether `prefix` is the whole name.
+    /// Whether `prefix` must match the resource name exactly.
     exact: bool,
     /// The watch has read all events up to this revision.
     read: Revision,
@@ -108,7 +108,7 @@ struct Cursor {
     next_event: Option<(Revision, NextEvent)>,
     sent_at: Instant,
     cluster: watch::Receiver<Cluster>,
-    /// When the watch ends if no leader is known until then.
+    /// The deadline at which the watch ends if there is still no leader.
     gives_up_at: Option<Instant>,
     reached: watch::Receiver<Revision>,
     _permit: QuotaPermit,

@@ -10,16 +10,16 @@ use leasehold_host::{
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
 
-use super::sections::{LOG_FILTER, RUNTIME_THREADS, Raw, RawCluster};
+use super::sections::{LOG_FILTER, RUNTIME_THREADS, RawCluster, RawConfig};
 use super::{Config, TimingSection, WrittenSettings};
 
 /// The leader commits lease time at least this many times within `ttl_min`.
 const STAMPS_PER_TTL: u64 = 4;
 
-impl TryFrom<Raw> for Config {
+impl TryFrom<RawConfig> for Config {
     type Error = BadField;
 
-    fn try_from(raw: Raw) -> Result<Self, BadField> {
+    fn try_from(raw: RawConfig) -> Result<Self, BadField> {
         let cluster_name = required("cluster_name", raw.cluster_name)?;
         let data_dir = required("data_dir", raw.data_dir)?;
         let client_listen =
@@ -74,7 +74,7 @@ fn checked_snapshots(policy: SnapshotPolicy) -> Result<SnapshotPolicy, BadField>
     Ok(policy)
 }
 
-/// The settings `base`, with the values of the keys that are written in `raw`.
+/// Returns `base`, overridden by the keys that are set in `raw`.
 pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Settings, BadField> {
     let ms = |field, written: Option<_>, base| written.map_or(Ok(base), |it| whole_ms(field, it));
     let ttl = |field, written, base: LeaseTtl| {
@@ -107,13 +107,13 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
         },
         ends_per_entry: base.ends_per_entry,
     };
-    settings.check().map_err(as_spelled_in_the_file)?;
+    settings.check().map_err(with_config_key)?;
     Ok(settings)
 }
 
 /// Names a field as in the config file: `ended_memory` instead of the state machine's
 /// `ended_memory_ms`.
-pub(super) fn as_spelled_in_the_file(bad: BadField) -> BadField {
+pub(super) fn with_config_key(bad: BadField) -> BadField {
     match bad.field.strip_suffix("_ms") {
         None => bad,
         Some(field) => BadField {
@@ -133,7 +133,7 @@ fn whole_ms(field: &'static str, duration: Duration) -> Result<u64, BadField> {
 
 impl TimingSection {
     /// All durations of the consensus node, derived from the heartbeat and the election times.
-    pub(crate) fn of_raft(&self) -> Timing {
+    pub(crate) fn to_raft_timing(&self) -> Timing {
         let timing = Timing::new(self.heartbeat, self.election_min, self.election_max);
         Timing { replace_emptied: self.replace_emptied, ..timing }
     }
@@ -146,7 +146,7 @@ impl TimingSection {
             let got = format!("{:?}", self.election_min);
             return Err(BadField::new("timing.election_min", got, allowed));
         }
-        self.of_raft().check()?;
+        self.to_raft_timing().check()?;
         let (least, year) = (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3_600));
         if !self.replace_emptied.is_zero() && !(least..=year).contains(&self.replace_emptied) {
             let got = format!("{:?}", self.replace_emptied);

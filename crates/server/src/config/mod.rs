@@ -34,7 +34,7 @@ pub use written::WrittenSettings;
 pub struct Config {
     /// The name of the cluster that this node belongs to, or may initialise.
     pub cluster_name: Name,
-    /// The name by which people know this node. By default, the name of its machine.
+    /// This node's human-readable name. Defaults to the hostname.
     pub name: Name,
     /// The directory for all durable files. Created with mode 0700 if it does not exist.
     pub data_dir: PathBuf,
@@ -49,15 +49,15 @@ pub struct Config {
     /// Number of threads that serve clients: 1 to 64. All other tasks run on the runtime in which
     /// [`crate::serve()`] is called.
     pub runtime_threads: usize,
-    /// The file that says who may do what. `None`: everybody may do everything.
+    /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
     /// The file with the keys that prove grants to stores. `None`: no proofs.
     pub grant_keys: Option<PathBuf>,
-    /// How the port for clients is protected.
+    /// TLS settings of the client port.
     pub tls: PortSecurity,
-    /// How the port for other nodes is protected, and the connections to them.
+    /// TLS settings of the peer port and of outgoing peer connections.
     pub peer_tls: PortSecurity,
-    /// The HTTP port, and the groups of resources in metrics and in the history.
+    /// The HTTP port, and the resource groups in metrics and in the history.
     pub monitor: MonitorConfig,
     /// Timeouts and intervals.
     pub timing: TimingSection,
@@ -67,7 +67,7 @@ pub struct Config {
     pub snapshots: SnapshotPolicy,
     /// Initial values of the replicated settings, used only when the cluster is initialised.
     pub cluster: Settings,
-    /// The part of `cluster` that the operator has written.
+    /// The keys of `cluster` that the operator has set explicitly.
     pub written_settings: WrittenSettings,
     /// Log format and filter. The program must set up logging before it calls [`crate::serve()`].
     pub log: LogConfig,
@@ -79,16 +79,17 @@ impl Config {
     /// # Errors
     /// [`ConfigError`], with the file or the variable and, for a bad value, its key.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
-        load_config::<sections::Raw, _>(sources)
+        load_config::<sections::RawConfig, _>(sources)
     }
 
-    /// The text of a config file with all keys, but only the written ones of `[cluster]`.
+    /// Renders the config as TOML with all keys, except that `[cluster]` has only the explicitly
+    /// set ones.
     pub fn to_toml(&self) -> String {
-        config_text(&sections::Raw::from(self)) + &self.written_settings.to_toml()
+        config_text(&sections::RawConfig::from(self)) + &self.written_settings.to_toml()
     }
 
     /// Parses and checks the text of a config file.
     pub fn parse(text: &str) -> Result<Self, BadConfig> {
-        parse_config::<sections::Raw, _>(text)
+        parse_config::<sections::RawConfig, _>(text)
     }
 }

@@ -14,7 +14,7 @@ use super::Config;
 
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Raw {
+pub(super) struct RawConfig {
     pub(super) cluster_name: Option<String>,
     pub(super) name: Option<String>,
     pub(super) data_dir: Option<PathBuf>,
@@ -37,7 +37,7 @@ pub(super) struct Raw {
     pub(super) log: LogSection,
 }
 
-impl From<&Config> for Raw {
+impl From<&Config> for RawConfig {
     fn from(config: &Config) -> Self {
         Self {
             cluster_name: Some(config.cluster_name.to_string()),
@@ -67,7 +67,7 @@ impl From<&Config> for Raw {
 /// task. Many clients with unary calls gain from a second thread.
 pub(super) const RUNTIME_THREADS: usize = 1;
 
-/// Durations of one node. No decision about a lease depends on them.
+/// Timeouts and intervals of one node. No decision about a lease depends on them.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TimingSection {
@@ -82,12 +82,12 @@ pub struct TimingSection {
     /// before a follower considers it lost: above `election_min`, up to 60 s.
     #[serde(with = "humantime_serde")]
     pub election_max: Duration,
-    /// The node probes a client connection after this much silence, and closes it after as much
-    /// again. It is not a config key: only tests change it.
+    /// The node probes a client connection after this much silence, and closes it if the probe goes
+    /// unanswered for as long. It is not a config key: only tests change it.
     #[serde(skip)]
     pub client_keepalive: Duration,
-    /// How often a watch without events receives its current revision. The libraries leave a node
-    /// after 12 s of silence. It is not a config key: only tests change it.
+    /// How often a watch without events receives its current revision. The client libraries switch
+    /// nodes after 12 s of silence. It is not a config key: only tests change it.
     #[serde(skip)]
     pub watch_progress: Duration,
     /// How long a member must be silent before the leader replaces it by a node on an empty disk
@@ -110,7 +110,7 @@ impl Default for TimingSection {
     }
 }
 
-/// The section `[cluster]`. A key that is not written is `None`.
+/// The section `[cluster]`. A key that is not set is `None`.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawCluster {

@@ -1,4 +1,4 @@
-//! The replicated settings one by one, with the names and values of the section `[cluster]`.
+//! Reads and changes individual replicated settings, using the syntax of `[cluster]`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use leasehold_core::Settings;
 use leasehold_types::BadField;
 use toml::{Table, Value};
 
-use super::check::{as_spelled_in_the_file, checked_cluster};
+use super::check::{checked_cluster, with_config_key};
 use super::sections::RawCluster;
 
 /// All settings by name, as in the config file.
@@ -23,7 +23,7 @@ pub(super) fn table(raw: &RawCluster) -> Table {
     Table::try_from(raw).expect("numbers and texts fit into a table")
 }
 
-/// The settings with a new value for one of them.
+/// Returns a copy of the settings with one value changed.
 ///
 /// # Errors
 /// [`BadField`] if there is no such setting, or if a running cluster cannot change to this value.
@@ -33,11 +33,11 @@ pub(crate) fn with_setting(
     value: &str,
 ) -> Result<Settings, BadField> {
     let next = with_settings(settings, [(name, value)])?;
-    settings.check_change_to(&next).map_err(as_spelled_in_the_file)?;
+    settings.check_change_to(&next).map_err(with_config_key)?;
     Ok(next)
 }
 
-/// The settings of a new cluster, with new values for some of them.
+/// Returns the settings for a new cluster, with the given overrides applied.
 ///
 /// # Errors
 /// [`BadField`] if there is no such setting, or if a value is not allowed.

@@ -12,7 +12,7 @@ use super::setting::{settings_as_text, table, text, with_setting};
 
 /// How long a diagnosis waits for the state machine, which can be busy with a snapshot.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(250);
-/// The pause after a read that no leader has confirmed.
+/// The delay before retrying a read that no leader has confirmed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The keys of `[cluster]` that the file or a variable sets, with their values.
@@ -26,7 +26,7 @@ impl From<&RawCluster> for WrittenSettings {
 }
 
 impl WrittenSettings {
-    /// The section for `--check`. Empty if no key is written.
+    /// Renders the `[cluster]` section for the output of `--check`. Empty if no key is set.
     pub(super) fn to_toml(&self) -> String {
         if self.0.is_empty() {
             return String::new();
@@ -40,7 +40,8 @@ impl WrittenSettings {
         format!("\n{comment}[cluster]\n{}", self.0)
     }
 
-    /// Compares with the node's own state, so it needs no leader. Empty without a cluster.
+    /// Compares the configured settings with the node's local state, so no leader is needed. Empty
+    /// without a cluster.
     pub(crate) async fn compare(&self, node: &Node) -> Vec<ConfiguredSetting> {
         if self.0.is_empty() {
             return Vec::new();
@@ -73,7 +74,7 @@ impl WrittenSettings {
         }
     }
 
-    /// All written keys, in an order in which a cluster with these settings accepts the changes.
+    /// All configured keys, in an order in which a cluster with these settings accepts the changes.
     fn compare_with(&self, mut settings: Settings) -> Vec<ConfiguredSetting> {
         let effective = settings_as_text(&settings);
         let mut written = Vec::from_iter(self.0.iter().map(|(name, value)| (name, text(value))));

@@ -1,4 +1,4 @@
-//! Converts lease time to the time of day, to show it to people.
+//! Converts lease time to the wall-clock time for display.
 //!
 //! Lease time stands still without a leader, so no single offset converts it. The calendar has a
 //! list of offsets, each for a range of lease time. It learns them from the arrival of batches.
@@ -12,22 +12,22 @@ use leasehold_types::LeaseTime;
 
 /// Offsets that differ by less than this share a range.
 pub(super) const JITTER_MS: i64 = 100;
-/// A range takes batches for this long. Then only a large error is corrected, because otherwise a
-/// leader with a fast clock would move the whole past.
+/// A range accepts batches for this long. After that only large errors are corrected, because
+/// otherwise a leader with a fast clock would shift all past timestamps.
 const OPEN_MS: u64 = 60_000;
 /// The oldest range is dropped above this number, which is enough for 45 days.
 const RANGES_MAX: usize = 1 << 16;
 
-/// The offset for the lease times after the range before this one.
+/// A range of lease time with one offset. It starts where the previous range ends.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Range {
     /// The last lease time of the range.
     #[prost(uint64, tag = 1)]
     until: u64,
-    /// The time of day minus the lease time, in milliseconds.
+    /// The wall-clock time minus the lease time, in milliseconds.
     #[prost(int64, tag = 2)]
     pub(super) offset_ms: i64,
-    /// When its first batch arrived. It is not saved.
+    /// When the range's first batch arrived. Not persisted.
     #[prost(uint64, tag = 3)]
     pub(super) opened_ms: u64,
 }
@@ -56,7 +56,7 @@ impl Calendar {
         }
     }
 
-    /// The time of day at this lease time. `None` before the first batch.
+    /// The wall-clock time at this lease time. `None` before the first batch.
     pub(super) fn time_of(&self, LeaseTime(at): LeaseTime) -> Option<u64> {
         let range = self.0.get(self.0.partition_point(|range| range.until < at)).or(self.0.back());
         range.map(|range| at.saturating_add_signed(range.offset_ms))
@@ -69,7 +69,8 @@ mod tests {
 
     const NOON: u64 = 1_800_000_000_000;
 
-    /// A batch each second of lease time. `arrival` maps its stamp to the time after noon.
+    /// Builds a calendar with one batch per second of lease time. `arrival` maps a batch's stamp to
+    /// its arrival time, counted from noon.
     fn calendar(seconds: u64, arrival: impl Fn(u64) -> u64) -> impl Fn(u64) -> u64 {
         let mut calendar = Calendar::default();
         (0..=seconds * 1_000)

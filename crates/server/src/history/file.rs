@@ -1,8 +1,8 @@
 //! The file `history`. A node writes it when it stops, and reads it at its next start.
 //!
-//! The file stays, so a crash loses only the records since the last stop. A node needs nothing in
-//! it, and starts without it if it is damaged. Its first item is a [`Saved`]. One item for each
-//! record follows, with lease times.
+//! The file is kept after loading, so a crash loses only the records since the last stop. A node
+//! needs nothing in it, and starts without it if it is damaged. Its first item is a [`FileHeader`].
+//! One item for each record follows, with lease times.
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1 as pb;
@@ -16,18 +16,18 @@ use super::{History, Names, Record, push_bounded};
 const FILE: &str = "history";
 
 #[derive(Clone, PartialEq, Message)]
-struct Saved {
-    /// The start of the node that has written the file.
+struct FileHeader {
+    /// The incarnation of the node that wrote the file.
     #[prost(uint64, tag = 1)]
     incarnation: u64,
     #[prost(uint64, tag = 2)]
     revision: u64,
     #[prost(message, repeated, tag = 3)]
     calendar: Vec<Range>,
-    /// `until_ms` and the gaps with missing leases have lease times.
+    /// Here, `until_ms` and the gaps of missing leases are in lease time.
     #[prost(message, required, tag = 4)]
     history: pb::HistoryResponse,
-    /// For each group of resources, its label and the end of its last dropped record.
+    /// For each resource group, its label and the end of its last dropped record.
     #[prost(btree_map = "string, uint64", tag = 5)]
     dropped: std::collections::BTreeMap<String, u64>,
 }
@@ -38,7 +38,7 @@ impl History {
         let view = self.view();
         let (state, labels) = (&view.state, self.monitor.prefixes.labels());
         let mut records: Vec<_> = state.rings.iter().flat_map(|ring| &ring.records).collect();
-        // The next start can have other prefixes.
+        // Sorts across groups, because the prefixes may differ after a restart.
         records.sort_by_key(|record| record.ended);
         let missing = state.missing.iter();
         let missing = missing.map(|(from, to)| pb::Gap {
@@ -47,11 +47,11 @@ impl History {
             leases_missing: true,
         });
         let history = pb::HistoryResponse {
-            now_ms: view.shown(view.now_ms),
+            now_ms: view.to_unix_ms(view.now_ms),
             until_ms: state.reached.1.0,
             gaps: view.downtimes().chain(missing).collect(),
             leaders: view.leaders().collect(),
-            slow: view.slow().collect(),
+            slow: view.slow_spans().collect(),
             forced_releases: state.forced.iter().cloned().collect(),
             ..Default::default()
         };
@@ -61,7 +61,8 @@ impl History {
         }
         let dropped = state.rings.chunks(2).map(|two| two[0].dropped.1.max(two[1].dropped.1).0);
         let dropped = labels.map(str::to_owned).zip(dropped).collect();
-        let saved = Saved { incarnation, revision: state.reached.0.0, calendar, history, dropped };
+        let saved =
+            FileHeader { incarnation, revision: state.reached.0.0, calendar, history, dropped };
         let records = records.iter().map(|record| record.to_wire(|at| at.0).encode_to_vec());
         replace_items(disk, FILE, [saved.encode_to_vec()].into_iter().chain(records))
     }
@@ -75,7 +76,7 @@ impl History {
         self.state.lock().first = (incarnation > 1).then_some(LeaseTime(0));
         let mut items = read_items(disk, FILE)?;
         let Some(bytes) = items.next().transpose()? else { return Ok(()) };
-        let saved = Saved::decode(&bytes[..])?;
+        let saved = FileHeader::decode(&bytes[..])?;
         let (history, state) = (saved.history, &mut *self.state.lock());
         let latest = saved.dropped.values().max().copied().unwrap_or(0);
         let is_same = self.monitor.prefixes.labels().all(|it| saved.dropped.contains_key(it))

@@ -1,10 +1,11 @@
 //! This node's history: one record for each ended lease, and the leaders that the node has known.
 //!
 //! The history is not replicated, and no decision reads it. Each node derives it from the events
-//! that it applies. Records have lease times, which the [`calendar`] converts for an answer.
+//! that it applies. Records have lease times, which the [`calendar`] converts for a response.
 //!
-//! All other times are counted on `CLOCK_BOOTTIME` from the time of day at the start. An answer
-//! adds the steps that the time of day has made since, so a corrected clock corrects the past.
+//! All other times are measured on `CLOCK_BOOTTIME`, anchored to the wall clock at startup. A
+//! response adds any wall-clock steps since then, so correcting the clock also corrects past
+//! timestamps.
 
 mod calendar;
 mod file;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
-use leasehold_host::{EVIDENCE, Monitor};
+use leasehold_host::{INCIDENT, Monitor};
 use leasehold_raft::{AppliedBatch, Change, Member};
 use leasehold_types::{
     EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime, RequestId, Revision,
@@ -24,15 +25,15 @@ use parking_lot::{Mutex, MutexGuard};
 
 use calendar::Calendar;
 
-/// The most entries that are kept of each kind of note: leaders, gaps, late renewals and so on.
+/// The capacity of each auxiliary list: leaders, gaps, late renewals and so on.
 const NOTES_MAX: usize = 1_000;
-/// Shorter pauses and latencies explain no lost lease, so they are not recorded.
+/// Shorter pauses and latencies cannot explain a lost lease, so they are not recorded.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const LATENCY_MIN: Duration = Duration::from_millis(250);
 /// The time in which a follower usually notices that its leader is gone.
-const NOTICE_MS: u64 = 2_000;
-/// Expired and forced leases have this part of `history_records_max` in addition.
-const LOST_PART: usize = 20;
+const LEADER_LOSS_DETECTION_MS: u64 = 2_000;
+/// Expired and force-released leases get an extra 1/N of `history_records_max`.
+const LOST_DIVISOR: usize = 20;
 
 /// A lease that has ended.
 #[derive(Clone, Debug)]
@@ -50,8 +51,8 @@ struct Record {
     late_renewal_ms: u32,
 }
 
-/// The resource and the holder, in one allocation. They are copied, because the originals lie
-/// between the names of other leases, and would keep those pages of memory in use.
+/// The resource and the holder, in one allocation. They are copied, because the originals would pin
+/// their heap pages and cause fragmentation.
 #[derive(Clone, Debug)]
 struct Names {
     both: Box<str>,
@@ -95,7 +96,7 @@ struct Ring {
 #[derive(Debug, Default)]
 struct State {
     calendar: Calendar,
-    /// Two for each group of resources: the released leases, and the others.
+    /// Two rings per resource group: one for released leases, and one for all others.
     rings: Vec<Ring>,
     /// The history has every change up to this one, apart from `missing`.
     reached: (Revision, LeaseTime),
@@ -103,14 +104,14 @@ struct State {
     first: Option<LeaseTime>,
     /// The ranges of lease time whose events a snapshot has replaced.
     missing: VecDeque<(LeaseTime, LeaseTime)>,
-    /// The times in which this node was paused, or was down and had not found a leader again. Until
-    /// it has found one, such a time ends at `u64::MAX`.
+    /// Periods in which this node was paused, down, or still without a leader after a restart. An
+    /// ongoing period ends at `u64::MAX`.
     downtimes: VecDeque<pb::Gap>,
     /// While the node knows a leader, the last span ends at `u64::MAX`.
     leaders: VecDeque<pb::LeaderSpan>,
     forced: VecDeque<pb::ForcedRelease>,
     slow: VecDeque<pb::SlowSpan>,
-    /// The last late renewal of some living leases, and the milliseconds since the one before.
+    /// The last late renewal of some live leases, and the milliseconds since the one before.
     late: BTreeMap<RequestId, (LeaseTime, u64)>,
 }
 
@@ -118,7 +119,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct History {
     monitor: Arc<Monitor>,
-    /// The time of day at the start, minus `CLOCK_BOOTTIME` at the start.
+    /// The wall-clock time at the start, minus `CLOCK_BOOTTIME` at the start.
     epoch_ms: i64,
     started_ms: u64,
     state: Mutex<State>,
@@ -127,9 +128,10 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn new(monitor: Arc<Monitor>, records_max: usize) -> Self {
         let (started_ms, groups) =
-            (monitor.clock.time_of_day_ms(), monitor.prefixes.labels().count());
+            (monitor.clock.wall_clock_ms(), monitor.prefixes.labels().count());
         let epoch_ms = started_ms as i64 - monitor.clock.read().boot.as_millis() as i64;
-        let sizes = [records_max, records_max.div_ceil(LOST_PART)].map(|all| all.div_ceil(groups));
+        let sizes =
+            [records_max, records_max.div_ceil(LOST_DIVISOR)].map(|all| all.div_ceil(groups));
         let rings = sizes.repeat(groups).into_iter();
         let rings = rings.map(|records_max| Ring { records_max, ..Ring::default() }).collect();
         let downtimes = [pb::Gap { from_ms: 0, to_ms: u64::MAX, leases_missing: false }].into();
@@ -141,7 +143,7 @@ impl History {
         (self.monitor.clock.read().boot.as_millis() as u64).saturating_add_signed(self.epoch_ms)
     }
 
-    /// `lost_until`: the hub has lost the changes up to this revision.
+    /// Records a change. If `lost_until` is set, the hub has missed changes up to that revision.
     pub(crate) fn on_change(&self, change: &Change, lost_until: Option<Revision>) {
         match change {
             Change::SnapshotInstalled { revision, at, .. } => self.on_gap(*revision, *at),
@@ -152,7 +154,7 @@ impl History {
         }
     }
 
-    /// Skips a batch that the history had before the start of this node.
+    /// Records a batch, unless the history saved before the restart already contains it.
     fn on_batch(&self, batch: &AppliedBatch) {
         let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
         if batch.revision <= state.reached.0 {
@@ -195,7 +197,8 @@ impl History {
     }
 
     /// Every node logs a lost lease, because the leader can crash before it has written its line.
-    /// Only the `leader`'s line surely has the right time, because other nodes may replay the log.
+    /// Only the `leader`'s line is sure to have the correct timestamp, because other nodes may
+    /// replay the log.
     fn log(&self, record: &Record, leader: bool) {
         let (Record { names, ttl_ms, .. }, token) = (record, record.token.get());
         let (resource, holder) = (names.resource(), names.holder());
@@ -204,7 +207,7 @@ impl History {
         let how =
             if record.state == ClaimState::Forced { "was released by force" } else { "expired" };
         tracing::info!(
-            name: EVIDENCE, target: "audit", %resource, %holder, token, ttl_ms, prefix, leader,
+            name: INCIDENT, target: "audit", %resource, %holder, token, ttl_ms, prefix, leader,
             "a lease {how}"
         );
     }
@@ -222,7 +225,7 @@ impl History {
         }
     }
 
-    /// Records that the events up to this revision will not come.
+    /// Records a gap: this node will never receive the missing events up to this revision.
     fn on_gap(&self, revision: Revision, at: LeaseTime) {
         let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
         if revision > state.reached.0 {
@@ -232,13 +235,15 @@ impl History {
         }
     }
 
-    /// Records which leader this node knows from now on.
+    /// Records a leader change, or the loss of the leader.
     pub(crate) fn on_leader(&self, leader: Option<&Member>, term: u64) {
         let (now_ms, State { leaders, downtimes, .. }) = (self.now_ms(), &mut *self.state.lock());
         // After a pause, a node needs a moment to notice that its leader is gone.
         let last_two = leaders.iter().rev().zip(leaders.iter().rev().skip(1)).next();
         let is_resumed = last_two.is_some_and(|(last, before)| {
-            last.term == before.term && last.to_ms == u64::MAX && now_ms < last.from_ms + NOTICE_MS
+            last.term == before.term
+                && last.to_ms == u64::MAX
+                && now_ms < last.from_ms + LEADER_LOSS_DETECTION_MS
         });
         if is_resumed {
             leaders.pop_back();
@@ -252,7 +257,8 @@ impl History {
         }
     }
 
-    /// Records a pause of this process, which has just ended. In it, the node knew no leader.
+    /// Records a pause of this process, which has just ended. The pause counts as time without a
+    /// known leader.
     pub(crate) fn on_pause(&self, lasted: Duration) {
         if lasted < PAUSE_MIN {
             return;
@@ -269,18 +275,18 @@ impl History {
         }
     }
 
-    /// Records the time that a majority needs now for a sync and a round trip.
+    /// Records the current quorum latency: one fsync plus one round trip.
     pub(crate) fn on_latency(&self, latency: Duration) {
         if latency < LATENCY_MIN {
             return;
         }
         let (to_ms, latency_ms) = (self.now_ms(), latency.as_millis() as u64);
         let (from_ms, slow) = (to_ms.saturating_sub(latency_ms), &mut self.state.lock().slow);
-        // A span is short, so that one bad moment does not stand for a whole day.
-        let goes_on = |last: &&mut pb::SlowSpan| {
+        // Spans are kept short, so that one latency spike does not mark a whole day as slow.
+        let continues = |last: &&mut pb::SlowSpan| {
             last.to_ms + 1_000 > from_ms && last.from_ms + 60_000 > to_ms
         };
-        match slow.back_mut().filter(goes_on) {
+        match slow.back_mut().filter(continues) {
             Some(last) => (last.to_ms, last.latency_ms) = (to_ms, last.latency_ms.max(latency_ms)),
             None => push_bounded(slow, pb::SlowSpan { from_ms, to_ms, latency_ms }),
         }
@@ -291,61 +297,61 @@ impl History {
         push_bounded(&mut self.state.lock().forced, forced);
     }
 
-    /// Locks the history, to convert its times.
+    /// Locks the history, and returns a view that converts its timestamps to Unix time.
     pub(crate) fn view(&self) -> View<'_> {
-        let (steady_ms, now_ms) = (self.now_ms(), self.monitor.clock.time_of_day_ms());
-        // Two clocks that agree can differ by their rounding.
+        let (steady_ms, now_ms) = (self.now_ms(), self.monitor.clock.wall_clock_ms());
+        // Ignores tiny steps, which come from rounding.
         let step_ms = Some(now_ms as i64 - steady_ms as i64).filter(|step| step.abs() > 10);
         let (state, started_ms) = (self.state.lock(), self.started_ms);
         View { state, started_ms, now_ms: steady_ms, step_ms: step_ms.unwrap_or(0) }
     }
 }
 
-/// The locked history, with the present time of day.
+/// The locked history, with the current wall-clock time.
 pub(crate) struct View<'a> {
     state: MutexGuard<'a, State>,
     started_ms: u64,
     now_ms: u64,
-    /// How far the time of day was set since the start.
+    /// How far the wall clock has been stepped since startup.
     step_ms: i64,
 }
 
 impl View<'_> {
-    /// The unix time in milliseconds at this lease time.
+    /// The Unix time in milliseconds at this lease time.
     pub(crate) fn time_of(&self, at: LeaseTime) -> u64 {
         let time_ms = self.state.calendar.time_of(at).unwrap_or(self.started_ms);
         time_ms.saturating_add_signed(self.step_ms)
     }
 
-    /// Converts a time of this history, which ends at the present.
-    fn shown(&self, time_ms: u64) -> u64 {
+    /// Converts an internal timestamp to Unix time, capped at now.
+    fn to_unix_ms(&self, time_ms: u64) -> u64 {
         time_ms.min(self.now_ms).saturating_add_signed(self.step_ms)
     }
 
     fn downtimes(&self) -> impl Iterator<Item = pb::Gap> {
-        let shown = |gap: &pb::Gap| pb::Gap {
-            from_ms: self.shown(gap.from_ms),
-            to_ms: self.shown(gap.to_ms),
+        let convert = |gap: &pb::Gap| pb::Gap {
+            from_ms: self.to_unix_ms(gap.from_ms),
+            to_ms: self.to_unix_ms(gap.to_ms),
             leases_missing: false,
         };
         // The node has missed nothing before the first event of its cluster.
         let State { first, reached, downtimes, .. } = &*self.state;
         let unknown = if reached.1 == LeaseTime(0) { u64::MAX } else { 0 };
         let first_ms = first.map_or(unknown, |at| self.time_of(at) + calendar::JITTER_MS as u64);
-        downtimes.iter().map(shown).filter(move |gap| gap.to_ms > first_ms)
+        downtimes.iter().map(convert).filter(move |gap| gap.to_ms > first_ms)
     }
 
-    fn slow(&self) -> impl Iterator<Item = pb::SlowSpan> {
+    fn slow_spans(&self) -> impl Iterator<Item = pb::SlowSpan> {
         self.state.slow.iter().map(|span| pb::SlowSpan {
-            from_ms: self.shown(span.from_ms),
-            to_ms: self.shown(span.to_ms),
+            from_ms: self.to_unix_ms(span.from_ms),
+            to_ms: self.to_unix_ms(span.to_ms),
             ..*span
         })
     }
 
     fn leaders(&self) -> impl Iterator<Item = pb::LeaderSpan> {
         self.state.leaders.iter().map(|span| {
-            let (from_ms, to_ms) = (self.shown(span.from_ms), self.shown(span.to_ms));
+            let (from_ms, to_ms) = (self.to_unix_ms(span.from_ms), self.to_unix_ms(span.to_ms));
             pb::LeaderSpan { from_ms, to_ms, ..span.clone() }
         })
     }

@@ -5,11 +5,11 @@ use leasehold_api::pb::admin::v1::{self as pb, HistoryRequest};
 use super::{History, Ring};
 
 /// A search lets other tasks run after this many records, which take about 50 µs.
-const RECORDS_TOGETHER: usize = 1_024;
+const RECORDS_PER_TURN: usize = 1_024;
 const DAY_MS: u64 = 86_400_000;
 
 impl History {
-    /// The fields of an answer that say what this node knows, without any claim.
+    /// The response fields that describe what this node's history covers. Includes no claims.
     pub(crate) fn coverage(&self, request: &HistoryRequest) -> pb::HistoryResponse {
         let view = self.view();
         let state = &view.state;
@@ -27,13 +27,14 @@ impl History {
         let is_asked = |gap: &pb::Gap| gap.to_ms >= request.from_ms && gap.from_ms <= request.to_ms;
         let forced = state.forced.iter().filter(|forced| request.covers(&forced.resource));
         pb::HistoryResponse {
-            now_ms: view.shown(view.now_ms),
+            now_ms: view.to_unix_ms(view.now_ms),
             since_ms,
             until_ms: view.time_of(state.reached.1),
             gaps: gaps.filter(|gap| gap.from_ms < gap.to_ms && is_asked(gap)).collect(),
-            // The explanation of an end needs the leaders since the last renewal, a day at most.
+            // Explaining why a lease ended needs the leaders since its last renewal, up to a day
+            // earlier.
             leaders: view.leaders().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
-            slow: view.slow().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
+            slow: view.slow_spans().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
             forced_releases: forced.cloned().collect(),
             ..Default::default()
         }
@@ -48,12 +49,12 @@ impl History {
         groups.flat_map(|group| [2 * group, 2 * group + 1])
     }
 
-    /// Adds the ended leases to an answer.
+    /// Adds the ended leases to a response.
     pub(crate) async fn search(&self, request: &HistoryRequest, answer: &mut pb::HistoryResponse) {
         let limit = request.limit as usize;
         let mut found = [Vec::new(), Vec::new()];
         for ring in self.rings_for(request).collect::<Vec<_>>() {
-            // The number of the record before which the search goes on, from the newest one back.
+            // The search runs from newest to oldest, and resumes before record number `next`.
             let (mut next, mut room) = (usize::MAX, limit + 1);
             while next > 0 {
                 {
@@ -62,7 +63,7 @@ impl History {
                     let first =
                         records.partition_point(|it| view.time_of(it.ended) < request.from_ms);
                     let end = next.saturating_sub(dropped.0).min(records.len()).max(first);
-                    let start = end.saturating_sub(RECORDS_TOGETHER).max(first);
+                    let start = end.saturating_sub(RECORDS_PER_TURN).max(first);
                     let matches = records.range(start..end).rev().filter(|record| {
                         request.covers(record.names.resource())
                             && view.time_of(record.granted) <= request.to_ms

@@ -7,7 +7,7 @@ use leasehold_raft::AppliedBatch;
 use leasehold_types::{Event, RequestId, Revision};
 
 /// A batch with at most this many events has no index, because reading them all is faster.
-const FEW: usize = 16;
+const UNINDEXED_EVENTS_MAX: usize = 16;
 
 /// Claims, sorted by request id. Each has the revision after which its events are wanted.
 pub(super) type Claims = [(RequestId, Revision)];
@@ -27,8 +27,8 @@ pub(super) fn events_after(batch: &AppliedBatch, after: Revision) -> &[Event] {
 #[derive(Debug)]
 pub(super) struct IndexedBatch {
     pub(super) batch: Arc<AppliedBatch>,
-    /// The revision of each claim's last event. It is built at the first question, because most
-    /// batches on a follower get none.
+    /// The revision of each claim's last event. It is built lazily, because most batches on a Raft
+    /// follower are never queried.
     last: OnceLock<HashMap<RequestId, Revision>>,
 }
 
@@ -37,7 +37,7 @@ impl IndexedBatch {
         Self { batch, last: OnceLock::new() }
     }
 
-    /// The events of these claims, each after its revision. `first` is the smallest of these.
+    /// The events of each claim after its start revision. `first` is the smallest start revision.
     pub(super) fn events_of(
         &self,
         claims: &Claims,
@@ -50,14 +50,15 @@ impl IndexedBatch {
         })
     }
 
-    /// Whether the batch may have such an event. Never false if it has one. It takes no more steps
-    /// than the batch has events, because a session can ask for thousands of claims.
+    /// Whether the batch may have a wanted event of these claims. There are no false negatives. It
+    /// takes no more steps than the batch has events, because a session can ask for thousands of
+    /// claims.
     fn may_have(&self, claims: &Claims) -> bool {
         let events = &self.batch.events;
         // A later event of a claim replaces the earlier one in the map.
         let index = || events.iter().map(|event| (event.request, event.revision)).collect();
         let last = |id| self.last.get_or_init(index).get(id);
-        events.len() <= FEW.max(claims.len())
+        events.len() <= UNINDEXED_EVENTS_MAX.max(claims.len())
             || claims.iter().any(|(id, after)| last(id).is_some_and(|at| at > after))
     }
 }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_events_or_few_it_is_known_which_claims_have_one_after_a_revision() {
+    fn events_after_a_revision_are_found_with_and_without_the_index() {
         for count in [1, 16, 17, 200] {
             // The events belong to claims 1 to 9 in turn. Claim 0 has no events.
             let events: Vec<Event> = (1..=count)
@@ -85,7 +86,10 @@ mod tests {
                     assert!(state.iter().copied().eq(happened), "{number} {after:?} {count}");
                     let (may, has) = (indexed.may_have(&claims), !state.is_empty());
                     assert!(may || !has, "claim {number} after {after:?} of {count}");
-                    assert!(count <= FEW as u64 || may == has, "{number} {after:?} {count}");
+                    assert!(
+                        count <= UNINDEXED_EVENTS_MAX as u64 || may == has,
+                        "{number} {after:?} {count}"
+                    );
                 }
             }
         }

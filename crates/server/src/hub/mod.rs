@@ -1,24 +1,24 @@
 //! Receives every applied event and delivers it to watches, sessions and waiting calls.
 //!
-//! One task owns the [`ring::Ring`] of recent events and the subscriptions ([`Followers`]).
+//! One task owns the [`ring::Ring`] of recent events and the subscriptions ([`Subscribers`]).
 //!
 //! - Watches *read* the ring at their own pace. A slow watch delays nobody. If the ring has dropped
 //!   events that a watch still needs, the watch ends with an error.
 //! - Events are *pushed* to waiting calls and sessions.
 //!
-//! No event is lost between the answer to a request and the subscription to its claim, because the
-//! subscription names the revision of the answer. The hub first sends the events that the ring has
-//! after that revision.
+//! No event is lost between the response to a request and the subscription to its claim, because
+//! the subscription names the revision of the response. The hub first sends the events that the
+//! ring has after that revision.
 //!
 //! The hub subscribes before the node starts, so that the replayed log fills the ring and watches
 //! can resume after a restart. Events before the snapshot that the node starts from are gone.
 
 mod batch;
-mod followers;
 #[cfg(test)]
 mod model;
 mod next_events;
 mod ring;
+mod subscribers;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -30,12 +30,12 @@ use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use followers::Followers;
-pub(crate) use followers::{Follower, Following};
 pub(crate) use next_events::NextEvent;
 use next_events::NextEvents;
 pub(crate) use ring::Chunk;
 use ring::Ring;
+use subscribers::Subscribers;
+pub(crate) use subscribers::{EventReceiver, Subscriber};
 
 /// Capacity of the hub's request queue. A short queue is enough, because the hub never blocks.
 const REQUESTS_MAX: usize = 1_024;
@@ -44,11 +44,11 @@ const REQUESTS_MAX: usize = 1_024;
 /// one, it also gets the revision up to which they are lost.
 pub(crate) type Observer = Box<dyn Fn(&Change, Option<Revision>) + Send>;
 
-/// The hub's state: recent events for watches, and the followers of each claim.
+/// The hub's state: recent events for watches, and the subscribers of each claim.
 struct HubState {
     observer: Observer,
     ring: Ring,
-    followers: Followers,
+    subscribers: Subscribers,
     next_events: NextEvents,
     /// Whether changes were lost since the last one that arrived.
     has_gap: bool,
@@ -60,7 +60,7 @@ impl HubState {
         Self {
             observer: Box::new(|_, _| {}),
             ring,
-            followers: Followers::default(),
+            subscribers: Subscribers::default(),
             next_events: NextEvents::default(),
             has_gap: false,
         }
@@ -77,26 +77,26 @@ impl HubState {
     fn on_change(&mut self, change: Change) {
         let after_gap = std::mem::take(&mut self.has_gap);
         let lost_until =
-            if let Change::Batch(batch) = &change { Some(before(batch)) } else { None };
+            if let Change::Batch(batch) = &change { Some(revision_before(batch)) } else { None };
         (self.observer)(&change, lost_until.filter(|_| after_gap));
         let batch = match change {
             Change::Batch(batch) => batch,
-            Change::SnapshotInstalled { revision, .. } => return self.start_over(revision),
+            Change::SnapshotInstalled { revision, .. } => return self.reset(revision),
         };
         if after_gap {
-            self.start_over(before(&batch));
+            self.reset(revision_before(&batch));
         }
         for event in &batch.events {
-            self.followers.send(event);
+            self.subscribers.send(event);
             self.next_events.send(event);
         }
         self.ring.push(batch);
     }
 
-    fn start_over(&mut self, revision: Revision) {
+    fn reset(&mut self, revision: Revision) {
         self.ring.restart(revision);
-        self.followers.start_over();
-        self.next_events.start_over();
+        self.subscribers.reset();
+        self.next_events.reset();
     }
 
     fn on_request(&mut self, request: Request) {
@@ -106,29 +106,29 @@ impl HubState {
             Request::NextEvent { resource, answer } => {
                 _ = answer.send((self.ring.reached(), self.next_events.subscribe(resource)))
             }
-            Request::Follow { claims, follower } => self.follow(claims, &follower),
+            Request::Follow { claims, subscriber } => self.follow(claims, &subscriber),
         }
     }
 
-    fn follow(&mut self, mut claims: Vec<(RequestId, Revision)>, follower: &Follower) {
+    fn follow(&mut self, mut claims: Vec<(RequestId, Revision)>, subscriber: &Subscriber) {
         if claims.extract_if(.., |(_, after)| !self.ring.retains(*after)).count() > 0 {
-            follower.miss();
+            subscriber.mark_missed();
         }
         claims.sort_unstable();
         let mut ended = HashSet::new();
         for event in self.ring.events_of(&claims) {
-            follower.send(event);
+            subscriber.send(event);
             ended.extend(is_end(event).then_some(event.request));
         }
         for (request, after) in claims.into_iter().filter(|(id, _)| !ended.contains(id)) {
-            self.followers.add(request, after, follower);
+            self.subscribers.add(request, after, subscriber);
         }
     }
 }
 
 /// The revision just before the first event of a batch. For a batch without events, the batch's own
 /// revision.
-fn before(batch: &AppliedBatch) -> Revision {
+fn revision_before(batch: &AppliedBatch) -> Revision {
     let first = batch.events.first();
     first.map_or(batch.revision, |event| Revision(event.revision.0.saturating_sub(1)))
 }
@@ -142,7 +142,7 @@ pub(crate) fn is_end(event: &Event) -> bool {
 enum Request {
     Read { after: Revision, answer: oneshot::Sender<Result<Chunk, WatchRefusal>> },
     NextEvent { resource: String, answer: oneshot::Sender<(Revision, NextEvent)> },
-    Follow { claims: Vec<(RequestId, Revision)>, follower: Follower },
+    Follow { claims: Vec<(RequestId, Revision)>, subscriber: Subscriber },
 }
 
 /// A handle to the hub.
@@ -217,13 +217,13 @@ impl Hub {
         answered.await.map_err(|_| Fault::ShuttingDown)
     }
 
-    /// Subscribes `follower` to the events of each claim after the given revision.
+    /// Subscribes `subscriber` to the events of each claim after the given revision.
     pub(crate) async fn follow(
         &self,
         claims: Vec<(RequestId, Revision)>,
-        follower: &Follower,
+        subscriber: &Subscriber,
     ) -> Result<(), Fault> {
-        self.send(Request::Follow { claims, follower: follower.clone() }).await
+        self.send(Request::Follow { claims, subscriber: subscriber.clone() }).await
     }
 
     async fn send(&self, request: Request) -> Result<(), Fault> {
@@ -276,51 +276,51 @@ mod tests {
         Change::Batch(AppliedBatch { revision, events, ..Default::default() }.into())
     }
 
-    fn count(following: &mut Following) -> usize {
-        std::iter::from_fn(|| following.events.try_recv().ok()).count()
+    fn count(event_receiver: &mut EventReceiver) -> usize {
+        std::iter::from_fn(|| event_receiver.events.try_recv().ok()).count()
     }
 
     #[test]
-    fn a_claim_that_ended_between_the_answer_and_the_following_is_told() {
+    fn an_end_between_the_response_and_the_subscription_is_delivered() {
         let mut state = HubState::new(100);
         state.on_change(batch(2, vec![ended(1, "a", 1), ended(2, "a", 2)]));
-        let (follower, mut following) = Follower::new();
-        state.follow(vec![(request(2), Revision(1))], &follower);
-        assert_eq!(count(&mut following), 1);
+        let (subscriber, mut event_receiver) = Subscriber::new();
+        state.follow(vec![(request(2), Revision(1))], &subscriber);
+        assert_eq!(count(&mut event_receiver), 1);
         state.on_change(batch(3, vec![ended(3, "a", 2)]));
-        assert_eq!(count(&mut following), 0, "no event follows the end of a claim");
+        assert_eq!(count(&mut event_receiver), 0, "no event follows the end of a claim");
     }
 
     #[test]
-    fn a_claim_followed_before_the_feed_caught_up_is_told_when_it_does() {
+    fn a_subscription_ahead_of_the_feed_gets_events_once_it_catches_up() {
         let mut state = HubState::new(100);
-        let (follower, mut following) = Follower::new();
-        state.follow(vec![(request(1), Revision(5))], &follower);
+        let (subscriber, mut event_receiver) = Subscriber::new();
+        state.follow(vec![(request(1), Revision(5))], &subscriber);
         state.on_change(batch(5, vec![ended(5, "a", 1)]));
-        assert_eq!(count(&mut following), 0, "the answer had this event already");
-        state.follow(vec![(request(2), Revision(5))], &follower);
+        assert_eq!(count(&mut event_receiver), 0, "the answer had this event already");
+        state.follow(vec![(request(2), Revision(5))], &subscriber);
         state.on_change(batch(6, vec![ended(6, "a", 2)]));
-        assert_eq!(count(&mut following), 1);
+        assert_eq!(count(&mut event_receiver), 1);
     }
 
     #[test]
-    fn following_from_before_the_ring_is_missed_and_not_followed() {
+    fn subscribing_before_the_start_of_the_ring_reports_missed_events() {
         let mut state = HubState::new(100);
-        state.start_over(Revision(10));
-        let (follower, mut following) = Follower::new();
-        state.follow(vec![(request(1), Revision(9))], &follower);
+        state.reset(Revision(10));
+        let (subscriber, mut event_receiver) = Subscriber::new();
+        state.follow(vec![(request(1), Revision(9))], &subscriber);
         state.on_change(batch(11, vec![ended(11, "a", 1)]));
-        assert!(following.take_missed());
-        assert_eq!(count(&mut following), 0);
+        assert!(event_receiver.take_missed());
+        assert_eq!(count(&mut event_receiver), 0);
     }
 
     #[test]
-    fn a_snapshot_restarts_the_ring_and_the_followers() {
+    fn a_snapshot_resets_the_ring_and_the_subscribers() {
         let mut state = HubState::new(100);
-        let (follower, following) = Follower::new();
-        state.follow(vec![(request(1), Revision(0))], &follower);
+        let (subscriber, event_receiver) = Subscriber::new();
+        state.follow(vec![(request(1), Revision(0))], &subscriber);
         state.on_change(snapshot(50));
-        assert!(following.take_missed());
+        assert!(event_receiver.take_missed());
         assert!(state.ring.read(Revision(49)).is_err() && state.ring.read(Revision(50)).is_ok());
     }
 
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_whole_log_replayed_can_be_watched_from_the_beginning() {
+    fn a_fully_replayed_log_can_be_watched_from_the_beginning() {
         let changes = vec![batch(2, vec![ended(2, "a", 1)]), batch(9, vec![])];
         let state = replayed(8, changes);
         assert!((0..=9).all(|after| !refused(&state, after)));
@@ -352,14 +352,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_replayed_after_a_snapshot_can_be_watched_from_the_snapshot() {
+    fn events_replayed_after_a_snapshot_can_be_watched() {
         let state =
             replayed(8, vec![snapshot(50), batch(55, vec![]), batch(60, vec![ended(60, "a", 1)])]);
         assert!(refused(&state, 49) && !refused(&state, 50));
     }
 
     #[test]
-    fn after_a_gap_whatever_follows_it_can_be_watched() {
+    fn events_after_a_gap_can_be_watched() {
         let changes = |last: Vec<Event>| vec![batch(3, vec![ended(2, "a", 1)]), batch(9, last)];
         let state = replayed(1, changes(vec![ended(6, "a", 1), ended(8, "a", 2)]));
         assert!(refused(&state, 4) && !refused(&state, 5));

@@ -1,5 +1,5 @@
-//! Random changes go through the hub. Each watch and each follower must get what a plain list of
-//! all events says.
+//! A model test: random changes go through the hub, and each watch and subscriber is compared with
+//! a plain list of all events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use leasehold_types::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::{Follower, Following, HubState, is_end};
+use super::{EventReceiver, HubState, Subscriber, is_end};
 
-/// Claims with events come from this many places. When the claim of a place has ended, another one
-/// begins there.
+/// The number of concurrent claims. Each occupies a place, which a new claim takes when the old one
+/// ends.
 const PLACES: u16 = 2_000;
 
 #[derive(Clone, Debug)]
@@ -25,9 +25,9 @@ enum Step {
     Batch { places: Vec<u16>, is_lost: bool },
     /// A snapshot replaces the state.
     Snapshot,
-    /// A follower follows the claims in these places, from a recent revision on.
+    /// A subscriber subscribes to the claims in these places, from a recent revision.
     Follow { who: usize, places: Vec<u16>, after: Index },
-    /// A follower leaves, and another one comes.
+    /// A subscriber is replaced by a new one.
     Leave { who: usize },
     /// A watch of a prefix resumes at a recent revision.
     ///
@@ -60,10 +60,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A follower, and for each claim that it follows the revision from which on.
+/// A subscriber, and the start revision of each of its subscriptions.
 struct Listener {
-    follower: Follower,
-    following: Following,
+    subscriber: Subscriber,
+    event_receiver: EventReceiver,
     claims: BTreeMap<RequestId, Revision>,
     heard: BTreeMap<RequestId, Vec<Revision>>,
     may_miss: bool,
@@ -71,13 +71,13 @@ struct Listener {
 
 impl Listener {
     fn new() -> Self {
-        let (follower, following) = Follower::new();
+        let (subscriber, event_receiver) = Subscriber::new();
         let (claims, heard) = (BTreeMap::new(), BTreeMap::new());
-        Self { follower, following, claims, heard, may_miss: false }
+        Self { subscriber, event_receiver, claims, heard, may_miss: false }
     }
 }
 
-struct Story {
+struct Model {
     hub: HubState,
     events_max: usize,
     /// All events that the hub must know, since the revision `from`.
@@ -91,7 +91,7 @@ struct Story {
     listeners: Vec<Listener>,
 }
 
-impl Story {
+impl Model {
     fn new(events_max: usize) -> Self {
         Self {
             hub: HubState::new(events_max),
@@ -141,12 +141,12 @@ impl Story {
         }
     }
 
-    /// The hub knows nothing from before this revision any more.
-    fn start_over(&mut self, from: Revision) {
+    /// Records that the hub has dropped everything before this revision.
+    fn reset(&mut self, from: Revision) {
         self.from = from;
         let events = std::mem::take(&mut self.events);
         for listener in &mut self.listeners {
-            // Nothing more is to be heard of a claim that has ended.
+            // A claim that has ended has no further events.
             for event in events.iter().filter(|event| is_end(event)) {
                 listener.claims.remove(&event.request);
                 listener.heard.remove(&event.request);
@@ -166,7 +166,7 @@ impl Story {
         let after_gap = std::mem::take(&mut self.has_gap);
         if after_gap {
             self.hub.on_lag(1);
-            self.start_over(if events.is_empty() { self.revision } else { before });
+            self.reset(if events.is_empty() { self.revision } else { before });
         }
         self.events.extend(events.iter().cloned());
         let batch = AppliedBatch { revision: self.revision, events, ..Default::default() };
@@ -177,7 +177,7 @@ impl Story {
         self.revision.0 += 5;
         let (revision, at) = (self.revision, LeaseTime(0));
         self.has_gap = false;
-        self.start_over(revision);
+        self.reset(revision);
         let change = Change::SnapshotInstalled { log_index: 0, revision, at };
         self.hub.on_change(change);
     }
@@ -192,7 +192,7 @@ impl Story {
         &self.events[self.events.partition_point(|event| event.revision <= after)..]
     }
 
-    /// The hub must keep this many events, unless it has started over.
+    /// Whether the hub must still retain all events after this revision.
     fn must_know(&self, after: Revision) -> bool {
         after >= self.from && self.events_after(after).len() <= self.events_max
     }
@@ -209,20 +209,20 @@ impl Story {
                 claims.push((request, after));
             }
         }
-        self.hub.follow(claims, &listener.follower);
+        self.hub.follow(claims, &listener.subscriber);
     }
 
-    /// Every follower has heard of every event of its claims once, or knows that it may have missed
-    /// some.
-    fn followers_know(&mut self) -> Result<(), TestCaseError> {
+    /// Checks that every subscriber has received each event of its claims once, or was notified of
+    /// a gap.
+    fn check_subscribers(&mut self) -> Result<(), TestCaseError> {
         for who in 0..self.listeners.len() {
             let listener = &mut self.listeners[who];
-            if listener.following.take_missed() {
+            if listener.event_receiver.take_missed() {
                 prop_assert!(listener.may_miss, "follower {who} missed something");
                 *listener = Listener::new();
                 continue;
             }
-            while let Ok(event) = listener.following.events.try_recv() {
+            while let Ok(event) = listener.event_receiver.events.try_recv() {
                 listener.heard.entry(event.request).or_default().push(event.revision);
             }
             let mut happened: BTreeMap<RequestId, Vec<Revision>> = BTreeMap::new();
@@ -276,29 +276,29 @@ proptest! {
     })]
 
     #[test]
-    fn every_watch_and_follower_gets_each_event_once_or_is_told_that_it_missed_some(
+    fn every_watch_and_subscriber_gets_each_event_once_or_learns_of_a_gap(
         events_max in prop_oneof![1..60_usize, 900..3_000_usize],
         steps in proptest::collection::vec(step(), 1..60),
     ) {
-        let mut story = Story::new(events_max);
+        let mut model = Model::new(events_max);
         for step in steps {
             match step {
-                Step::Batch { places, is_lost } => story.batch(&places, is_lost),
-                Step::Snapshot => story.snapshot(),
+                Step::Batch { places, is_lost } => model.batch(&places, is_lost),
+                Step::Snapshot => model.snapshot(),
                 Step::Follow { who, places, after } => {
-                    let after = story.recent(&after);
-                    story.follow(who, &places, after);
+                    let after = model.recent(&after);
+                    model.follow(who, &places, after);
                 }
-                Step::Leave { who } => story.listeners[who] = Listener::new(),
+                Step::Leave { who } => model.listeners[who] = Listener::new(),
                 Step::Watch { after, prefix, enough, limit } => {
-                    let after = story.recent(&after);
-                    // Before the next batch, the hub does not know of the lost ones.
-                    if !story.has_gap {
-                        story.watch(after, prefix, enough, limit)?;
+                    let after = model.recent(&after);
+                    // The hub detects lost batches only when the next batch arrives.
+                    if !model.has_gap {
+                        model.watch(after, prefix, enough, limit)?;
                     }
                 }
             }
-            story.followers_know()?;
+            model.check_subscribers()?;
         }
     }
 }

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use leasehold_types::{Event, Revision};
 use tokio::sync::watch;
 
-/// Below this number of resources, the index is not searched for watches that are gone.
+/// Below this number of resources, dropped watches are not swept from the index.
 const SWEEP_MIN: usize = 1_024;
 
-/// `None` until the resource has an event. Then a revision up to which it had none.
+/// `None` until the resource has an event. Then a revision before that event, from which the watch
+/// can resume.
 pub(crate) type NextEvent = watch::Receiver<Option<Revision>>;
 
 #[derive(Debug, Default)]
@@ -34,7 +35,7 @@ impl NextEvents {
     }
 
     /// Wakes all watches, because events were lost.
-    pub(super) fn start_over(&mut self) {
+    pub(super) fn reset(&mut self) {
         for watches in std::mem::take(&mut self.by_resource).into_values() {
             watches.send_replace(Some(Revision(0)));
         }

@@ -12,7 +12,7 @@ use leasehold_types::{Event, Revision, WatchRefusal};
 
 use super::batch::{Claims, IndexedBatch, events_after};
 
-/// How many events a read returns, unless there are fewer.
+/// The target number of events per read.
 const CHUNK_EVENTS: usize = 1_000;
 
 /// Recent batches, oldest first. Batches without events are not stored.
@@ -94,7 +94,7 @@ impl Ring {
         Ok(Chunk { batches, after, reached })
     }
 
-    /// The stored events of these claims, each after its revision.
+    /// The stored events of each claim after its start revision.
     pub(super) fn events_of(&self, claims: &Claims) -> impl Iterator<Item = &Event> {
         let first = claims.iter().map(|(_, after)| *after).min().unwrap_or(self.reached);
         self.batches_after(first).flat_map(move |batch| batch.events_of(claims, first))
@@ -200,14 +200,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_names_with_the_prefix_match_and_the_rest_counts_as_told() {
+    fn events_outside_the_prefix_are_skipped_but_advance_the_revision() {
         let ring = ring_of_three();
         assert_eq!(revisions(&ring, 10, "b"), (vec![12], 16));
         assert_eq!(revisions(&ring, 10, "c"), (vec![], 16));
     }
 
     #[test]
-    fn a_limit_inside_a_batch_tells_where_to_go_on() {
+    fn a_limit_inside_a_batch_returns_the_revision_to_resume_from() {
         let ring = ring_of_three();
         let chunk = ring.read(Revision(10)).expect("retained");
         let (events, reached) = chunk.matching("a", 1);
@@ -256,7 +256,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_the_starting_state_covered_is_not_told_again() {
+    fn batches_covered_by_the_starting_state_are_skipped() {
         let mut ring = Ring::new(Revision(10), 100);
         ring.push(batch(9, vec![ended(9, "a", 1)]));
         ring.push(batch(10, vec![ended(10, "a", 1)]));

@@ -1,7 +1,7 @@
 //! Renews the claims of waiting unary Acquire calls while these calls are open.
 //!
 //! One task owns the [`schedule::Schedule`] and renews the claims of all calls together, in few
-//! `Renew` commands. The answer to a renewal also replaces a lost event: if the claim is already
+//! `Renew` commands. The response to a renewal also replaces a lost event: if the claim is already
 //! held or gone, the call returns with that result.
 //!
 //! When the connection of a call breaks, this task stops renewing the claim, and
@@ -47,7 +47,7 @@ pub(crate) enum Verdict {
     /// The claim does not exist any more.
     Gone(Refusal),
     /// The claim could not be renewed for so long that the client should try another node.
-    OutOfReach(Fault),
+    Unreachable(Fault),
 }
 
 #[derive(Debug)]
@@ -87,13 +87,13 @@ impl WaitingRoom {
     }
 }
 
-type Answered = (Vec<RequestId>, Result<Outcome, Fault>);
+type RenewalResult = (Vec<RequestId>, Result<Outcome, Fault>);
 
 pub(crate) struct Task {
     node: Node,
     schedule: Schedule<oneshot::Sender<Verdict>>,
     inbox: mpsc::Receiver<Arrival>,
-    under_way: FuturesUnordered<BoxFuture<'static, Answered>>,
+    under_way: FuturesUnordered<BoxFuture<'static, RenewalResult>>,
 }
 
 impl Task {
@@ -104,7 +104,7 @@ impl Task {
             tokio::select! {
                 biased;
                 Some((claims, outcome)) = self.under_way.next() => self.on_answer(claims, outcome),
-                () = self.node.runtime().sleep_until_some(due) => self.renew_what_is_due(),
+                () = self.node.runtime().sleep_until_some(due) => self.renew_due_claims(),
                 arrival = self.inbox.recv() => match arrival {
                     Some(arrival) => self.on_arrival(arrival),
                     None => return,
@@ -119,7 +119,7 @@ impl Task {
         self.schedule.add(now, caller, claim.request, claim.ttl, valid_for, verdict);
     }
 
-    fn renew_what_is_due(&mut self) {
+    fn renew_due_claims(&mut self) {
         let now = self.node.runtime().now();
         let due = self.schedule.take_due(now, CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
         for (caller, claims) in due {
@@ -139,7 +139,7 @@ impl Task {
         let (revision, at, items) = match outcome {
             Ok(Outcome { revision, at, answer: Answer::Renewed(items) }) => (revision, at, items),
             Ok(other) => {
-                let why = format!("the answer does not fit a renewal: {:?}", other.answer);
+                let why = format!("unexpected result of a renewal: {:?}", other.answer);
                 return self.on_failure(claims, &Fault::OutcomeUnknown { why });
             }
             Err(fault) => return self.on_failure(claims, &fault),
@@ -147,7 +147,7 @@ impl Task {
         for (request, item) in claims.into_iter().zip(items) {
             let verdict = match item {
                 Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
-                    self.schedule.confirmed(self.node.runtime().now(), request);
+                    self.schedule.on_renewed(self.node.runtime().now(), request);
                     continue;
                 }
                 Ok(claim) => {
@@ -162,8 +162,8 @@ impl Task {
     fn on_failure(&mut self, claims: Vec<RequestId>, fault: &Fault) {
         let now = self.node.runtime().now();
         for request in claims {
-            let given_up = self.schedule.failed(now, request);
-            send_to_all(given_up, &Verdict::OutOfReach(fault.clone()));
+            let given_up = self.schedule.on_renewal_failed(now, request);
+            send_to_all(given_up, &Verdict::Unreachable(fault.clone()));
         }
     }
 }
@@ -198,7 +198,7 @@ mod tests {
             cluster = {{ ttl_min = "400ms" }}
             "#
         );
-        let mut config = Config::parse(&text).expect("a good config");
+        let mut config = Config::parse(&text).expect("a valid config");
         config.cluster.stamp_interval_ms = 50;
         let machine = Machine::open(&config).expect("a disk");
         let node =
@@ -215,8 +215,8 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), future).await.expect("in time")
     }
 
-    /// Makes a claim that no test outlives. The answer says 400 ms instead, so that the room renews
-    /// soon.
+    /// Creates a claim that outlasts the test. The result reports 400 ms instead, so that it is
+    /// renewed soon.
     async fn claim(node: &Node, request: u8) -> ClaimAnswer {
         let soon = LeaseTtl::from_ms(400).expect("a ttl");
         let acquire = Command::Acquire(Acquire {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewal_tells_a_call_that_heard_no_push_that_it_holds_and_later_that_it_is_gone() {
+    async fn a_renewal_reports_a_grant_or_an_end_whose_event_was_missed() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
         let (room, task) = WaitingRoom::new(node.clone(), Duration::from_secs(5));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_claim_that_cannot_be_renewed_is_given_up_and_not_called_gone() {
+    async fn a_claim_that_cannot_be_renewed_is_reported_as_unreachable() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
         let (room, task) = WaitingRoom::new(node.clone(), Duration::from_millis(500));
@@ -287,6 +287,6 @@ mod tests {
         node.shutdown().await;
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting).await).await.expect("a verdict");
-        assert!(matches!(verdict, Verdict::OutOfReach(_)), "{verdict:?}");
+        assert!(matches!(verdict, Verdict::Unreachable(_)), "{verdict:?}");
     }
 }

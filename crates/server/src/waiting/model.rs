@@ -1,5 +1,5 @@
-//! Random calls wait for random claims, while the cluster answers or not. No claim may expire if
-//! its renewals succeed, and no call may be forgotten.
+//! A model test with random waiting calls and random cluster outages. No claim may expire if its
+//! renewals succeed, and no call may be forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::schedule::Schedule;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// Claims with at most this ttl are renewed in vain if the cluster does not answer for an hour.
+/// The longest ttl in this test.
 const TTL_MAX_MS: u64 = 30_000;
 
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ enum Step {
     Call { client: u8, ttl_ms: u64, spent_percent: u32 },
     /// One of the calls ends.
     Leave(prop::sample::Index),
-    /// Time passes. Renewals succeed, or none does.
+    /// Time passes. Renewals succeed if `is_up`, and fail otherwise.
     Pass { time: Duration, is_up: bool },
 }
 
@@ -42,14 +42,14 @@ fn step() -> impl Strategy<Value = Step> {
 struct Claim {
     ttl: Duration,
     deadline: Instant,
-    /// When this node last knew that the claim lives. `None` if the schedule may have dropped the
-    /// claim since then.
+    /// When this node last confirmed that the claim was alive. `None` if the schedule may have
+    /// dropped the claim since then.
     renewed: Option<Instant>,
     has_failed: bool,
     calls: BTreeSet<u32>,
 }
 
-struct Story {
+struct Model {
     now: Instant,
     schedule: Schedule<u32>,
     claims: BTreeMap<RequestId, Claim>,
@@ -59,7 +59,7 @@ struct Story {
     calls: u32,
 }
 
-impl Story {
+impl Model {
     fn new() -> Self {
         let (schedule, claims) = (Schedule::new(TIMEOUT), BTreeMap::new());
         let ids = BTreeMap::new();
@@ -121,7 +121,7 @@ impl Story {
         prop_assert!(!claim.calls.is_empty(), "no call waits for this claim");
         let ended = if !is_up {
             claim.has_failed = true;
-            let ended = self.schedule.failed(now, request);
+            let ended = self.schedule.on_renewal_failed(now, request);
             if let Some(renewed) = claim.renewed {
                 let is_late = now - renewed >= claim.ttl.max(TIMEOUT);
                 prop_assert_eq!(!ended.is_empty(), is_late, "{:?} after a renewal", now - renewed);
@@ -132,7 +132,7 @@ impl Story {
             self.schedule.remove(request)
         } else {
             (claim.renewed, claim.deadline, claim.has_failed) = (Some(now), now + claim.ttl, false);
-            self.schedule.confirmed(now, request);
+            self.schedule.on_renewed(now, request);
             return Ok(());
         };
         if !ended.is_empty() {
@@ -150,18 +150,18 @@ proptest! {
     fn waiting_claims_live_while_a_call_wants_them_and_their_renewals_succeed(
         steps in proptest::collection::vec(step(), 1..60),
     ) {
-        let mut story = Story::new();
+        let mut model = Model::new();
         for step in steps {
             match step {
                 Step::Call { client, ttl_ms, spent_percent } => {
-                    story.call(client, ttl_ms, spent_percent);
+                    model.call(client, ttl_ms, spent_percent);
                 }
-                Step::Leave(index) => story.leave(&index),
-                Step::Pass { time, is_up } => story.pass(time, is_up)?,
+                Step::Leave(index) => model.leave(&index),
+                Step::Pass { time, is_up } => model.pass(time, is_up)?,
             }
         }
-        story.claims.values_mut().for_each(|claim| claim.calls.clear());
-        story.pass(Duration::from_millis(TTL_MAX_MS), true)?;
-        prop_assert_eq!(story.schedule.next_due(), None, "claims without a call are kept");
+        model.claims.values_mut().for_each(|claim| claim.calls.clear());
+        model.pass(Duration::from_millis(TTL_MAX_MS), true)?;
+        prop_assert_eq!(model.schedule.next_due(), None, "claims without a call are kept");
     }
 }

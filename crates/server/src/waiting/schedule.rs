@@ -11,8 +11,8 @@ use leasehold_types::{Caller, LeaseTtl, RequestId};
 use tokio::time::Instant;
 
 /// Claims due within this time are renewed together.
-const TOGETHER: Duration = Duration::from_millis(25);
-/// Minimum delay before a failed renewal is repeated.
+const COALESCE_WINDOW: Duration = Duration::from_millis(25);
+/// Minimum delay before a failed renewal is retried.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 
 /// A claim and the calls that wait for it.
@@ -24,7 +24,7 @@ struct Timer<W> {
     ttl: Duration,
     /// When the claim was last known to be alive.
     confirmed: Instant,
-    /// When the next renewal is due. `None` while one is under way.
+    /// When the next renewal is due. `None` while one is in progress.
     due: Option<Instant>,
 }
 
@@ -67,9 +67,10 @@ impl<W> Schedule<W> {
         self.by_due.first().map(|(due, _)| *due)
     }
 
-    /// Takes up to `limit` due claims, grouped by caller. The result of each renewal must
-    /// be reported with [`Self::confirmed`], [`Self::failed`] or [`Self::remove`]. Drops waiting
-    /// calls for which `is_wanted` returns false, and claims that no call waits for any more.
+    /// Takes up to `limit` due claims, grouped by caller. The result of each renewal must be
+    /// reported with [`Self::on_renewed`], [`Self::on_renewal_failed`] or [`Self::remove`]. Drops
+    /// waiting calls for which `is_wanted` returns false, and claims that no call waits for any
+    /// more.
     pub(super) fn take_due(
         &mut self,
         now: Instant,
@@ -79,7 +80,7 @@ impl<W> Schedule<W> {
         let mut taken = BTreeMap::<Caller, Vec<RequestId>>::new();
         for _ in 0..limit {
             let Some(&(due, request)) = self.by_due.first() else { break };
-            if due > now + TOGETHER {
+            if due > now + COALESCE_WINDOW {
                 break;
             }
             self.by_due.pop_first();
@@ -95,7 +96,7 @@ impl<W> Schedule<W> {
     }
 
     /// Records that a renewal succeeded and the claim is still waiting.
-    pub(super) fn confirmed(&mut self, now: Instant, request: RequestId) {
+    pub(super) fn on_renewed(&mut self, now: Instant, request: RequestId) {
         let Some(entry) = self.entries.get_mut(&request) else { return };
         entry.confirmed = now;
         let due = now + entry.ttl / 3;
@@ -103,7 +104,7 @@ impl<W> Schedule<W> {
     }
 
     /// Records that a renewal failed. Returns the waiting calls if the claim is given up now.
-    pub(super) fn failed(&mut self, now: Instant, request: RequestId) -> Vec<W> {
+    pub(super) fn on_renewal_failed(&mut self, now: Instant, request: RequestId) -> Vec<W> {
         let Some(entry) = self.entries.get(&request) else { return Vec::new() };
         if now.saturating_duration_since(entry.confirmed) >= entry.ttl.max(self.timeout) {
             return self.remove(request);
@@ -147,7 +148,7 @@ mod tests {
     }
 
     /// A schedule with one new claim, whose ttl is 3 s. The call `"ann"` waits for it.
-    fn with_one() -> (Instant, Schedule<&'static str>) {
+    fn schedule_with_one_claim() -> (Instant, Schedule<&'static str>) {
         let (now, mut schedule) = (Instant::now(), Schedule::new(TIMEOUT));
         let ttl = LeaseTtl::from_ms(3_000).expect("a ttl");
         schedule.add(now, Caller::NODE, request(1), ttl, ms(3_000), "ann");
@@ -168,24 +169,24 @@ mod tests {
 
     #[test]
     fn a_claim_is_renewed_a_third_of_its_ttl_after_it_was_alive() {
-        let (now, mut schedule) = with_one();
+        let (now, mut schedule) = schedule_with_one_claim();
         assert_eq!(schedule.next_due(), Some(now + ms(1_000)));
         assert_eq!(take(&mut schedule, now + ms(900)), []);
         assert_eq!(take(&mut schedule, now + ms(1_000)), [request(1)]);
-        schedule.confirmed(now + ms(1_200), request(1));
+        schedule.on_renewed(now + ms(1_200), request(1));
         assert_eq!(schedule.next_due(), Some(now + ms(2_200)));
     }
 
     #[test]
     fn a_claim_is_not_taken_twice_while_its_renewal_is_under_way() {
-        let (now, mut schedule) = with_one();
+        let (now, mut schedule) = schedule_with_one_claim();
         assert_eq!(take(&mut schedule, now + ms(1_000)).len(), 1);
         assert_eq!(take(&mut schedule, now + ms(9_000)), []);
     }
 
     #[test]
-    fn what_is_due_at_about_the_same_time_is_renewed_together_up_to_the_limit() {
-        let (now, mut schedule) = with_one();
+    fn claims_due_at_about_the_same_time_are_batched_up_to_the_limit() {
+        let (now, mut schedule) = schedule_with_one_claim();
         let ttl = LeaseTtl::from_ms(3_000).expect("a ttl");
         for number in 2..=9 {
             let later = now + ms(u64::from(number));
@@ -197,24 +198,24 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_renewal_is_repeated_soon_and_given_up_after_ttl_and_timeout() {
-        let (now, mut schedule) = with_one();
+    fn a_failed_renewal_is_retried_until_ttl_and_timeout_have_passed() {
+        let (now, mut schedule) = schedule_with_one_claim();
         let at = now + ms(1_000);
         take(&mut schedule, at);
-        assert_eq!(schedule.failed(at, request(1)), Vec::<&str>::new());
+        assert_eq!(schedule.on_renewal_failed(at, request(1)), Vec::<&str>::new());
         assert_eq!(schedule.next_due(), Some(at + ms(250)));
         take(&mut schedule, at + ms(250));
-        assert_eq!(schedule.failed(now + TIMEOUT, request(1)), ["ann"]);
+        assert_eq!(schedule.on_renewal_failed(now + TIMEOUT, request(1)), ["ann"]);
         assert!(schedule.entries.is_empty() && schedule.next_due().is_none());
     }
 
     #[test]
     fn an_answer_about_a_claim_that_was_removed_meanwhile_changes_nothing() {
-        let (now, mut schedule) = with_one();
+        let (now, mut schedule) = schedule_with_one_claim();
         take(&mut schedule, now + ms(1_000));
         schedule.remove(request(1));
-        schedule.confirmed(now, request(1));
-        assert_eq!(schedule.failed(now, request(1)), Vec::<&str>::new());
+        schedule.on_renewed(now, request(1));
+        assert_eq!(schedule.on_renewal_failed(now, request(1)), Vec::<&str>::new());
         assert_eq!(schedule.next_due(), None);
     }
 }

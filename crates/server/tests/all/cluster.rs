@@ -22,7 +22,7 @@ async fn any_node_takes_any_call_and_reads_what_another_answered() {
         }
         let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
         let mut next = cluster.lease((at + 1) % 3);
-        let renewed = asked(async || next.renew(renew.clone()).await).await;
+        let renewed = with_retries(async || next.renew(renew.clone()).await).await;
         assert!(matches!(
             renewed.results[0].result,
             Some(pb::renew_result::Result::Claim(pb::Claim { .. }))
@@ -32,15 +32,17 @@ async fn any_node_takes_any_call_and_reads_what_another_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_never_reads_less_than_was_answered_before() {
+async fn a_read_on_a_follower_is_never_stale() {
     let cluster = Cluster::start(3).await;
-    let mut at_leader = cluster.lease(cluster.settled().await);
+    let mut at_leader = cluster.lease(cluster.wait_for_leader().await);
     let at_follower = cluster.lease(cluster.follower().await);
-    let list =
-        async || asked(async || at_follower.clone().list(pb::ListRequest::default()).await).await;
+    let list = async || {
+        with_retries(async || at_follower.clone().list(pb::ListRequest::default()).await).await
+    };
     let start_of_watch = async |after_revision| {
         let request = pb::WatchRequest { after_revision, ..Default::default() };
-        let mut events = asked(async || at_follower.clone().watch(request.clone()).await).await;
+        let mut events =
+            with_retries(async || at_follower.clone().watch(request.clone()).await).await;
         within(events.message()).await.expect("no error").expect("a first message").revision
     };
     let (mut getter, mut held) = (at_follower.clone(), None);
@@ -49,12 +51,12 @@ async fn a_follower_never_reads_less_than_was_answered_before() {
             Some(lease) => release(&mut at_leader, &lease).await.revision,
             None => {
                 let request = acquire_long("r");
-                let answer = asked(async || at_leader.acquire(request.clone()).await).await;
+                let answer = with_retries(async || at_leader.acquire(request.clone()).await).await;
                 held = answer.lease;
                 answer.revision
             }
         };
-        // All kinds of reads start at once, so that none profits from the wait of another.
+        // All kinds of reads start concurrently, so that none benefits from another's wait.
         let (resumed, from_now, state, list) = tokio::join!(
             start_of_watch(Some(revision)),
             start_of_watch(None),
@@ -73,7 +75,7 @@ async fn the_largest_renewal_passes_through_a_follower() {
     use leasehold_api::pb::lease::v1::session_request::Command;
     const CLAIMS: u64 = 5_000;
     let cluster = Cluster::start(3).await;
-    let mut leader = cluster.lease(cluster.settled().await);
+    let mut leader = cluster.lease(cluster.wait_for_leader().await);
     let attempts = (1..=CLAIMS).map(|attempt| {
         let name = format!("{attempt:0>256}");
         let request = pb::AcquireRequest { holder: name.clone(), ..acquire_long(&name) };
@@ -95,7 +97,7 @@ async fn the_largest_renewal_passes_through_a_follower() {
     }
     let renew = pb::RenewRequest { tokens: vec![], request_ids };
     let mut follower = cluster.lease(cluster.follower().await);
-    let renewed = asked(async || follower.renew(renew.clone()).await).await;
+    let renewed = with_retries(async || follower.renew(renew.clone()).await).await;
     let is_claim = |result: &pb::RenewResult| {
         matches!(result.result, Some(pb::renew_result::Result::Claim(_)))
     };
@@ -103,7 +105,7 @@ async fn the_largest_renewal_passes_through_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_call_leaves_its_claim_to_the_same_id_through_another_node() {
+async fn a_retry_on_another_node_resumes_the_claim_of_a_broken_call() {
     let cluster = Cluster::start(3).await;
     let mut holder = cluster.lease(0);
     let held = granted(&mut holder, acquire_long("r")).await;
@@ -112,7 +114,7 @@ async fn a_broken_call_leaves_its_claim_to_the_same_id_through_another_node() {
     let (mut through_b, mut through_c) = (cluster.lease(1), cluster.lease(2));
     let (first, second) = (request.clone(), request.clone());
     let broken = tokio::spawn(async move { through_b.acquire(first).await });
-    queue_is(&holder, "r", 1).await;
+    wait_for_queue_length(&holder, "r", 1).await;
     // Connects first, because node B withdraws the claim unless the retry arrives within 2 s.
     get(&mut through_c, "r").await;
     let kept = tokio::spawn(async move { granted(&mut through_c, second).await });
@@ -141,7 +143,7 @@ async fn two_calls_with_one_id_through_two_nodes_get_one_lease() {
         let (mut client, request) = (cluster.lease(at), request.clone());
         tokio::spawn(async move { granted(&mut client, request).await })
     });
-    queue_is(&holder, "r", 1).await;
+    wait_for_queue_length(&holder, "r", 1).await;
     release(&mut holder, &held).await;
     let [one, two] = calls;
     let (one, two) = (within(one).await.expect("one"), within(two).await.expect("two"));
@@ -151,18 +153,18 @@ async fn two_calls_with_one_id_through_two_nodes_get_one_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_waits_at_a_follower_outlives_the_leader() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.settled().await;
+    let leader = cluster.wait_for_leader().await;
     let follower = cluster.follower().await;
     let mut client = cluster.lease(follower);
     let held = granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(follower);
     let waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
 
     let all = pb::WatchRequest { prefix: "r".into(), after_revision: None, exact: false };
-    let mut watch = watched(&mut client, all).await.expect("watching");
-    cluster.stop(leader).await.expect("an orderly end");
-    assert_ne!(cluster.settled().await, leader);
+    let mut watch = open_watch(&mut client, all).await.expect("watching");
+    cluster.stop(leader).await.expect("a clean shutdown");
+    assert_ne!(cluster.wait_for_leader().await, leader);
     assert!(release(&mut client, &held).await.was_held);
     let lease = within(waiting).await.expect("granted");
     assert!(lease.token > held.token);
@@ -178,7 +180,7 @@ async fn a_call_that_waits_at_a_follower_outlives_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_is_welcomed_again_when_the_leader_changes() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.settled().await;
+    let leader = cluster.wait_for_leader().await;
     let follower = cluster.follower().await;
     let mut client = cluster.lease(follower);
     let silent = tokio_stream::pending::<pb::SessionRequest>();
@@ -187,7 +189,7 @@ async fn a_session_is_welcomed_again_when_the_leader_changes() {
     let Some(Message::Welcome(first)) = first.message else { panic!("{first:?}") };
     assert_eq!(first.leader_id, cluster.status(leader).await.expect("it answers").node_id);
 
-    cluster.stop(leader).await.expect("an orderly end");
+    cluster.stop(leader).await.expect("a clean shutdown");
     let next = loop {
         let said = within(session.message()).await.expect("no error").expect("no end");
         match said.message {
@@ -207,12 +209,12 @@ async fn a_node_that_stops_ends_its_calls_and_streams_with_a_status() {
     granted(&mut client, acquire_long("r")).await;
     let mut waiter = cluster.lease(at);
     let waiting = tokio::spawn(async move { waiter.acquire(acquire_waiting("r")).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     let silent = tokio_stream::pending::<pb::SessionRequest>();
     let mut session = client.session(silent).await.expect("open").into_inner();
-    let mut watch = watched(&mut client, pb::WatchRequest::default()).await.expect("watching");
+    let mut watch = open_watch(&mut client, pb::WatchRequest::default()).await.expect("watching");
 
-    cluster.stop(at).await.expect("an orderly end");
+    cluster.stop(at).await.expect("a clean shutdown");
     // The claim may still be granted, so the status must not say that it had no effect.
     let ended = within(waiting).await.expect("no panic").expect_err("the node stopped");
     assert_eq!(reason(&ended), "OUTCOME_UNKNOWN");
@@ -234,13 +236,13 @@ async fn a_node_that_stops_ends_its_calls_and_streams_with_a_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_granted_outlives_a_restart_of_every_node() {
+async fn leases_survive_a_restart_of_every_node() {
     let mut cluster = Cluster::start(3).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
     let before = cluster.status(0).await.expect("a status").incarnation;
     for at in 0..3 {
-        cluster.stop(at).await.expect("an orderly end");
+        cluster.stop(at).await.expect("a clean shutdown");
         cluster.restart(at).await;
     }
     let mut client = cluster.lease(1);
@@ -262,7 +264,7 @@ async fn a_node_without_a_majority_says_so_and_is_not_healthy() {
         (health(&cluster).await? == ServingStatus::Serving).then_some(())
     })
     .await;
-    cluster.stop(1).await.expect("an orderly end");
+    cluster.stop(1).await.expect("a clean shutdown");
     // The remaining node alone has no majority, so this node cannot hand over its leadership. It
     // must stop anyway.
     cluster.stop(2).await.expect("an end");

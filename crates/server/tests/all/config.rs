@@ -21,7 +21,7 @@ fn example() -> String {
 }
 
 /// Parses the example with one line replaced.
-fn with(line: &str, other: &str) -> Result<Config, BadConfig> {
+fn parse_example_with(line: &str, other: &str) -> Result<Config, BadConfig> {
     let example = example();
     assert!(example.contains(line), "the example has no {line:?}");
     Config::parse(&example.replacen(line, other, 1))
@@ -29,7 +29,7 @@ fn with(line: &str, other: &str) -> Result<Config, BadConfig> {
 
 #[track_caller]
 fn refused_field(line: &str, other: &str) -> String {
-    match with(line, other).expect_err(other) {
+    match parse_example_with(line, other).expect_err(other) {
         BadConfig::BadField(bad) => bad.field.into_owned(),
         error => panic!("{other:?} was refused with {error}"),
     }
@@ -43,9 +43,9 @@ fn the_example_spells_out_the_defaults() {
 }
 
 #[test]
-fn the_example_names_every_key_and_a_fixed_value_is_no_key() {
+fn the_example_lists_every_key_and_fixed_limits_are_not_configurable() {
     let example = example();
-    let shape = format!("{:#?}", Config::parse(&example).expect("a good config"));
+    let shape = format!("{:#?}", Config::parse(&example).expect("a valid config"));
     let spelled_otherwise = ["ended_memory_ms", "monitor", "written_settings"];
     let fixed = ["stamp_interval_ms", "ends_per_entry", "client_keepalive", "watch_progress"];
     for line in shape.lines() {
@@ -53,7 +53,8 @@ fn the_example_names_every_key_and_a_fixed_value_is_no_key() {
         let is_key = key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         if fixed.contains(&key) || NODE_BUFFERS.iter().any(|limit| limit.name == key) {
             for section in ["[timing]", "[limits]", "[cluster]"] {
-                let error = with(section, &format!("{section}\n{key} = 1")).expect_err(key);
+                let error =
+                    parse_example_with(section, &format!("{section}\n{key} = 1")).expect_err(key);
                 assert!(with_causes(&error).contains("unknown"), "{error:?}");
             }
         } else if is_key && !key.is_empty() && !spelled_otherwise.contains(&key) {
@@ -68,7 +69,7 @@ fn the_example_names_every_key_and_a_fixed_value_is_no_key() {
 
 #[test]
 fn the_defaults_are_for_a_cluster_of_machines() {
-    let config = Config::parse(SHORT).expect("a good config");
+    let config = Config::parse(SHORT).expect("a valid config");
     let ms = Duration::from_millis;
     let timing = &config.timing;
     assert_eq!(
@@ -84,7 +85,8 @@ fn an_unknown_key_is_refused_by_name_in_every_section() {
     for section in
         ["[timing]", "[limits]", "[snapshots]", "[cluster]", "[log]", "name = \"lease-1\""]
     {
-        let error = with(section, &format!("{section}\nhearbeat = 1")).expect_err(section);
+        let error =
+            parse_example_with(section, &format!("{section}\nhearbeat = 1")).expect_err(section);
         assert!(matches!(error, BadConfig::Form(_)), "{section}");
         assert!(with_causes(&error).contains("hearbeat"), "{error:?}");
     }
@@ -114,7 +116,7 @@ fn a_value_of_the_wrong_type_is_named_by_its_line_and_key() {
         ("format = \"text\"", "format = \"xml\""),
     ];
     for (line, other) in cases {
-        let error = with_causes(&with(line, other).expect_err(other));
+        let error = with_causes(&parse_example_with(line, other).expect_err(other));
         let (key, _) = other.split_once(" = ").expect("a key and a value");
         assert!(error.contains("line ") && error.contains(&format!("`{key}`")), "{error}");
     }
@@ -172,8 +174,8 @@ fn a_value_out_of_its_bounds_is_named_by_its_key() {
 }
 
 #[test]
-fn a_complaint_says_what_came_and_what_is_allowed() {
-    let error = with("ttl_min = \"1s\"", "ttl_min = \"3ms\"").expect_err("too short");
+fn an_error_gives_the_actual_and_the_allowed_value() {
+    let error = parse_example_with("ttl_min = \"1s\"", "ttl_min = \"3ms\"").expect_err("too short");
     assert_eq!(error.to_string(), "cluster.ttl_min: got 3 ms, expected 4 ms or more");
 }
 
@@ -185,7 +187,7 @@ fn a_file_that_is_not_there_is_named() {
 }
 
 #[test]
-fn what_is_wrong_in_a_file_is_said_with_the_files_name() {
+fn a_config_error_names_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("leasehold.toml");
     for text in ["no_such_key = 1".to_owned(), example().replace("keep = 1000", "keep = 10001")] {
@@ -206,7 +208,7 @@ fn with_variables(variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
 #[test]
 fn variables_alone_can_set_every_printed_key() {
     let changed = example().replace("keep = 1000", "keep = 9").replace("= []", "= ['a/', 'b,']");
-    let config = Config::parse(&changed).expect("a good config");
+    let config = Config::parse(&changed).expect("a valid config");
     let printed: toml::Table = config.to_toml().parse().expect("TOML");
     let mut sources = ConfigSources::default();
     let mut set = |key: &str, value: &toml::Value| {
@@ -227,12 +229,12 @@ fn variables_alone_can_set_every_printed_key() {
 
 #[test]
 fn the_printed_config_has_only_the_written_settings_of_the_cluster_and_their_commands() {
-    assert!(!with_variables(&[]).expect("a good config").to_toml().contains("[cluster]"));
+    assert!(!with_variables(&[]).expect("a valid config").to_toml().contains("[cluster]"));
     let config = with_variables(&[("LEASEHOLD__CLUSTER__TTL_MAX", "90min")]).expect("a good value");
     let end = "only at `leasehold cluster init`. For an existing cluster, run:\n\
                #   leasehold cluster set ttl_max 1h30m\n[cluster]\nttl_max = \"1h 30m\"\n";
     assert!(config.to_toml().ends_with(end), "{}", config.to_toml());
-    assert_eq!(Config::parse(&config.to_toml()).expect("a good config"), config);
+    assert_eq!(Config::parse(&config.to_toml()).expect("a valid config"), config);
 }
 
 #[test]
@@ -246,7 +248,7 @@ fn a_variable_replaces_only_its_key_and_gets_the_type_of_that_key() {
     let others = "prefixes = ['jobs/', '12']\nruntime_threads = 2\n\
                   timing = { election_max = '7s', heartbeat = '20ms' }";
     let same = Config::parse(&format!("{}{others}", SHORT.replace("lease-1", "007")));
-    assert_eq!(config.expect("good variables"), same.expect("a good config"));
+    assert_eq!(config.expect("good variables"), same.expect("a valid config"));
 }
 
 #[test]
@@ -275,11 +277,11 @@ fn a_bad_variable_is_refused_with_its_name_and_what_is_allowed() {
 }
 
 #[test]
-fn a_node_is_reached_where_it_listens_or_by_the_name_of_its_machine() {
+fn a_node_advertises_its_listen_address_or_its_hostname() {
     let config = |listen| {
         let short = SHORT.replace("127.0.0.1:7100", listen);
         Config::parse(&format!("{short}\n[tls]\nplain_text = true\n"))
-            .expect("a good config")
+            .expect("a valid config")
             .client_address
     };
     assert_eq!(config("10.0.0.7:7100").as_str(), "10.0.0.7:7100");

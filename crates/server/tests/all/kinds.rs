@@ -32,7 +32,7 @@ struct Case {
     work_stopped: bool,
 }
 
-/// Sends a command in the session, or else as a unary call. Returns the claim in the answer.
+/// Sends a command in the session, or else as a unary call. Returns the claim in the response.
 async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -> Option<Standing> {
     let unary = || client.clone();
     let renewed = match (session, command) {
@@ -45,17 +45,17 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
         (None, Command::Acquire(it)) => {
             return Some(Standing::Lease(Box::new(granted(&mut unary(), *it).await)));
         }
-        (None, Command::Renew(it)) => asked(async || unary().renew(it.clone()).await).await,
+        (None, Command::Renew(it)) => with_retries(async || unary().renew(it.clone()).await).await,
         (None, Command::Release(it)) => {
-            asked(async || unary().release(it.clone()).await).await;
+            with_retries(async || unary().release(it.clone()).await).await;
             return None;
         }
         (None, Command::Cancel(it)) => {
-            asked(async || unary().cancel(it.clone()).await).await;
+            with_retries(async || unary().cancel(it.clone()).await).await;
             return None;
         }
         (None, Command::SetNote(it)) => {
-            asked(async || unary().set_note(it.clone()).await).await;
+            with_retries(async || unary().set_note(it.clone()).await).await;
             return None;
         }
     };
@@ -69,7 +69,7 @@ async fn follow(cluster: &Cluster, case: Case) {
     let Case { kind, in_session, waits, end, work_stopped } = case;
     let (resource, holder, mut client) = (format!("{case:?}"), "ann".to_owned(), cluster.lease(0));
     let watch = pb::WatchRequest { prefix: resource.clone(), after_revision: None, exact: true };
-    let mut watch = watched(&mut client, watch).await.unwrap();
+    let mut watch = open_watch(&mut client, watch).await.unwrap();
     let mut session = if in_session { Some(Session::open(&mut client).await.0) } else { None };
     let (slots, slot) = if kind == LeaseKind::Slot { (2, Some(1)) } else { (0, None) };
     let rival_kind = if slot.is_some() { kind } else { LeaseKind::Exclusive }.into();
@@ -95,7 +95,7 @@ async fn follow(cluster: &Cluster, case: Case) {
     }));
     let let_in = async {
         let (true, Some(rival)) = (waits, rivals.last()) else { return };
-        queue_is(&client, &resource, 1).await;
+        wait_for_queue_length(&client, &resource, 1).await;
         let queue = get(&mut client.clone(), &resource).await.queue;
         let waiting = pb::Waiting {
             principal: String::new(),

@@ -1,5 +1,4 @@
-//! Tests of what a node keeps and does for clients without a lease, beside a holder with the same
-//! address.
+//! Tests of the limits on clients without a lease that share an address with a holder.
 
 use futures_util::future::join_all;
 use leasehold_api::pb::lease::v1 as pb;
@@ -23,7 +22,7 @@ fn rules(may: &str) -> String {
     format!("[[rule]]\nprincipals = ['anonymous']\nresources = ['']\nmay = [{may}]")
 }
 
-async fn take_away_hold(cluster: &Cluster) {
+async fn revoke_hold(cluster: &Cluster) {
     std::fs::write(cluster.access_file(), rules("'read'")).unwrap();
     let get = pb::GetRequest { resource: "r".into() };
     eventually("the new rules hold", async || cluster.lease(0).get(get.clone()).await.err()).await;
@@ -56,16 +55,16 @@ async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_eve
     assert!(renews(&mut session, leases[32].token).await);
     release(&mut cluster.lease(0), &leases[32]).await;
     release(&mut cluster.lease(0), &leases[31]).await;
-    assert_eq!(session.pushed().await.token, leases[31].token);
+    assert_eq!(session.next_pushed_event().await.token, leases[31].token);
 }
 
 #[tokio::test]
-async fn a_client_that_has_lost_the_right_to_hold_keeps_and_ends_its_leases() {
+async fn a_client_that_has_lost_the_permission_to_hold_keeps_and_ends_its_leases() {
     let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
     let (mut client, claim) = (cluster.lease(0), acquire_long("s"));
     let token = granted(&mut client, acquire_long("r")).await.token;
     granted(&mut client, claim.clone()).await;
-    take_away_hold(&cluster).await;
+    revoke_hold(&cluster).await;
 
     let (mut holder, _) = Session::open(&mut client).await;
     assert!(renews(&mut holder, token).await);

@@ -1,15 +1,15 @@
-//! Integration tests of this crate, in one program because each further program must be linked.
+//! Integration tests of this crate, in one binary to save link time.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod cluster;
 mod common;
 mod config;
+mod idle_connections;
 mod kinds;
 mod limits;
 mod session;
 mod start;
-mod strangers;
 mod transports;
 mod unary;
 mod watch;

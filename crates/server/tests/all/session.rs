@@ -51,7 +51,7 @@ impl Session {
         within(self.stream.message()).await
     }
 
-    /// The answer to an attempt. Skips the messages that the node sends without a request.
+    /// The response to an attempt. Skips the messages that the node sends without a request.
     async fn answer(&mut self, attempt: u64) -> Message {
         loop {
             let next = self.next().await.expect("no error").expect("no end");
@@ -66,7 +66,7 @@ impl Session {
         self.answer(attempt).await
     }
 
-    pub(crate) async fn pushed(&mut self) -> pb::Event {
+    pub(crate) async fn next_pushed_event(&mut self) -> pb::Event {
         loop {
             let next = self.next().await.expect("no error").expect("no end");
             if let Some(Message::Pushed(event)) = next.message {
@@ -105,7 +105,7 @@ pub(crate) fn failure_of(message: Message) -> Problem {
 }
 
 #[tokio::test]
-async fn a_session_starts_with_a_welcome_that_names_leader_and_memory() {
+async fn a_session_starts_with_a_welcome_that_has_the_leader_and_request_memory() {
     let cluster = Cluster::start(1).await;
     let (_session, welcome) = Session::open(&mut cluster.lease(0)).await;
     let status = cluster.status(0).await.expect("a status");
@@ -128,9 +128,9 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     }
     let (mut caller, unary) = (cluster.lease(0), named("dead call"));
     let call = tokio::spawn(async move { caller.acquire(unary).await });
-    queue_is(&client, "r", 4).await;
+    wait_for_queue_length(&client, "r", 4).await;
 
-    // A client that moves uses its new connection before it closes the old one.
+    // A client that switches nodes uses its new connection before it closes the old one.
     let (mut new, _) = Session::open(&mut client).await;
     let request_ids = vec![claims[2].request_id.clone()];
     new.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
@@ -139,14 +139,14 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     call.abort();
 
     // All claims have the same ttl, so an expiry would end the older ones before the call's.
-    queue_is(&client, "r", 2).await;
+    wait_for_queue_length(&client, "r", 2).await;
     let state = get(&mut client, "r").await;
     assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);
     assert_eq!(state.lease.expect("held").holder, "holds");
 }
 
 #[tokio::test]
-async fn every_command_is_answered_under_its_number() {
+async fn every_response_carries_the_attempt_number_of_its_request() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
@@ -175,17 +175,17 @@ async fn a_waiting_claim_is_answered_at_once_and_its_grant_and_its_end_are_pushe
     let request = acquire_waiting_short("r");
     assert_eq!(place_of(session.ask(Command::Acquire(Box::new(request.clone()))).await), 1);
     release(&mut client, &held).await;
-    let event = session.pushed().await;
+    let event = session.next_pushed_event().await;
     assert_eq!((event.kind(), &event.request_id), (pb::EventKind::Granted, &request.request_id));
     assert!(event.token > held.token);
     assert_eq!(event.proof.as_deref(), Some(&[][..]), "this cluster has no keys");
     // The lease expires because the test does not renew it.
-    let end = session.pushed().await;
+    let end = session.next_pushed_event().await;
     assert_eq!((end.kind(), end.token), (pb::EventKind::Expired, event.token));
 }
 
 #[tokio::test]
-async fn a_claim_that_was_only_renewed_on_a_stream_is_followed_by_it() {
+async fn renewing_a_claim_subscribes_the_session_to_it() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let held = granted(&mut client, acquire_long("r")).await;
@@ -195,17 +195,16 @@ async fn a_claim_that_was_only_renewed_on_a_stream_is_followed_by_it() {
         assert!(matches!(session.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     }
     release(&mut client, &held).await;
-    let event = session.pushed().await;
+    let event = session.next_pushed_event().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, held.token));
     // Three renewals subscribe the session only once, so the next event is about another resource.
     let other = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
     release(&mut client, &other).await;
-    assert_eq!(session.pushed().await.resource, "s");
+    assert_eq!(session.next_pushed_event().await.resource, "s");
 }
 
 #[tokio::test]
-async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one_that_asked_for_it()
-{
+async fn a_release_is_pushed_to_all_subscribed_sessions_except_its_sender() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let (mut other, _) = Session::open(&mut cluster.lease(0)).await;
@@ -216,12 +215,12 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     let release =
         pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
     assert!(matches!(session.ask(Command::Release(release)).await, Message::Released(_)));
-    let event = other.pushed().await;
+    let event = other.next_pushed_event().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, lease.token));
     // The first session receives no event about its own release. Its next event is about the next
     // lease.
     crate::common::release(&mut cluster.lease(0), &next).await;
-    assert_eq!(session.pushed().await.token, next.token);
+    assert_eq!(session.next_pushed_event().await.token, next.token);
 }
 
 #[tokio::test]
@@ -244,12 +243,12 @@ async fn right_after_a_grant_only_a_successful_release_on_the_session_ends_its_p
         let kept = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
         failure_of(session.ask(release("r", kept.token)).await);
         crate::common::release(&mut cluster.lease(0), &kept).await;
-        assert_eq!(session.pushed().await.token, kept.token);
+        assert_eq!(session.next_pushed_event().await.token, kept.token);
     }
 }
 
 #[tokio::test]
-async fn a_session_that_breaks_ends_nothing() {
+async fn a_lease_survives_a_broken_session() {
     let cluster = Cluster::start_with(1, |limits| limits.sessions_max = 1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
@@ -330,7 +329,7 @@ async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earli
 }
 
 #[tokio::test]
-async fn a_client_that_asks_nothing_more_gets_its_last_answers_and_a_clean_end() {
+async fn a_half_closed_session_gets_its_last_responses_and_ends_cleanly() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let attempt = session.send(Command::Acquire(Box::new(acquire("r")))).await;
@@ -342,7 +341,7 @@ async fn a_client_that_asks_nothing_more_gets_its_last_answers_and_a_clean_end()
 }
 
 #[tokio::test]
-async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
+async fn attempts_above_the_limit_fail_immediately_but_renewals_succeed() {
     let cluster = Cluster::start_with(1, |limits| limits.session_attempts_max = 1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
@@ -378,14 +377,15 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let request = acquire_waiting_short("r");
     let lease = lease_of(session.ask(Command::Acquire(Box::new(request))).await);
-    // From here on the test reads no answers. Each of these answers is larger than half a megabyte.
+    // From here on the test reads no responses. Each of these responses is larger than half a
+    // megabyte.
     let unknown = |tokens| Command::Renew(pb::RenewRequest { tokens, request_ids: vec![] });
     let own = || unknown(vec![lease.token]);
     for _ in 0..5 {
         session.send(unknown((1_000_000..1_005_000).collect())).await;
         session.send(own()).await;
     }
-    // If the unread answers delayed the renewals, the lease would expire in this time.
+    // If the unread responses delayed the renewals, the lease would expire in this time.
     let started = tokio::time::Instant::now();
     while started.elapsed() < RENEWED_TTL * 5 / 4 {
         session.send(own()).await;
@@ -448,7 +448,7 @@ async fn twenty_thousand_tiny_attempts_at_once_are_all_answered() {
 
 #[tokio::test]
 async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_connection() {
-    // The answers take about twice the memory that one connection may use.
+    // The responses take about twice the memory that one connection may use.
     const ATTEMPTS: u64 = 200_000;
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
@@ -477,21 +477,21 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
     assert_eq!(reason(&end), "OUTCOME_UNKNOWN");
 }
 
-/// Each call has a connection of its own, because the limits count for a client and not for a
-/// connection.
+/// Each call has a connection of its own, because the limits apply per client, not per connection.
 #[tokio::test]
 async fn each_kind_of_stream_has_its_limit_for_one_client() {
     let cluster = Cluster::start_with(1, |limits| limits.streams_per_client_max = 1).await;
     granted(&mut cluster.lease(0), acquire_long("r")).await;
     let (mut evicted, _) = Session::open(&mut cluster.lease(0)).await;
     let _session = Session::open(&mut cluster.lease(0)).await;
-    let _watch = watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.expect("open");
+    let _watch =
+        open_watch(&mut cluster.lease(0), pb::WatchRequest::default()).await.expect("open");
     let mut other = cluster.lease(0);
     let _waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
-    queue_is(&cluster.lease(0), "r", 1).await;
+    wait_for_queue_length(&cluster.lease(0), "r", 1).await;
     for second in [
         evicted.next().await.map(drop),
-        watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.map(drop),
+        open_watch(&mut cluster.lease(0), pb::WatchRequest::default()).await.map(drop),
         cluster.lease(0).acquire(acquire_waiting("r")).await.map(drop),
     ] {
         assert_eq!(reason(&second.expect_err("one too many")), "QUEUE_FULL");
@@ -499,7 +499,7 @@ async fn each_kind_of_stream_has_its_limit_for_one_client() {
 }
 
 #[tokio::test]
-async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim() {
+async fn all_requests_are_rate_limited_except_renew_release_and_cancel() {
     let cluster = Cluster::start_with(1, |limits| limits.requests_per_client_max = 1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut client).await;
@@ -508,7 +508,7 @@ async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim(
     let release = pb::ReleaseRequest { resource: "r".into(), token: 1, work_stopped: false };
     let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped: false };
     let set_note = pb::SetNoteRequest { request_id, ..Default::default() };
-    // Five requests count, two of them also on a session.
+    // Five unary calls and two session commands are rate-limited.
     let mut limited = [false; 7];
     let is_limited = |answer: Result<(), Status>| {
         answer.is_err_and(|status| reason(&status) == "TOO_MANY_REQUESTS")

@@ -15,7 +15,7 @@ use leasehold_server::{Config, Listeners, Machine, ServeError, serve, serve_on, 
 use tokio::net::TcpListener;
 use tonic::transport::Endpoint;
 
-async fn bound() -> (TcpListener, u16) {
+async fn bind_free_port() -> (TcpListener, u16) {
     let listener = any_port();
     let port = listener.local_addr().expect("bound").port();
     (listener, port)
@@ -23,7 +23,8 @@ async fn bound() -> (TcpListener, u16) {
 
 /// A config with two free ports, and listeners on these ports.
 async fn node(data_dir: &Path) -> (Config, (TcpListener, TcpListener)) {
-    let ((client, client_port), (peer, peer_port)) = (bound().await, bound().await);
+    let ((client, client_port), (peer, peer_port)) =
+        (bind_free_port().await, bind_free_port().await);
     let text = format!(
         r#"
         cluster_name = "test"
@@ -33,7 +34,7 @@ async fn node(data_dir: &Path) -> (Config, (TcpListener, TcpListener)) {
         timing = {{ heartbeat = "30ms", election_min = "90ms", election_max = "150ms" }}
         "#
     );
-    (Config::parse(&text).expect("a good config"), (client, peer))
+    (Config::parse(&text).expect("a valid config"), (client, peer))
 }
 
 async fn within<T>(future: impl Future<Output = T>) -> T {
@@ -41,7 +42,7 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Opens the disk as soon as the stopped node's last task has released it.
-async fn let_go(data_dir: &Path) -> MachineDisk {
+async fn open_when_unlocked(data_dir: &Path) -> MachineDisk {
     let look = async {
         loop {
             match MachineDisk::open(data_dir) {
@@ -72,18 +73,18 @@ async fn a_port_in_use_is_named_by_its_key_before_the_disk_is_touched() {
 }
 
 #[tokio::test]
-async fn a_data_directory_is_private_and_of_one_process() {
+async fn a_data_directory_is_private_and_locked_by_one_process() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().expect("a directory");
     let data_dir = directory.path().join("data");
     let (config, listeners) = node(&data_dir).await;
     within(serve_on(config, Listeners::tcp(listeners.0, listeners.1), async {}))
         .await
-        .expect("an orderly end");
+        .expect("a clean shutdown");
     let mode = std::fs::metadata(&data_dir).expect("made").permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
 
-    let _locked = let_go(&data_dir).await;
+    let _locked = open_when_unlocked(&data_dir).await;
     let (config, listeners) = node(&data_dir).await;
     let error = within(serve_on(config, Listeners::tcp(listeners.0, listeners.1), async {}))
         .await
@@ -93,15 +94,15 @@ async fn a_data_directory_is_private_and_of_one_process() {
 
 /// A clock that panics after a given number of readings.
 #[derive(Debug)]
-struct BrittleClock(AtomicI64);
+struct PanickingClock(AtomicI64);
 
-impl Clock for BrittleClock {
+impl Clock for PanickingClock {
     fn read(&self) -> Reading {
         assert!(self.0.fetch_sub(1, Ordering::Relaxed) > 0, "the clock is broken");
         MachineClock.read()
     }
 
-    fn time_of_day_ms(&self) -> u64 {
+    fn wall_clock_ms(&self) -> u64 {
         0
     }
 }
@@ -109,11 +110,11 @@ impl Clock for BrittleClock {
 #[tokio::test]
 async fn a_core_task_that_dies_ends_the_node_with_an_error_that_names_the_task() {
     let mut died = BTreeSet::new();
-    // The start itself takes two readings.
+    // Startup itself reads the clock twice.
     for readings in 2..8 {
         let directory = tempfile::tempdir().expect("a directory");
         let (config, (client, peer)) = node(&directory.path().join("data")).await;
-        let clock = Arc::new(BrittleClock(AtomicI64::new(readings)));
+        let clock = Arc::new(PanickingClock(AtomicI64::new(readings)));
         let machine = Machine { clock, ..Machine::open(&config).expect("an empty disk") };
         let address = format!("http://{}", config.client_listen);
         let channel = Endpoint::from_shared(address).expect("an address").connect_lazy();
@@ -124,7 +125,7 @@ async fn a_core_task_that_dies_ends_the_node_with_an_error_that_names_the_task()
         let served = serve_with(config, machine, Listeners::tcp(client, peer), pending());
         let error = tokio::select! {
             ended = within(served) => ended.expect_err("it cannot go on"),
-            () = initialisation => unreachable!("it waits for ever"),
+            () = initialisation => unreachable!("it waits forever"),
         };
         let (ServeError::Failed(NodeFailure::Task(failure)) | ServeError::Task(failure)) = &error
         else {

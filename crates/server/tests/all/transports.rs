@@ -1,4 +1,4 @@
-//! A request gets the same answer over every transport.
+//! A request gets the same response over every transport.
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::claim::Standing;
@@ -16,7 +16,7 @@ const ACCESS: &str = r#"rule = [
     { principals = ["anonymous"], may = ["hold"], resources = ["open/"] },
 ]"#;
 
-/// Draws from few names, ids and tokens, so that requests meet. Any field can be invalid.
+/// Picks from a few names, ids and tokens, so that requests conflict. Any field can be invalid.
 fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Command {
     let folder = if random.u8(..8) == 0 { "shut" } else { "open" };
     let invalid = if random.u8(..8) == 0 { "\n" } else { "" };
@@ -52,7 +52,7 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
     }
 }
 
-/// Makes the unary call, and returns its answer in the form of a session.
+/// Makes the unary call, and returns its response in the form of a session.
 async fn call(client: &mut Lease, request: Command) -> Message {
     let acquired = |answer: pb::AcquireResponse| {
         let claim = Some(pb::Claim { standing: answer.lease.map(Box::new).map(Standing::Lease) });
@@ -130,9 +130,9 @@ async fn the_same_random_requests_get_the_same_answers_over_unary_calls_and_a_se
     assert!(missing.is_empty(), "never answered: {missing:?}, but {seen:?}");
 }
 
-/// If each of them needed a commit of its own, renewals would wait for all these commits.
+/// If each withdrawn claim needed a commit of its own, renewals would wait for all these commits.
 #[tokio::test]
-async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_and_leases_go_on() {
+async fn revoking_a_permission_ends_waiting_claims_together_but_keeps_leases() {
     const WAITING: u64 = 300;
     let cluster = Cluster::start_with_access(&ACCESS.replace("open/", "")).await;
     let mut client = cluster.lease(0);
@@ -146,7 +146,7 @@ async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_an
         for claim in claims {
             session.send(Command::Acquire(Box::new(claim))).await;
         }
-        queue_is(&client, resource, WAITING).await;
+        wait_for_queue_length(&client, resource, WAITING).await;
         sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
     }
     let (closed, renewal) = sessions.pop().unwrap();
@@ -157,10 +157,10 @@ async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_an
     let before = entries().await;
 
     std::fs::write(cluster.access_file(), ACCESS).unwrap();
-    queue_is(&client, "shut/followed", 0).await;
+    wait_for_queue_length(&client, "shut/followed", 0).await;
     assert_eq!(get(&mut client, "shut/renewed").await.queue_length, WAITING);
     client.renew(renewal).await.unwrap();
-    queue_is(&client, "shut/renewed", 0).await;
+    wait_for_queue_length(&client, "shut/renewed", 0).await;
 
     assert!(entries().await - before < WAITING, "the claims shared log entries");
     for resource in ["shut/followed", "shut/renewed"] {

@@ -44,7 +44,7 @@ async fn a_free_resource_is_granted_renewed_read_and_released() {
 }
 
 #[tokio::test]
-async fn a_repeated_acquire_answers_the_same_lease() {
+async fn a_retried_acquire_returns_the_same_lease() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let request = acquire_long("r");
@@ -57,7 +57,7 @@ async fn a_repeated_acquire_answers_the_same_lease() {
 }
 
 #[tokio::test]
-async fn a_taken_resource_is_refused_with_who_holds_it() {
+async fn the_refusal_for_a_held_resource_names_the_holder() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
@@ -71,7 +71,7 @@ async fn a_taken_resource_is_refused_with_who_holds_it() {
 }
 
 #[tokio::test]
-async fn the_ttl_in_effect_is_the_clusters_where_the_wish_is_outside() {
+async fn the_ttl_bounds_of_the_cluster_are_enforced() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let short = pb::AcquireRequest { ttl: Some(wire(Duration::from_millis(1))), ..acquire("r") };
@@ -79,7 +79,7 @@ async fn the_ttl_in_effect_is_the_clusters_where_the_wish_is_outside() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_not_renewed_ends_by_itself() {
+async fn a_lease_that_is_not_renewed_expires() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let sent = Instant::now();
@@ -106,7 +106,7 @@ async fn a_token_is_refused_for_another_resource_and_when_it_was_never_issued() 
 }
 
 #[tokio::test]
-async fn a_cancel_ends_a_lease_and_what_it_never_saw_is_refused_later() {
+async fn a_cancel_ends_a_lease_and_blocks_an_acquire_that_arrives_after_it() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
@@ -139,7 +139,7 @@ async fn a_list_is_in_byte_order_and_in_pages() {
                 page_token: after.into(),
                 ..Default::default()
             };
-            let page = asked(async || client.list(request.clone()).await).await;
+            let page = with_retries(async || client.list(request.clone()).await).await;
             let found: Vec<&str> = page.resources.iter().map(|state| &*state.resource).collect();
             assert_eq!(found, rest[..rest.len().min(2)], "{request:?}");
             let next = if rest.len() > 2 { rest[1] } else { "" };
@@ -157,7 +157,7 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
     let mut client = cluster.lease(0);
     let sent = Instant::now();
     let waiting = tokio::spawn(async move { client.acquire(acquire_waiting_short("r")).await });
-    queue_is(&holder, "r", 1).await;
+    wait_for_queue_length(&holder, "r", 1).await;
     // Waits longer than the ttl. The claim survives only because the node renews it.
     let queued = Instant::now();
     while queued.elapsed() < RENEWED_TTL * 3 / 2 {
@@ -185,7 +185,7 @@ async fn a_call_that_waited_for_a_long_lease_gets_its_whole_ttl() {
     let mut client = cluster.lease(0);
     let long = acquire_waiting("r");
     let waiting = tokio::spawn(async move { client.acquire(long).await });
-    queue_is(&holder, "r", 1).await;
+    wait_for_queue_length(&holder, "r", 1).await;
     release(&mut holder, &held).await;
     let lease = within(waiting).await.expect("no panic").expect("granted").into_inner().lease;
     let lease = lease.expect("a lease");
@@ -193,7 +193,7 @@ async fn a_call_that_waited_for_a_long_lease_gets_its_whole_ttl() {
 }
 
 #[tokio::test]
-async fn a_call_that_waited_as_long_as_it_asked_is_told_so() {
+async fn a_waiting_call_times_out_at_its_wait_limit() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
@@ -205,7 +205,7 @@ async fn a_call_that_waited_as_long_as_it_asked_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_call_whose_claim_is_cancelled_is_told_so() {
+async fn a_waiting_call_fails_when_its_claim_is_cancelled() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
@@ -213,7 +213,7 @@ async fn a_call_whose_claim_is_cancelled_is_told_so() {
     let cancel = pb::CancelRequest { request_id: request.request_id.clone(), work_stopped: false };
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { other.acquire(request).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     let cancelled = client.cancel(cancel).await.expect("cancelled").into_inner();
     assert!(cancelled.was_live && cancelled.released_token == 0);
     let ended = within(waiting).await.expect("no panic").expect_err("cancelled");
@@ -227,9 +227,9 @@ async fn a_waiting_claim_whose_call_broke_drops_out_by_itself() {
     granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { other.acquire(acquire_waiting("r")).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     waiting.abort();
-    queue_is(&client, "r", 0).await;
+    wait_for_queue_length(&client, "r", 0).await;
 }
 
 #[tokio::test]
@@ -241,7 +241,7 @@ async fn a_call_that_does_not_wait_joins_the_waiting_claim_of_its_request_id() {
     let repeat = pb::AcquireRequest { wait: None, ..request.clone() };
     let (mut one, mut two) = (cluster.lease(0), cluster.lease(0));
     let first = tokio::spawn(async move { granted(&mut one, request).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     let second = tokio::spawn(async move { granted(&mut two, repeat).await });
     release(&mut client, &held).await;
     let (first, second) = (within(first).await.expect("ok"), within(second).await.expect("ok"));
@@ -249,13 +249,13 @@ async fn a_call_that_does_not_wait_joins_the_waiting_claim_of_its_request_id() {
 }
 
 #[tokio::test]
-async fn calls_that_wait_are_bounded_and_the_one_too_many_is_surely_not_applied() {
+async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
     let cluster = Cluster::start_with(1, |limits| limits.waiting_calls_max = 1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { other.acquire(acquire_waiting("r")).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     let full = client.acquire(acquire_waiting("r")).await.expect_err("full");
     assert_eq!((full.code(), reason(&full)), (tonic::Code::ResourceExhausted, "QUEUE_FULL"));
     assert!(problem(&full).surely_not_applied());

@@ -13,7 +13,7 @@ async fn watch(
     after: Option<u64>,
 ) -> Result<(Watch, u64), Status> {
     let request = pb::WatchRequest { prefix: prefix.into(), after_revision: after, exact: false };
-    let mut stream = watched(client, request).await?;
+    let mut stream = open_watch(client, request).await?;
     let first = within(stream.message()).await?.expect("a first message");
     assert_eq!(first.events, []);
     Ok((stream, first.revision))
@@ -29,7 +29,7 @@ async fn events(stream: &mut Watch) -> Result<pb::WatchResponse, Status> {
     }
 }
 
-/// Leaves out the times, because each node has its own.
+/// Omits the times, because each node has its own.
 async fn collect(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
@@ -55,7 +55,7 @@ async fn a_watch_from_now_sees_everything_that_happens_to_its_prefix_in_order() 
     let mut other = cluster.lease(0);
     let waiting =
         tokio::spawn(async move { granted(&mut other, acquire_waiting_short("a/1")).await });
-    queue_is(&client, "a/1", 1).await;
+    wait_for_queue_length(&client, "a/1", 1).await;
     release(&mut client, &held).await;
     let next = within(waiting).await.expect("granted");
 
@@ -84,7 +84,7 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
     }
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
-    queue_is(&client, "r", 1).await;
+    wait_for_queue_length(&client, "r", 1).await;
     // One command causes two events: the end of one lease and the grant of the next.
     release(&mut client, &held).await;
     within(waiting).await.expect("granted");
@@ -97,7 +97,7 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
             let request =
                 pb::WatchRequest { prefix: prefix.into(), after_revision: Some(after), exact };
             resumed.push((
-                watched(&mut client, request).await.expect("resumed"),
+                open_watch(&mut client, request).await.expect("resumed"),
                 prefix,
                 exact,
                 after,
@@ -122,7 +122,7 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
 }
 
 #[tokio::test]
-async fn a_watch_to_which_nothing_happens_is_told_how_far_it_has_come() {
+async fn an_idle_watch_receives_progress_notifications() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let (mut stream, start) = watch(&mut client, "nothing/", None).await.expect("watching");
@@ -142,7 +142,7 @@ async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_lim
     let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 4).await;
     let mut client = cluster.lease(0);
     let request = pb::WatchRequest { prefix: "api".into(), after_revision: None, exact: true };
-    let open = async |_| watched(&mut client.clone(), request.clone()).await.expect("room");
+    let open = async |_| open_watch(&mut client.clone(), request.clone()).await.expect("room");
     let streams: Vec<_> = stream::iter(0..10_000).map(open).buffer_unordered(100).collect().await;
     // The node drops these events, which the watches do not need.
     for other in 0..10 {
@@ -155,7 +155,7 @@ async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_lim
 }
 
 #[tokio::test]
-async fn what_is_not_retained_is_refused_with_the_oldest_that_is() {
+async fn a_compacted_revision_is_refused_with_the_oldest_retained_one() {
     let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 2).await;
     let mut client = cluster.lease(0);
     let (mut slow, start) = watch(&mut client, "", None).await.expect("watching");
@@ -192,7 +192,7 @@ async fn what_is_not_retained_is_refused_with_the_oldest_that_is() {
 #[tokio::test]
 async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.settled().await;
+    let leader = cluster.wait_for_leader().await;
     let mut client = cluster.lease(leader);
     for name in ["a", "b", "c"] {
         granted(&mut client, acquire_long(name)).await;
@@ -204,7 +204,7 @@ async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
     let (_, later) = watch(&mut client, "", None).await.expect("watching");
 
     for at in 0..3 {
-        cluster.stop(at).await.expect("an orderly end");
+        cluster.stop(at).await.expect("a clean shutdown");
     }
     cluster.restart_all().await;
     for at in 0..3 {
@@ -220,12 +220,12 @@ async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_on_a_node_that_lost_the_others_ends_so_that_its_client_goes_elsewhere() {
+async fn a_watch_ends_when_its_node_loses_the_majority() {
     let mut cluster = Cluster::start(3).await;
     let left = cluster.follower().await;
     let (mut stream, _) = watch(&mut cluster.lease(left), "", None).await.expect("watching");
     for other in (0..3).filter(|at| *at != left) {
-        cluster.stop(other).await.expect("stopped in order");
+        cluster.stop(other).await.expect("a clean shutdown");
     }
     let end = events(&mut stream).await.expect_err("nothing happens any more");
     assert_eq!(reason(&end), "NO_LEADER");

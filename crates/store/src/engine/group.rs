@@ -1,4 +1,4 @@
-//! The changes of a group of requests, in memory until the engine commits them.
+//! The changes of a group commit, buffered in memory until the engine commits them.
 //!
 //! PostgreSQL copies a whole value on every write. Without this buffer, a thousand appends of one
 //! byte to a value of half a megabyte would copy half a gigabyte. With it they copy the value once.
@@ -14,7 +14,7 @@ use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, decide}
 
 /// The data as it was when the transaction began.
 pub(super) trait Base {
-    /// How many stored bytes of a value the database writes again for an append.
+    /// How many stored bytes of a value the database rewrites for an append.
     const REWRITTEN_BYTES_MAX: u64;
 
     fn record(&self, resource: &str) -> Result<Record, StorageFault>;
@@ -33,11 +33,11 @@ pub(super) struct Group<B> {
     pub(super) records: BTreeMap<String, Record>,
     /// The changed values, by resource and key.
     pub(super) values: BTreeMap<String, BTreeMap<String, Value>>,
-    /// The resources whose high-water marks were set back, with their new tokens. Before it writes
+    /// The resources whose high-water marks were reset, with their new tokens. Before it writes
     /// `values`, the engine must lower the tokens of their stored values to these. So no value has
     /// a larger token than the mark of its resource.
     pub(super) resets: Vec<(String, u64)>,
-    /// Accepted writes.
+    /// The number of accepted writes.
     pub(super) writes: u64,
     /// The bytes of values that the database will write.
     pub(super) bytes: u64,
@@ -55,7 +55,7 @@ pub(super) struct Value {
 }
 
 impl Value {
-    /// Whether the stored bytes stay in front of the tail.
+    /// Whether `tail` is appended to the stored value instead of replacing it.
     pub(super) fn is_append(&self) -> bool {
         length(self.stat) > self.tail.len() as u64
     }
@@ -72,7 +72,7 @@ impl<B: Base> Group<B> {
         Self { base, before, metadata, records, values, resets, writes: 0, bytes: 0, resources_max }
     }
 
-    /// Decides about a request, and changes nothing. So the engine can still leave it out.
+    /// Evaluates a request without applying it, so that the engine can still skip it.
     pub(super) fn decide<'a>(&self, request: &'a Request) -> Result<Decision<'a>, StorageFault> {
         let resource = request.resource();
         let record = match self.records.get(resource) {

@@ -1,4 +1,4 @@
-//! Says when the storage has failed, or is slow.
+//! Tracks storage failures and slow transactions.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,16 @@ use tracing::{error, warn};
 
 use crate::fault::StorageFault;
 
-/// A transaction that takes this long is logged, but only one in [`SLOW_LOG_GAP`].
+/// A transaction that takes this long is logged, at most once per [`SLOW_LOG_GAP`].
 const SLOW: Duration = Duration::from_millis(200);
 const SLOW_LOG_GAP: Duration = Duration::from_secs(30);
 
-/// The condition of the storage. Clones share it.
+/// The health of the storage. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
-    /// The reason why it has failed, if it has. A failure is final.
+    /// Why the storage failed, if it did. A failure is permanent.
     failure: watch::Sender<Option<String>>,
-    /// The durations of transactions, with their syncs.
+    /// The durations of transactions, with their fsyncs.
     pub(crate) syncs: Timer,
 }
 
@@ -32,7 +32,7 @@ impl Health {
         Fault::Storage { why }
     }
 
-    /// Fails after the storage has failed.
+    /// Returns an error if the storage has failed.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         self.failure.borrow().clone().map_or(Ok(()), |why| Err(Fault::Storage { why }))
     }
@@ -59,7 +59,7 @@ impl SlowLog {
         let took = began.elapsed();
         health.syncs.observe(took);
         if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_GAP) {
-            warn!("{storage} is slow: a transaction with its sync took {took:.1?}");
+            warn!("{storage} is slow: a transaction with its fsync took {took:.1?}");
             self.0 = Some(Instant::now());
         }
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_reason_stays() {
+    async fn only_the_first_failure_is_kept() {
         let health = Health::default();
         assert_eq!(health.check(), Ok(()));
         let first = health.fail(&StorageFault::Panicked);

@@ -2,7 +2,7 @@
 //!
 //! Each engine has one writer, which commits requests in groups. It takes all waiting requests from
 //! the `queue`, applies them to a `group` in memory, commits the changes, and then answers.
-//! Meanwhile the next group gathers, so a busier store shares each sync among more requests. The
+//! Meanwhile the next group gathers, so a busier store shares each fsync among more requests. The
 //! writer never waits for a group to fill.
 
 mod group;
@@ -24,24 +24,24 @@ use leasehold_limits::Limit;
 use leasehold_types::{ClusterId, Fault, Source};
 
 use crate::rules::{Entry, Page, Query, Request, WriteResult};
-use queue::{Pending, StreamState};
+use queue::{PendingOutcome, StreamState};
 
-/// The answer to backups, restores and checks of data in PostgreSQL.
+/// The error message when a backup, restore or verification is requested for data in PostgreSQL.
 pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
     tools of that database, such as pg_dump; after a restore, keep clients away until \
     `select leasehold.raise_floor(TOKEN)` has run with a new token";
 
 pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A database that serves whole requests as [`crate::rules`] decides. No answer depends on data
-/// that is not yet durable. Each method serves its `source` in a fair order with the others.
+/// A database that serves whole requests as [`crate::rules`] decides. No response depends on data
+/// that is not yet durable. Requests are scheduled fairly by `source`.
 #[tonic::async_trait]
 pub(crate) trait Engine: Debug + Send + Sync {
     /// Identifies the database, so that clients notice if their stores have different ones.
     fn database_id(&self) -> u64;
 
-    /// Applies a request. Fails with `QUEUE_FULL` at once if too many requests wait. Dropping the
-    /// future does not cancel the request.
+    /// Applies a request. Fails with `QUEUE_FULL` immediately if too many requests wait. Dropping
+    /// the future does not cancel the request.
     async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem>;
 
     /// Queues a request of a stream, and waits for room instead of failing. The requests of one
@@ -51,11 +51,11 @@ pub(crate) trait Engine: Debug + Send + Sync {
         source: Source,
         request: Request,
         stream: &Arc<StreamState>,
-    ) -> Result<Pending, Problem>;
+    ) -> Result<PendingOutcome, Problem>;
 
     async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem>;
 
-    /// Tries a read in the next group of the writer. `None` if [`Self::read`] must do it, for
+    /// Tries a read as part of the next group commit. `None` if [`Self::read`] must do it, for
     /// example because its page is large.
     async fn read_in_group(&self, _: Source, _: &Arc<Query>) -> Result<Option<Page>, Problem> {
         Ok(None)
@@ -70,14 +70,14 @@ pub(crate) trait Engine: Debug + Send + Sync {
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
 
-    /// All values as they are now, while writes go on. `None` if the database has its own tools for
-    /// backups.
+    /// A consistent snapshot of all values, taken without blocking writes. `None` if the database
+    /// has its own tools for backups.
     async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault>;
 
     /// False if operators back up the data with the tools of the database.
-    fn makes_backups(&self) -> bool;
+    fn supports_backups(&self) -> bool;
 
-    /// Refuses new requests, answers the queued ones, and closes the database.
+    /// Refuses new requests, completes the queued ones, and closes the database.
     async fn stop(&self);
 }
 
@@ -92,9 +92,9 @@ pub(crate) enum Lookup {
 pub(crate) type Backup = BoxStream<'static, Result<BackupPart, Fault>>;
 
 pub(crate) struct BackupPart {
-    /// Entries with their resources, and the creators of these.
+    /// Each entry with its resource and the resource's creator.
     pub(crate) entries: Vec<(String, u64, Entry)>,
-    /// Only in the last part, which has no entries.
+    /// The store's counters. Set only in the last part, which has no entries.
     pub(crate) end: Option<Counters>,
 }
 
@@ -111,13 +111,13 @@ pub struct Counters {
     pub revision: u64,
     /// Number of resources for which the store remembers a token.
     pub resources: u64,
-    /// Keys stored.
+    /// The number of stored keys.
     pub keys: u64,
     /// The highest token seen on any resource.
     pub highest_token: u64,
-    /// How many marks were set back since the store was created.
+    /// How many marks were reset since the store was created.
     pub mark_resets: u64,
-    /// A random id, drawn when the store was created.
+    /// A random id, generated when the store was created.
     pub(crate) store_id: u64,
     /// Commits since the store was created.
     pub(crate) commits: u64,
@@ -128,26 +128,26 @@ pub struct Counters {
 #[serde(default, deny_unknown_fields)]
 pub struct PostgresConfig {
     /// The URL, with all servers of the database.
-    #[serde(serialize_with = "hide")]
+    #[serde(serialize_with = "redact")]
     pub(crate) url: Option<String>,
-    /// Whether writes are accepted although no standby has them.
+    /// Whether to accept writes without a synchronous standby.
     pub(crate) single: bool,
     /// The CA of the server's certificate.
     pub(crate) ca: Option<PathBuf>,
 }
 
-fn hide<S: serde::Serializer>(_: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+fn redact<S: serde::Serializer>(_: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str("(secret)")
 }
 
-/// Leaves out the URL, because it can contain a password.
+/// Omits the URL, because it can contain a password.
 impl Debug for PostgresConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PostgresConfig {{ single: {}, ca: {:?}, .. }}", self.single, self.ca)
     }
 }
 
-/// The engine "postgres" in a program that was built without it.
+/// A stub for builds without the `postgres` feature.
 #[cfg(not(feature = "postgres"))]
 pub(crate) mod postgres {
     use leasehold_types::BadField;
@@ -156,7 +156,7 @@ pub(crate) mod postgres {
     use super::{AnyError, Arc, Engine, PostgresConfig};
 
     pub(crate) fn check(_: &PostgresConfig) -> Result<(), BadField> {
-        Err(absent())
+        Err(feature_missing_error())
     }
 
     pub(crate) async fn open(
@@ -164,10 +164,10 @@ pub(crate) mod postgres {
         _queue_max: usize,
         _: &Health,
     ) -> Result<Arc<dyn Engine>, AnyError> {
-        Err(absent().into())
+        Err(feature_missing_error().into())
     }
 
-    fn absent() -> BadField {
+    fn feature_missing_error() -> BadField {
         let allowed = "\"embedded\", because this program was built without PostgreSQL; the image \
                        has it, and so has `cargo build --release --features postgres`";
         BadField::new("engine", "\"postgres\"", allowed)

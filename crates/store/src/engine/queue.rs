@@ -2,9 +2,9 @@
 //! the connections of each caller: see [`FairQueue`].
 //!
 //! Single calls and the writes of streams have separate queues. If there is no room, a call is
-//! refused at once, but a write of a stream waits. If it were refused and the next write accepted,
-//! the client could not retry it, because its sequence would be stale. Each stream may queue one
-//! write even if the queue is full, so that a flood of other writes cannot block it.
+//! refused immediately, but a write of a stream waits. If it were refused and the next write
+//! accepted, the client could not retry it, because its sequence would be stale. Each stream may
+//! queue one write even if the queue is full, so that a flood of other writes cannot block it.
 //!
 //! Large and small requests have separate queues too. One transaction takes only a few large
 //! requests, but up to a thousand small ones. So large requests hardly delay small ones.
@@ -24,7 +24,7 @@ use super::health::Health;
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Page, Query, Request, WriteResult};
 
-/// A request with more bytes is large.
+/// Requests above this size go to the queues for large requests.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Limit on the requests in one transaction.
 pub(super) const GROUP_REQUESTS_MAX: usize = 1_024;
@@ -42,22 +42,22 @@ const BACKLOG_BYTES_MIN: usize = 1 << 20;
 pub(super) struct Job {
     pub(super) source: Source,
     pub(super) request: Request,
-    /// How often the writer has found the resource locked.
+    /// How many times the writer has found the resource locked.
     pub(super) tries: u32,
     /// For a read with a token: the query that follows `request`, and the sender for its page.
     pub(super) read: Option<(Arc<Query>, oneshot::Sender<Page>)>,
     is_large: bool,
-    stream: Option<Unanswered>,
+    stream: Option<InFlightGuard>,
     reply: oneshot::Sender<Result<WriteResult, Problem>>,
 }
 
 impl Job {
-    fn new(source: Source, request: Request) -> (Self, Pending) {
+    fn new(source: Source, request: Request) -> (Self, PendingOutcome) {
         let (reply, outcome) = oneshot::channel();
         let is_large = request.bytes() > SMALL_BYTES_MAX;
         (
             Self { source, request, tries: 0, read: None, is_large, stream: None, reply },
-            Pending(outcome),
+            PendingOutcome(outcome),
         )
     }
 
@@ -69,7 +69,7 @@ impl Job {
     /// Also fails all later writes of the same stream, because they would make a retry of this one
     /// stale.
     pub(super) fn fail(self, fault: Fault) {
-        if let Some(Unanswered { stream, .. }) = &self.stream {
+        if let Some(InFlightGuard { stream, .. }) = &self.stream {
             stream.is_broken.store(true, Ordering::Relaxed);
         }
         let _hung_up = self.reply.send(Err(fault.into()));
@@ -78,16 +78,16 @@ impl Job {
 
 /// The future outcome of a queued request.
 #[derive(Debug)]
-pub(crate) struct Pending(oneshot::Receiver<Result<WriteResult, Problem>>);
+pub(crate) struct PendingOutcome(oneshot::Receiver<Result<WriteResult, Problem>>);
 
-impl Pending {
+impl PendingOutcome {
     pub(crate) async fn outcome(self) -> Result<WriteResult, Problem> {
         let why = "the writer stopped before it answered";
         self.0.await.unwrap_or_else(|_| Err(Fault::OutcomeUnknown { why: why.into() }.into()))
     }
 }
 
-/// What the writes of one stream share.
+/// State shared by the writes of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct StreamState {
     /// How many small and how many large writes are unanswered.
@@ -103,12 +103,12 @@ pub(crate) struct StreamState {
 
 /// Counts as an unanswered write of its stream until it is dropped.
 #[derive(Debug)]
-struct Unanswered {
+struct InFlightGuard {
     stream: Arc<StreamState>,
     size: usize,
 }
 
-impl Drop for Unanswered {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.stream.unanswered[self.size].fetch_sub(1, Ordering::Relaxed);
         self.stream.answered.notify_one();
@@ -117,7 +117,8 @@ impl Drop for Unanswered {
 
 #[derive(Debug)]
 struct State {
-    /// Small calls, small writes of streams, large calls, and large writes of streams.
+    /// The queues for small unary calls, small streamed writes, large unary calls and large
+    /// streamed writes.
     queues: [FairQueue<Job>; 4],
     /// The indexes of the queues, from the least to the most recently served.
     order: [usize; 4],
@@ -160,7 +161,7 @@ impl Sender {
 
     /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
     /// calls of a connection that has more bytes in the queue.
-    pub(super) fn call(&self, source: Source, request: Request) -> Result<Pending, Fault> {
+    pub(super) fn call(&self, source: Source, request: Request) -> Result<PendingOutcome, Fault> {
         self.call_and_read(source, request, None)
     }
 
@@ -170,7 +171,7 @@ impl Sender {
         source: Source,
         request: Request,
         read: Option<(Arc<Query>, oneshot::Sender<Page>)>,
-    ) -> Result<Pending, Fault> {
+    ) -> Result<PendingOutcome, Fault> {
         let (bytes, mut displaced) = (request.bytes(), Vec::new());
         let (mut job, pending) = Job::new(source, request);
         job.read = read;
@@ -189,7 +190,7 @@ impl Sender {
         source: Source,
         request: Request,
         stream: &Arc<StreamState>,
-    ) -> Result<Pending, Fault> {
+    ) -> Result<PendingOutcome, Fault> {
         let bytes = request.bytes();
         let (mut job, pending) = Job::new(source, request);
         let size = usize::from(job.is_large);
@@ -214,7 +215,7 @@ impl Sender {
                 if is_first || may_join && queue.has_room(source, bytes) {
                     stream.unanswered[size].fetch_add(1, Ordering::Relaxed);
                     job.is_large = is_large;
-                    job.stream = Some(Unanswered { stream: stream.clone(), size });
+                    job.stream = Some(InFlightGuard { stream: stream.clone(), size });
                     queue.push_unbounded(source, bytes, job);
                     break;
                 }
@@ -295,7 +296,7 @@ impl Receiver {
     }
 }
 
-/// Fails all queued requests, so that no client waits for ever after the storage has failed.
+/// Fails all queued requests, so that no client waits forever after the storage has failed.
 impl Drop for Receiver {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -342,7 +343,11 @@ mod tests {
     }
 
     /// `None` if the write has to wait.
-    fn try_stream(sender: &Sender, is_large: bool, stream: &Arc<StreamState>) -> Option<Pending> {
+    fn try_stream(
+        sender: &Sender,
+        is_large: bool,
+        stream: &Arc<StreamState>,
+    ) -> Option<PendingOutcome> {
         let queued = sender.stream(Source::NODE, request(is_large), stream).now_or_never();
         queued.map(|queued| queued.expect("the queue is open"))
     }

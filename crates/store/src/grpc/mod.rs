@@ -33,7 +33,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(3_600);
 pub(crate) type DataServer = StoreServiceServer<Service>;
 type Reply<T> = Result<Response<T>, Status>;
 
-/// The services of an open store, for a simulator that carries the calls itself.
+/// The services of an open store, for a simulator with its own transport.
 pub fn store_service(store: &Store, protection: Protection, clock: Arc<dyn Clock>) -> Routes {
     let monitor = Monitor::new(DaemonKind::Store, Prefixes::default(), clock);
     add_services(Routes::default(), store, protection, CancellationToken::new(), monitor)

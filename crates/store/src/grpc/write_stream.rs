@@ -2,7 +2,7 @@
 //!
 //! A stream has no task and no channel, so an idle one is small, and all its memory goes with its
 //! call. It reads writes only while HTTP/2 asks for answers. So if the client does not read its
-//! answers, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
+//! responses, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
 
 use std::sync::Arc;
 
@@ -17,21 +17,21 @@ use leasehold_types::{BadField, Fault};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming};
 
-use crate::engine::queue::{Pending, StreamState};
-use crate::pipeline::{Pipeline, Ticket};
+use crate::engine::queue::{PendingOutcome, StreamState};
+use crate::pipeline::{Pipeline, RequestInfo};
 use crate::rules;
 
 /// Writes of one stream that were read but not yet answered.
 const IN_FLIGHT_MAX: usize = 256;
-/// What each of them counts towards the memory of its connection, for its answer.
+/// The memory charged to the connection for the response to each in-flight write.
 const ANSWER_BYTES: usize = 1 << 10;
-/// The most that a decoded write counts. Its values are in the stream's buffer, which the port
-/// counts.
+/// The maximum memory charged for a decoded write. Its values are in the stream's buffer, which the
+/// port counts.
 const DECODED_BYTES_MAX: usize = 96 << 10;
 
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
-type Attempt = (u64, Ticket, Result<Pending, Box<Problem>>, HeldBytes);
+type Attempt = (u64, RequestInfo, Result<PendingOutcome, Box<Problem>>, HeldBytes);
 
 struct Reader {
     shared: Arc<(Arc<Pipeline>, Context)>,
@@ -71,7 +71,7 @@ pub(super) fn serve(
     Ok(answers.boxed())
 }
 
-/// Waits until the store stops, or the client has no right left.
+/// Waits until the store stops, or the client has no permission left.
 async fn end(mut context: Context, stopping: CancellationToken) -> Problem {
     loop {
         tokio::select! {
@@ -94,7 +94,7 @@ impl Reader {
         };
         let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
         let (pipeline, context) = &*self.shared;
-        let (held, ticket) = (context.call.hold(ANSWER_BYTES)?, Ticket::of(write.as_ref()));
+        let (held, ticket) = (context.call.hold(ANSWER_BYTES)?, RequestInfo::of(write.as_ref()));
         let pending = match self.prepare(write) {
             Err(problem) => Err(problem),
             Ok(write) => {

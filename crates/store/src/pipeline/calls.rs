@@ -1,4 +1,4 @@
-//! The calls of the store's API, each in one place.
+//! The handlers of the store's API calls.
 
 use std::sync::atomic::Ordering;
 
@@ -7,7 +7,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::Mark;
-use leasehold_host::{Act, Context, Protection};
+use leasehold_host::{AuditGuard, Context, Protection};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
     FencingToken, MutationKind, ResourceName, check_prune_prefix,
@@ -15,7 +15,7 @@ use leasehold_types::{
 
 use super::{Answer, Call, Operation, Pipeline};
 use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
-use crate::rules::{Entry, Prune, Pruned, Query, Request, Reset, WriteResult, check_cluster};
+use crate::rules::{Entry, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster};
 
 impl Call for pb::WriteRequest {
     const RPC: Rpc = rpcs::STORE_WRITE;
@@ -26,7 +26,7 @@ impl Call for pb::WriteRequest {
         protection.check_write(context, self)
     }
 
-    fn fenced(&self) -> Option<&str> {
+    fn fenced_resource(&self) -> Option<&str> {
         Some(&self.resource)
     }
 
@@ -65,7 +65,7 @@ impl Call for pb::GetRequest {
         protection.check_read(context, &rpcs::STORE_GET, of, by)
     }
 
-    fn fenced(&self) -> Option<&str> {
+    fn fenced_resource(&self) -> Option<&str> {
         self.token.map(|_| &*self.resource)
     }
 
@@ -97,7 +97,7 @@ impl Call for pb::ListRequest {
         protection.check_read(context, &rpcs::STORE_LIST, of, by)
     }
 
-    fn fenced(&self) -> Option<&str> {
+    fn fenced_resource(&self) -> Option<&str> {
         self.token.map(|_| &*self.resource)
     }
 
@@ -178,14 +178,14 @@ impl Call for pb::PruneRequest {
         check_prune_prefix(&prefix)?;
         if !after.is_empty() && (ResourceName::new(&after).is_err() || !after.starts_with(&prefix))
         {
-            let allowed = "`next_page_token` of the previous answer";
-            return Err(BadField::new("page_token", "another text", allowed));
+            let allowed = "`next_page_token` of the previous response";
+            return Err(BadField::new("page_token", "a different value", allowed));
         }
         let (floor, cluster_id) = (FencingToken::from_wire(floor)?, ClusterId::new(&cluster_id)?);
         Ok(Prune { prefix, floor, cluster_id, after })
     }
 
-    fn encode(Pruned { deleted, kept, next }: Pruned, _: &Context) -> Self::Response {
+    fn encode(PruneResult { deleted, kept, next }: PruneResult, _: &Context) -> Self::Response {
         pb::PruneResponse { deleted, kept, next_page_token: next }
     }
 }
@@ -241,23 +241,24 @@ impl Operation for pb::BackupRequest {
     /// `None` if the engine makes no backups.
     type Answer = Option<BoxStream<'static, Result<pb::BackupResponse, Problem>>>;
 
-    fn act(&self, context: &Context) -> Option<Act> {
-        Some(Act::begin(context, "begins a backup", "", ""))
+    fn audit(&self, context: &Context) -> Option<AuditGuard> {
+        Some(AuditGuard::begin(context, "begins a backup", "", ""))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
         let permit = context.take(&pipeline.backups, 1)?;
-        // The empty backup of an unbound store would replace the file that its operator needs now.
+        // Refuses to back up an unbound store, because the empty result could overwrite the backup
+        // that is needed to restore it.
         check_cluster(pipeline.store.engine.probe(context.source(), false).await?.as_ref(), None)?;
         let parts = pipeline.store.engine.backup(context.source()).await?;
-        let mut act = Act::begin(context, "ends a backup", "", "");
+        let mut audit = AuditGuard::begin(context, "ends a backup", "", "");
         if parts.is_none() {
-            act.record(&Err::<(), _>(USE_DATABASE_TOOLS));
+            audit.record(&Err::<(), _>(USE_DATABASE_TOOLS));
         }
         let encode = move |part: Result<BackupPart, _>| {
             let _held_by_the_stream = &permit;
             if !matches!(part, Ok(BackupPart { end: None, .. })) {
-                act.record(&part);
+                audit.record(&part);
             }
             part.map(encode_part).map_err(Problem::from)
         };

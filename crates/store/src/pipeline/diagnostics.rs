@@ -1,22 +1,22 @@
-//! What operators see of a store: its metrics, its readiness, and the calls for diagnostics.
+//! Observability of a store: metrics, readiness and diagnostics calls.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use leasehold_access::{Right, rpcs};
+use leasehold_access::{Permission, rpcs};
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
-use leasehold_host::{Context, Daemon, EVIDENCE, Protection, Scrape, Timer};
+use leasehold_host::{Context, Daemon, INCIDENT, Protection, Scrape, Timer};
 use leasehold_limits::Limit;
 use leasehold_types::{AccessRefusal, BadField, Source, StoreRefusal, resource_of_slot};
 use tokio::sync::oneshot;
 
 use super::{Answer, Call, Operation, Pipeline};
 
-/// The most refusals in the history.
+/// The maximum number of refusals in the history.
 const REFUSALS_MAX: usize = 1_000;
-/// A refusal is counted with an earlier one for the same token, if that is among this many last
-/// ones. So a client that retries displaces nothing.
+/// A refusal is merged with one for the same token among the last N, so that a retrying client does
+/// not push others out of the history.
 const REPEATS_WITHIN: usize = 32;
 /// How long a probe waits for the disk or the database.
 const PROBE_MAX: Duration = Duration::from_secs(2);
@@ -24,10 +24,10 @@ const PROBE_MAX: Duration = Duration::from_secs(2);
 /// The requests that were refused because their leases had been lost.
 #[derive(Debug, Default)]
 pub(super) struct StaleRefusals {
-    /// For each group of resources.
+    /// The number of refusals per resource group.
     pub(super) counts: Vec<u64>,
     recent: VecDeque<pb::StaleRefusal>,
-    /// The time of the last one that was dropped.
+    /// The time of the last refusal that was dropped from the history.
     dropped_ms: u64,
 }
 
@@ -61,11 +61,11 @@ impl Pipeline {
             );
         }
         tracing::info!(
-            name: EVIDENCE, target: "audit", %principal, address, %resource, token, mark, is_write,
+            name: INCIDENT, target: "audit", %principal, address, %resource, token, mark, is_write,
             "refused a stale token"
         );
         let (principal, count) = (principal.to_string(), 1);
-        let time_ms = self.monitor.clock.time_of_day_ms();
+        let time_ms = self.monitor.clock.wall_clock_ms();
         recent.push_back(pb::StaleRefusal {
             resource,
             token,
@@ -82,7 +82,7 @@ impl Pipeline {
 
     /// Runs work of the engine on the store's own runtime, because a connection to the database
     /// stays with the runtime that has opened it. `None` if the work takes too long.
-    async fn ask_engine<T: Send + 'static>(
+    async fn run_on_engine<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
@@ -100,7 +100,8 @@ impl Pipeline {
     /// Returns whether the store is bound.
     async fn probe(&self, for_writes: bool) -> Result<bool, String> {
         let engine = self.store.engine.clone();
-        match self.ask_engine(async move { engine.probe(Source::NODE, for_writes).await }).await {
+        match self.run_on_engine(async move { engine.probe(Source::NODE, for_writes).await }).await
+        {
             Some(probed) => probed.map(|it| it.is_some()).map_err(|it| it.to_string()),
             None => Err(format!("its disk or database has not answered within {PROBE_MAX:?}")),
         }
@@ -124,20 +125,24 @@ impl Daemon for Pipeline {
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
         let engine = self.store.engine.clone();
-        self.ask_engine(async move { engine.limits().await }).await.unwrap_or_default()
+        self.run_on_engine(async move { engine.limits().await }).await.unwrap_or_default()
     }
 
     async fn export(&self, scrape: &mut Scrape) {
-        if self.store.engine.makes_backups() {
+        if self.store.engine.supports_backups() {
             self.monitor.export_last_backup(scrape);
         }
         let probed = self.probe(true).await;
         let (is_writable, is_unbound) = (probed == Ok(true), probed == Ok(false));
-        scrape.gauge("store_unbound", "Whether the store belongs to no cluster", is_unbound.into());
-        scrape.gauge("store_writable", "Whether the store accepts writes", is_writable.into());
+        scrape.gauge(
+            "store_unbound",
+            "1 if the store is not bound to a cluster",
+            is_unbound.into(),
+        );
+        scrape.gauge("store_writable", "1 if the store accepts writes", is_writable.into());
         let prefixes = self.monitor.prefixes.labels().map(|prefix| [prefix]);
         let (help, counts) =
-            ("Requests with the token of a lost lease", self.stale.lock().counts.clone());
+            ("Requests refused because of a stale token", self.stale.lock().counts.clone());
         scrape.counters("stale_refusals", help, ["prefix"], prefixes.zip(counts));
     }
 }
@@ -163,7 +168,9 @@ impl Operation for pb::DiagnoseRequest {
         if self.only_clocks {
             return Ok(pipeline.monitor.clocks());
         }
-        context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.diagnoses).await?);
+        context
+            .call
+            .keep_until_answered(context.call.acquire_response_permit(&pipeline.diagnoses).await?);
         let unready = match pipeline.probe(true).await {
             Ok(true) => String::new(),
             Ok(false) => StoreRefusal::Unbound.to_string(),
@@ -201,7 +208,7 @@ impl Call for pb::HistoryRequest {
     type Operation = Self;
     type Response = pb::HistoryResponse;
 
-    /// The history of one resource needs the right only for this resource.
+    /// The history of one resource needs the permission only for this resource.
     fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
         context.authorize(if self.exact { &rpcs::GET } else { &Self::RPC }, &self.prefix)
     }
@@ -212,7 +219,7 @@ impl Call for pb::HistoryRequest {
 
     fn encode(mut answer: Answer<Self>, context: &Context) -> Self::Response {
         for pb::StaleRefusal { resource, principal, .. } in &mut answer.refusals {
-            if !context.may(Right::Force, resource_of_slot(resource).unwrap_or(resource)) {
+            if !context.may(Permission::Force, resource_of_slot(resource).unwrap_or(resource)) {
                 principal.clear();
             }
         }
@@ -224,8 +231,10 @@ impl Operation for pb::HistoryRequest {
     type Answer = pb::HistoryResponse;
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
-        context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.reads).await?);
-        let (stale, now_ms) = (pipeline.stale.lock(), pipeline.monitor.clock.time_of_day_ms());
+        context
+            .call
+            .keep_until_answered(context.call.acquire_response_permit(&pipeline.reads).await?);
+        let (stale, now_ms) = (pipeline.stale.lock(), pipeline.monitor.clock.wall_clock_ms());
         // A late write comes after its lease, so `to_ms` does not limit the refusals.
         let is_asked =
             |it: &&pb::StaleRefusal| it.time_ms >= self.from_ms && self.covers(&it.resource);

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
-use leasehold_host::{Act, Context, Monitor, Protection};
+use leasehold_host::{AuditGuard, Context, Monitor, Protection};
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota};
 use leasehold_net::CLUSTER_ID_HEADER;
@@ -27,15 +27,15 @@ use leasehold_types::{
 use parking_lot::Mutex;
 
 use crate::execution::Execution;
-use crate::rules::{Page, Prune, Pruned, Query, Request, Reset, WriteResult, check_cluster};
+use crate::rules::{Page, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster};
 use crate::store::Store;
 use diagnostics::StaleRefusals;
 
-/// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
-const READS_AT_ONCE: usize = 4;
-/// The same for reads with a token. They have permits of their own, because in PostgreSQL they wait
-/// until the high-water mark is durable.
-const FENCED_READS_AT_ONCE: usize = 8;
+/// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its response is sent.
+const CONCURRENT_READS: usize = 4;
+/// Limit on concurrent reads with a token. They have permits of their own, because in PostgreSQL
+/// they wait until the high-water mark is durable.
+const CONCURRENT_FENCED_READS: usize = 8;
 
 /// A call of the API. Its request message implements this trait.
 pub(crate) trait Call: Send {
@@ -48,11 +48,11 @@ pub(crate) trait Call: Send {
     }
 
     /// The resource, if the request has a token that can be stale.
-    fn fenced(&self) -> Option<&str> {
+    fn fenced_resource(&self) -> Option<&str> {
         None
     }
 
-    /// The database that the client expects. 0 is not checked.
+    /// The database id that the client expects. 0 disables the check.
     fn database_id(&self) -> u64 {
         0
     }
@@ -69,12 +69,12 @@ pub(crate) trait Call: Send {
 
 pub(crate) type Answer<C> = <<C as Call>::Operation as Operation>::Answer;
 
-/// The checked form of one or more calls.
+/// A validated request. Several calls can share one operation type.
 pub(crate) trait Operation {
     type Answer;
 
-    /// What the audit says about this operation. `None` unless it needs the right `admin`.
-    fn act(&self, _: &Context) -> Option<Act> {
+    /// The audit record for this operation. `None` unless it needs the permission `admin`.
+    fn audit(&self, _: &Context) -> Option<AuditGuard> {
         None
     }
 
@@ -82,17 +82,18 @@ pub(crate) trait Operation {
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem>;
 }
 
-/// What [`Pipeline::finish`] must know of a request.
-pub(crate) struct Ticket {
+/// The request details that [`Pipeline::finish`] needs.
+pub(crate) struct RequestInfo {
     began: Instant,
     fenced: Option<String>,
 }
 
-impl Ticket {
+impl RequestInfo {
     pub(crate) fn of(message: Option<&impl Call>) -> Self {
         // The name was not checked yet, and can be as long as a message.
-        let fenced =
-            message.and_then(Call::fenced).filter(|it| it.len() <= RESOURCE_NAME_BYTES_MAX);
+        let fenced = message
+            .and_then(Call::fenced_resource)
+            .filter(|it| it.len() <= RESOURCE_NAME_BYTES_MAX);
         Self { began: Instant::now(), fenced: fenced.map(str::to_owned) }
     }
 }
@@ -123,9 +124,9 @@ impl Pipeline {
             store,
             protection,
             monitor,
-            diagnoses: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
-            reads: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
-            fenced_reads: FairSemaphore::new(FENCED_READS_AT_ONCE, STORE_READS_WAITING),
+            diagnoses: FairSemaphore::new(CONCURRENT_READS, STORE_READS_WAITING),
+            reads: FairSemaphore::new(CONCURRENT_READS, STORE_READS_WAITING),
+            fenced_reads: FairSemaphore::new(CONCURRENT_FENCED_READS, STORE_READS_WAITING),
             backups: Quota::new(STORE_BACKUPS, STORE_BACKUPS),
             stale_refused: AtomicU64::new(0),
             stale: Mutex::new(stale),
@@ -140,7 +141,7 @@ impl Pipeline {
         context: &Context,
         mut message: C,
     ) -> Result<C::Response, Problem> {
-        let ticket = Ticket::of(Some(&message));
+        let ticket = RequestInfo::of(Some(&message));
         let unchecked =
             context.expected_cluster.as_deref().filter(|_| message.cluster_id().is_none());
         let prepared = async {
@@ -152,11 +153,11 @@ impl Pipeline {
             }
             Ok(operation)
         };
-        let (act, answer) = match prepared.await {
-            Ok(operation) => (operation.act(context), operation.run(self, context).await),
+        let (audit, answer) = match prepared.await {
+            Ok(operation) => (operation.audit(context), operation.run(self, context).await),
             Err(problem) => (None, Err(problem)),
         };
-        self.finish::<C>(context, ticket, act, answer)
+        self.finish::<C>(context, ticket, audit, answer)
     }
 
     /// Copies the expected cluster into the request, because the engine checks it in a transaction.
@@ -185,12 +186,12 @@ impl Pipeline {
     pub(crate) fn finish<C: Call>(
         &self,
         context: &Context,
-        ticket: Ticket,
-        act: Option<Act>,
+        ticket: RequestInfo,
+        audit: Option<AuditGuard>,
         answer: Result<Answer<C>, Problem>,
     ) -> Result<C::Response, Problem> {
-        if let Some(mut act) = act {
-            act.record(&answer);
+        if let Some(mut audit) = audit {
+            audit.record(&answer);
         }
         if answer.as_ref().is_err_and(|problem| problem.codes().exit_code == exit_code::STALE) {
             self.stale_refused.fetch_add(1, Ordering::Relaxed);
@@ -207,7 +208,7 @@ impl Pipeline {
 impl Operation for Request {
     type Answer = WriteResult;
 
-    fn act(&self, context: &Context) -> Option<Act> {
+    fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let (what, details) = match self {
             Self::Write(_) | Self::Raise { .. } | Self::Prune(..) => return None,
             Self::Adopt { cluster_id, first_token } => {
@@ -217,7 +218,7 @@ impl Operation for Request {
                 ("resets a mark", format!("from {from} to token {to}"))
             }
         };
-        Some(Act::begin(context, what, self.resource(), &details))
+        Some(AuditGuard::begin(context, what, self.resource(), &details))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
@@ -226,15 +227,17 @@ impl Operation for Request {
 }
 
 impl Operation for Prune {
-    type Answer = Pruned;
+    type Answer = PruneResult;
 
-    /// Only for the first step, because a large prune has thousands.
-    fn act(&self, context: &Context) -> Option<Act> {
+    /// Audits only the first step, because a large prune has thousands.
+    fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let details = format!("below token {}", self.floor);
-        self.after.is_empty().then(|| Act::begin(context, "prunes marks", &self.prefix, &details))
+        self.after
+            .is_empty()
+            .then(|| AuditGuard::begin(context, "prunes marks", &self.prefix, &details))
     }
 
-    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Pruned, Problem> {
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<PruneResult, Problem> {
         let result = Arc::new(OnceLock::new());
         Request::Prune(self, result.clone()).run(pipeline, context).await?;
         Ok(result.get().cloned().expect("the engine fills it in before it answers"))
@@ -248,7 +251,7 @@ impl Operation for Query {
         let reads = if self.token.is_some() { &pipeline.fenced_reads } else { &pipeline.reads };
         let permit = |bytes| async move {
             let _held = context.call.hold(bytes)?;
-            Ok(context.call.permit_to_answer(reads).await?)
+            Ok(context.call.acquire_response_permit(reads).await?)
         };
         let (page, permit) = pipeline.store.read(context.source(), self, permit).await?;
         context.call.keep_until_answered(permit);

@@ -5,8 +5,9 @@
 //! stored too. Otherwise a retry could succeed after the data has changed, although the client has
 //! already received the refusal.
 //!
-//! The answer has the checksum of its write, so that the store never takes another write for a
-//! retry. Two writes can have one token and sequence if the cluster went back to a snapshot.
+//! The answer has the checksum of its write, so that the store never mistakes a different write for
+//! a retry. Two writes can have the same token and sequence if the cluster was rolled back to a
+//! snapshot.
 //!
 //! Encoding: one byte for the kind of answer, then the checksum and other numbers in little-endian
 //! order, then a text. The number of a kind never changes, because it is stored on disks.
@@ -62,7 +63,8 @@ impl From<DataRefusal> for StoreRefusal {
                 Self::VersionMismatch { mutation, key, expected_version, actual_version }
             }
             DataRefusal::ValueTooLarge { key, bytes, limit } => {
-                // Only the value of the limit is stored. Both limits are fixed, and they differ.
+                // Only the limit's value is stored. It identifies the limit, because the two limits
+                // are distinct constants.
                 let is_of_one_value = limit == STORE_VALUE_BYTES.value as u64;
                 let limit = if is_of_one_value { STORE_VALUE_BYTES } else { STORE_WRITTEN_BYTES };
                 Self::ValueTooLarge { key, bytes, reached: limit.reached() }
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_bytes_stay_what_they_are() {
+    fn the_stored_encoding_is_stable() {
         for (answer, bytes) in golden() {
             assert_eq!(answer.to_bytes(), bytes, "{answer:?}");
             assert_eq!(StoredAnswer::from_bytes(&bytes), Some(answer));
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_no_answer_makes_are_refused() {
+    fn invalid_encodings_are_refused() {
         assert_eq!(StoredAnswer::from_bytes(&[]), None);
         for kind in VALUE_TOO_LARGE + 1..=u8::MAX {
             assert_eq!(StoredAnswer::from_bytes(&[kind]), None, "{kind}");

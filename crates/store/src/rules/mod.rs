@@ -14,7 +14,7 @@ mod request;
 pub use query::{Entry, Page};
 pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
-pub(crate) use request::{Outcome, Prune, Pruned, Request, Reset};
+pub(crate) use request::{Outcome, Prune, PruneResult, Request, Reset};
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_limits::table::STORE_RESOURCES;
@@ -24,7 +24,7 @@ use crate::fault::StorageFault;
 use answer::{StoredAnswer, checksum};
 use mutations::{ValueStat, ValueStats, check};
 
-/// Stored facts about the store as a whole.
+/// Store-wide metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Metadata {
     /// The lease cluster that the store belongs to; `None` while the store is unbound.
@@ -38,13 +38,13 @@ pub(crate) struct Metadata {
     pub(crate) floor: Floor,
     /// The highest floor of any prefix.
     pub(crate) highest_prefix_floor: Floor,
-    /// How many marks were set back since the store was created.
+    /// How many marks were reset since the store was created.
     pub(crate) resets: u64,
 }
 
 impl Metadata {
-    /// The floor that decides about `token`. `of_prefixes` finds the highest floor among the
-    /// prefixes of the resource. It is not called for a token that passes all floors.
+    /// The floor that applies to `token`. `of_prefixes` finds the highest floor among the prefixes
+    /// of the resource. It is not called for a token that passes all floors.
     pub(crate) fn floor_for<E>(
         &self,
         token: FencingToken,
@@ -57,14 +57,14 @@ impl Metadata {
     }
 }
 
-/// Stored facts about one resource, without its values. The default is that of an unknown resource.
+/// The metadata of one resource, without its values. The default is that of an unknown resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) mark: Mark,
-    /// Counts the accepted writes. It only grows, so that no version of a value ever comes back.
+    /// Counts the accepted writes. It only grows, so that versions are never reused.
     pub(crate) revision: u64,
     pub(crate) answer: StoredAnswer,
-    /// The number of the caller for which the resource counts. 0 if the engine does not count.
+    /// The caller whose quota the resource counts against. 0 if the engine has no quotas.
     pub(crate) creator: u64,
 }
 
@@ -80,15 +80,15 @@ impl Record {
 
 #[derive(Debug)]
 pub(crate) enum Decision<'a> {
-    /// Give this answer. Nothing changes.
+    /// Respond with this outcome, and store nothing.
     Answer(Outcome),
     /// Store these changes, then answer with their `outcome`.
     Effect(Effect<'a>),
 }
 
 impl Decision<'_> {
-    /// Accepts a request that concerns no single resource.
-    fn of_store(metadata: Metadata) -> Self {
+    /// Accepts a store-wide request.
+    fn store_wide(metadata: Metadata) -> Self {
         let outcome = Ok(WriteResult::NONE);
         Self::Effect(Effect { outcome, metadata, record: None, values: None })
     }
@@ -98,7 +98,7 @@ impl Decision<'_> {
 #[derive(Debug)]
 pub(crate) struct Effect<'a> {
     pub(crate) outcome: Outcome,
-    /// The metadata from now on.
+    /// The new metadata.
     pub(crate) metadata: Metadata,
     /// The new record of the resource; `None` if it stays as it is.
     pub(crate) record: Option<Record>,
@@ -142,7 +142,7 @@ pub(crate) fn decide<'a>(
     };
     let mark = match admission {
         Err(stale) => return Ok(Decision::Answer(Err(refusal_of(stale)))),
-        Ok(Admission::Repeat) => return repeat(request, record).map(Decision::Answer),
+        Ok(Admission::Repeat) => return decide_retry(request, record).map(Decision::Answer),
         Ok(Admission::Accept(mark)) => mark,
     };
     let mut metadata = metadata.clone();
@@ -199,18 +199,19 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
     })
 }
 
-/// The marks stay. They are below the new floor, so they refuse nothing more than it does.
+/// Binds the store to a cluster. Existing marks stay, and are harmless because they are below the
+/// new floor.
 fn adopt<'a>(metadata: &Metadata, cluster: &ClusterId, first_token: FencingToken) -> Decision<'a> {
     let floor = metadata.floor.raised_to(Floor::new(first_token.get()));
-    Decision::of_store(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
+    Decision::store_wide(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
 }
 
 fn prune<'a>(metadata: &Metadata, floor: FencingToken) -> Decision<'a> {
     let highest_prefix_floor = metadata.highest_prefix_floor.raised_to(Floor::new(floor.get()));
-    Decision::of_store(Metadata { highest_prefix_floor, ..metadata.clone() })
+    Decision::store_wide(Metadata { highest_prefix_floor, ..metadata.clone() })
 }
 
-fn repeat(
+fn decide_retry(
     request: &Request,
     Record { mark, answer, .. }: &Record,
 ) -> Result<Outcome, StorageFault> {
@@ -231,7 +232,7 @@ fn repeat(
     Ok(if is_same { outcome } else { Err(StoreRefusal::SequenceReused { token, sequence }) })
 }
 
-/// Refuses every request to an unbound store, and one that names another cluster than the store's.
+/// Refuses every request to an unbound store, and one that names a cluster other than the store's.
 pub(crate) fn check_cluster(
     own: Option<&ClusterId>,
     presented: Option<&ClusterId>,

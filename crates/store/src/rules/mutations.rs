@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_values_of_one_write_have_a_bound_together() {
+    fn the_total_value_size_of_a_write_is_limited() {
         let full = VALUE_BYTES_MAX as u64;
         let long = |_: &str| Ok::<_, Infallible>(Some(ValueStat { version: 1, bytes: full }));
         let keys: Vec<String> = (0..17).map(|number| number.to_string()).collect();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_storage_could_not_read_is_no_refusal() {
+    fn a_storage_read_error_is_not_a_refusal() {
         let broken = |_: &str| Err::<Option<ValueStat>, _>("the disk is gone");
         assert_eq!(check(&[put("a")], REVISION, broken), Err("the disk is gone"));
         assert_eq!(check(&[], REVISION, broken), Ok(Ok(ValueStats::new())));

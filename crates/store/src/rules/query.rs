@@ -34,13 +34,13 @@ pub struct Page {
 /// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its key.
+    /// The entry's key.
     pub key: String,
-    /// Its bytes.
+    /// The stored bytes.
     pub value: Bytes,
     /// The revision of the write that last changed it.
     pub version: u64,
-    /// The token under which it was written.
+    /// The token under which the value was written.
     pub token: u64,
 }
 
@@ -54,7 +54,7 @@ impl Query {
 
 impl From<CheckedStoreGet> for Query {
     fn from(CheckedStoreGet { resource, key, token, cluster_id }: CheckedStoreGet) -> Self {
-        // No key has control characters, so none lies between.
+        // Keys contain no control characters, so this range covers exactly one key.
         let end = format!("{key}\u{1}");
         Self { resource, token, cluster_id, from: key, after: String::new(), end, page_size: 1 }
     }
@@ -63,18 +63,19 @@ impl From<CheckedStoreGet> for Query {
 impl From<CheckedStoreList> for Query {
     fn from(list: CheckedStoreList) -> Self {
         let CheckedStoreList { resource, prefix, page_size, after, token, cluster_id } = list;
-        // PostgreSQL has no such character in texts, and no key has a control character.
+        // PostgreSQL text cannot contain NUL. Replacing it is safe, because keys contain no control
+        // characters.
         let without_nul = |text: String| text.replace('\0', "\u{1}");
         let (from, after) = (without_nul(prefix), without_nul(after.unwrap_or_default()));
         Self { resource, token, cluster_id, end: end_of(&from), from, after, page_size }
     }
 }
 
-/// A text after all keys with this prefix, and before all others that come after them.
+/// The exclusive upper bound of the keys with this prefix.
 pub(crate) fn end_of(prefix: &str) -> String {
     let mut end = prefix.to_owned();
     while let Some(last) = end.pop() {
-        // The range leaves out the numbers that are no characters.
+        // The range skips surrogate code points.
         if let Some(next) = (last..=char::MAX).nth(1) {
             end.push(next);
             return end;

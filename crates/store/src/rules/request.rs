@@ -19,10 +19,10 @@ pub(crate) enum Request {
     Raise { resource: String, token: FencingToken, cluster_id: Option<ClusterId> },
     /// Bind the store to a lease cluster, and refuse all tokens before its first one.
     Adopt { cluster_id: ClusterId, first_token: FencingToken },
-    /// Set a mark back that no lease has set.
+    /// Lower a mark that a forged token has set.
     Reset(Reset),
     /// Raise the floor of a prefix, and delete marks below it. The engine fills in the result.
-    Prune(Prune, Arc<OnceLock<Pruned>>),
+    Prune(Prune, Arc<OnceLock<PruneResult>>),
 }
 
 /// One step of a prune.
@@ -39,20 +39,20 @@ pub(crate) struct Prune {
 }
 
 impl Prune {
-    /// How many marks one step examines, because other writes wait for it.
+    /// How many marks one step examines. Bounded because other writes wait for it.
     pub(crate) const MARKS_MAX: usize = 1_000;
 }
 
 /// The result of a [`Prune`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pruned {
+pub(crate) struct PruneResult {
     pub(crate) deleted: u64,
     pub(crate) kept: u64,
     /// The resource after which the next step begins. Empty after the last step.
     pub(crate) next: String,
 }
 
-impl Pruned {
+impl PruneResult {
     /// `examined` has the resources of one step, in order.
     pub(crate) fn new(examined: &[String], deleted: usize) -> Self {
         let next = examined.get(Prune::MARKS_MAX - 1).cloned().unwrap_or_default();
@@ -60,7 +60,7 @@ impl Pruned {
     }
 }
 
-/// A mark that is set back.
+/// A request to lower a high-water mark.
 ///
 /// The operator has first read `resets` and `from`, and then acquired the resource with the token
 /// `to`. If neither has changed since then, the resource was locked all the time. So every token
@@ -68,7 +68,7 @@ impl Pruned {
 #[derive(Clone, Debug)]
 pub(crate) struct Reset {
     pub(crate) resource: String,
-    /// The mark that locks everybody out.
+    /// The forged high-water mark, which blocks all valid tokens.
     pub(crate) from: Mark,
     /// The token that becomes the mark.
     pub(crate) to: FencingToken,
@@ -92,7 +92,7 @@ impl Request {
         self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)
     }
 
-    /// Empty if the request concerns no single resource.
+    /// The request's resource. Empty for a store-wide request.
     pub(crate) fn resource(&self) -> &str {
         match self {
             Self::Write(write) => write.resource.as_str(),
@@ -127,7 +127,7 @@ pub struct WriteResult {
 }
 
 impl WriteResult {
-    /// The answer to a request that concerns no single resource.
+    /// The result of a store-wide request.
     pub(crate) const NONE: Self = Self { mark: Mark::NONE, revision: 0 };
 }
 

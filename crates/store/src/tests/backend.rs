@@ -20,24 +20,24 @@ struct Disk {
     live: Vec<u8>,
     /// The content that certainly survives a power cut.
     durable: Vec<u8>,
-    /// Changes since the last sync, in order. Each one may survive a power cut or not.
-    unsynced: Vec<Unsynced>,
+    /// Changes since the last fsync, in order. Each one may survive a power cut or not.
+    unsynced: Vec<UnsyncedChange>,
     syncs: u64,
-    /// The number of the sync that fails. Everything after it fails too.
+    /// The number of the fsync that fails. Everything after it fails too.
     fails_at: Option<u64>,
     is_dead: bool,
-    /// Syncs wait while this is set.
+    /// Every fsync blocks while this is set.
     is_held: bool,
     has_held_sync: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Unsynced {
+enum UnsyncedChange {
     Write { offset: usize, bytes: Vec<u8> },
     SetLen(usize),
 }
 
-impl Unsynced {
+impl UnsyncedChange {
     /// Skips a write beyond the end of the image: the power cut has undone the change of length
     /// that made room for it.
     fn apply(&self, image: &mut Vec<u8>) {
@@ -54,7 +54,7 @@ impl Unsynced {
 
 impl Backend {
     /// A disk that holds these bytes, durably.
-    pub(super) fn holding(image: Vec<u8>) -> Self {
+    pub(super) fn from_image(image: Vec<u8>) -> Self {
         let disk = Disk { live: image.clone(), durable: image, ..Disk::default() };
         Self(Arc::new((Mutex::new(disk), Condvar::new())))
     }
@@ -63,22 +63,22 @@ impl Backend {
         self.0.0.lock().traffic
     }
 
-    /// Syncs so far.
+    /// The number of fsyncs so far.
     pub(super) fn syncs(&self) -> u64 {
         self.0.0.lock().syncs
     }
 
-    /// Makes the disk fail from the sync with this number on. The first sync has number 1.
+    /// Makes the disk fail from the fsync with this number on. The first fsync has number 1.
     pub(super) fn fail_at(&self, sync: u64) {
         self.0.0.lock().fails_at = Some(sync);
     }
 
-    /// Makes every sync wait until [`Self::release`].
+    /// Makes every fsync wait until [`Self::release`].
     pub(super) fn hold(&self) {
         self.0.0.lock().is_held = true;
     }
 
-    /// Waits until [`Self::hold`] has stopped a sync.
+    /// Waits until [`Self::hold`] has stopped an fsync.
     pub(super) fn wait_for_held_sync(&self) {
         self.0.1.wait_while(&mut self.0.0.lock(), |disk| !disk.has_held_sync);
     }
@@ -100,10 +100,11 @@ impl Backend {
         let mut image = disk.durable.clone();
         for change in &disk.unsynced {
             match (change, random.below(3)) {
-                (Unsynced::Write { offset, bytes }, 0) => {
+                (UnsyncedChange::Write { offset, bytes }, 0) => {
                     for (offset, sector) in (*offset..).step_by(512).zip(bytes.chunks(512)) {
                         if random.flip() {
-                            Unsynced::Write { offset, bytes: sector.to_vec() }.apply(&mut image);
+                            UnsyncedChange::Write { offset, bytes: sector.to_vec() }
+                                .apply(&mut image);
                         }
                     }
                 }
@@ -111,12 +112,12 @@ impl Backend {
                 _ => change.apply(&mut image),
             }
         }
-        Self::holding(image)
+        Self::from_image(image)
     }
 }
 
 impl Disk {
-    fn change(&mut self, change: Unsynced) -> io::Result<()> {
+    fn change(&mut self, change: UnsyncedChange) -> io::Result<()> {
         if self.is_dead {
             return Err(io::Error::other("the power is cut"));
         }
@@ -145,7 +146,7 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.0.lock().change(Unsynced::SetLen(position(len)))
+        self.0.0.lock().change(UnsyncedChange::SetLen(position(len)))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -168,7 +169,7 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.0.0.lock().traffic += data.len();
-        let change = Unsynced::Write { offset: position(offset), bytes: data.to_vec() };
+        let change = UnsyncedChange::Write { offset: position(offset), bytes: data.to_vec() };
         self.0.0.lock().change(change)
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of backups, and of a store that follows another lease cluster.
+//! Tests of backups, and of binding a store to another lease cluster.
 
 use std::fs;
 use std::path::Path;
@@ -131,7 +131,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     let mut store = opened(&new);
     let after = contents(&store);
     assert!(after.values == before.values, "the values differ");
-    assert!(after.revision > before.revision + 1, "no version comes back");
+    assert!(after.revision > before.revision + 1, "no version is reused");
     assert_eq!(after.cluster_id, Some(cluster));
     for resource in ["a", "without values"] {
         let refused = apply(&mut store, write(resource, 10, 2, []));
@@ -150,7 +150,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
 }
 
 #[tokio::test]
-async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_the_store_unbound() {
+async fn a_damaged_truncated_or_foreign_backup_is_refused_and_leaves_the_store_unbound() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let (old, file, new) =
         (dir.path().join("old"), dir.path().join("backup"), dir.path().join("new"));
@@ -191,11 +191,11 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_the_store_unbound
 }
 
 #[test]
-fn a_store_that_follows_another_cluster_refuses_the_tokens_of_the_lost_one() {
+fn a_store_bound_to_a_new_cluster_refuses_the_tokens_of_the_lost_one() {
     let (backend, mut store) = new_store();
     apply(&mut store, from_cluster("home", write("r", 7, 1, [put("k", "old")]))).expect("accepted");
     apply(&mut store, adopt("new", 100)).expect("accepted");
-    apply(&mut store, adopt("new", 100)).expect("once more changes nothing");
+    apply(&mut store, adopt("new", 100)).expect("a retry changes nothing");
     let late = apply(&mut store, from_cluster("home", write("r", 8, 1, [])));
     assert_eq!(late.expect_err("the lost cluster").reason(), "WRONG_CLUSTER");
     let late = apply(&mut store, write("r", 99, 1, []));

@@ -1,4 +1,4 @@
-//! Runs one suite on every engine: the store must give the same answers as the model.
+//! Runs one suite on every engine: the store must give the same responses as the model.
 
 use leasehold_types::CheckedStoreList;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use super::model::{Model, group, later};
 use super::*;
 
 /// Groups of random requests. Each group is queued at once.
-fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
+fn scenario() -> impl Strategy<Value = Vec<Vec<Request>>> {
     let groups = prop::collection::vec(group(7), 1..14);
     groups.prop_map(|mut groups| {
         for (at, group) in groups.iter_mut().enumerate() {
@@ -18,9 +18,9 @@ fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
     })
 }
 
-async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
+async fn answers_as_the_model_does(store: &Store, scenario: Vec<Vec<Request>>) {
     let (mut model, stream) = (Model::new(), std::sync::Arc::default());
-    for group in &story {
+    for group in &scenario {
         if let [step @ Request::Prune(..)] = &group[..] {
             let expected = model.apply(step).map_err(leasehold_api::Problem::from);
             assert_eq!(store.engine.apply(Source::NODE, step.clone()).await, expected);
@@ -34,7 +34,7 @@ async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
         for (request, pending) in group.iter().zip(pending) {
             let answer = pending.outcome().await;
             let expected = model.apply(request).map_err(leasehold_api::Problem::from);
-            assert_eq!(answer, expected, "{request:?} in {story:?}");
+            assert_eq!(answer, expected, "{request:?} in {scenario:?}");
         }
     }
     let (expected, mut values) = (model.contents(), Vec::new());
@@ -52,7 +52,7 @@ async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
             let read = store.list(ask).await.expect("reads");
             let stored = expected.marks.iter().find(|row| row.0 == resource);
             let stored = stored.map_or(Mark::NONE, |row| mark(row.1, row.2));
-            assert_eq!(read.mark, stored, "{resource} after {story:?}");
+            assert_eq!(read.mark, stored, "{resource} after {scenario:?}");
             after = read.entries.last().map(|entry| entry.key.clone());
             values.extend(read.entries.into_iter().map(|entry| {
                 (resource.to_owned(), entry.key, entry.version, entry.token, entry.value.to_vec())
@@ -62,11 +62,11 @@ async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
             }
         }
     }
-    assert_eq!(values, expected.values, "after {story:?}");
+    assert_eq!(values, expected.values, "after {scenario:?}");
     let counters = store.counters().await.expect("reads");
     assert_eq!(counters.resources, expected.marks.len() as u64);
     // PostgreSQL computes these from the marks that are left.
-    if !story.iter().flatten().any(|request| matches!(request, Request::Prune(..))) {
+    if !scenario.iter().flatten().any(|request| matches!(request, Request::Prune(..))) {
         let counted = (counters.revision, counters.highest_token);
         assert_eq!(counted, (expected.revision, expected.highest_token));
     }
@@ -76,11 +76,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn the_embedded_engine_answers_as_the_model_does(story in story()) {
+    fn the_embedded_engine_answers_as_the_model_does(scenario in scenario()) {
         let (_, storage) = new_store();
         Runtime::new().expect("starts").block_on(async {
             let store = start(storage, 100);
-            answers_as_the_model_does(&store, story).await;
+            answers_as_the_model_does(&store, scenario).await;
             store.stop().await.expect("closes");
         });
     }
@@ -91,7 +91,7 @@ mod postgres {
     use super::*;
     use crate::engine::PostgresConfig;
 
-    /// The database is emptied. `tests/e2e/postgresql` makes one.
+    /// The test database, which `tests/e2e/postgresql` creates. The tests wipe it.
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");
@@ -115,12 +115,12 @@ mod postgres {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
         #[test]
-        fn postgresql_answers_as_the_model_does(story in story()) {
+        fn postgresql_answers_as_the_model_does(scenario in scenario()) {
             Runtime::new().expect("starts").block_on(async {
                 let database = database();
                 empty(&database).await;
                 let store = Store::connect(&database, &Config::default()).await.expect("connects");
-                answers_as_the_model_does(&store, story).await;
+                answers_as_the_model_does(&store, scenario).await;
                 store.stop().await.expect("stops");
             });
         }

@@ -42,7 +42,7 @@ fn verdict(image: &[u8], bit: usize, before: &Contents, last_commit: LastCommit)
     flipped[bit / 8] ^= 1 << (bit % 8);
     // In test builds, redb panics where it otherwise reports corruption.
     let opened = catch_unwind(AssertUnwindSafe(|| {
-        let backend = Backend::holding(flipped);
+        let backend = Backend::from_image(flipped);
         open_backend(backend, &options(), last_commit).map(|store| contents(&store)).ok()
     }));
     match opened {

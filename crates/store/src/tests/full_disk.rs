@@ -18,7 +18,7 @@ fn value(database: &redb::Database, key: &str) -> Option<Entry> {
 }
 
 #[test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
@@ -45,7 +45,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
         assert!(value(&database.read(), "k").is_some());
         assert_eq!(value(&database.read(), "large"), None, "is not durable yet");
         disk.free();
-        let outcome = written.join().expect("does not panic").expect("the disk is well");
+        let outcome = written.join().expect("does not panic").expect("the disk is healthy");
         assert_eq!(outcome, super::written(7, 2, 2));
     });
     assert_eq!(space.check(), Ok(()));
@@ -57,7 +57,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
 }
 
 #[test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_older_is_lost() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
@@ -93,7 +93,7 @@ fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_ol
 }
 
 #[test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 fn a_write_that_a_read_causes_leaves_the_reserve_alone() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
@@ -106,7 +106,7 @@ fn a_write_that_a_read_causes_leaves_the_reserve_alone() {
 }
 
 #[test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 fn a_killed_store_is_verified_and_starts_again_and_again_on_a_full_disk() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
@@ -115,7 +115,7 @@ fn a_killed_store_is_verified_and_starts_again_and_again_on_a_full_disk() {
         apply(&mut store, write("r", 7, 0, [put(&key.to_string(), &"x".repeat(15_000))]))
             .expect("accepted");
     }
-    // A copy of the running store is what a kill leaves.
+    // Copying the files of the running store simulates a kill.
     let killed = disk.path().join("killed");
     std::fs::create_dir(&killed).expect("has room");
     for file in [directory::database, directory::commit_marker, directory::reserve] {

@@ -22,7 +22,7 @@ fn small_changes_of_long_values_and_of_their_neighbours_cost_little() {
 }
 
 #[test]
-fn a_value_of_any_length_is_what_its_puts_appends_and_deletes_made_it() {
+fn puts_appends_and_deletes_work_on_values_of_any_length() {
     let ((_, mut store), mut random) = (new_store(), fastrand::Rng::with_seed(1));
     let (keys, mut expected) = (["k", "kk"], [None::<String>, None]);
     for _ in 0..300 {
@@ -40,7 +40,7 @@ fn a_value_of_any_length_is_what_its_puts_appends_and_deletes_made_it() {
             expected[at] = value;
             group.push(write("r", 1, 0, [change]));
         }
-        store.apply(&group).expect("the disk is well");
+        store.apply(&group).expect("the disk is healthy");
         assert!(keys.map(|key| value_of(&store, "r", key)) == expected);
     }
 }

@@ -109,10 +109,10 @@ fn start(storage: Storage, queue_max: usize) -> Store {
 
 /// A copy of the store, as it would be after a kill and a restart.
 fn killed(backend: &Backend, options: &Options) -> Storage {
-    open(&Backend::holding(backend.live()), options).expect("opens after a kill")
+    open(&Backend::from_image(backend.live()), options).expect("opens after a kill")
 }
 
-/// The same store after a clean stop and a restart. A kill would have left the same.
+/// Restarts the store cleanly, and checks that a kill would have left the same data.
 fn restarted(backend: &Backend, storage: Storage) -> Storage {
     let after_kill = contents(&killed(backend, &options()));
     storage.close().expect("closes");
@@ -122,7 +122,7 @@ fn restarted(backend: &Backend, storage: Storage) -> Storage {
 }
 
 fn apply(storage: &mut Storage, request: Request) -> Outcome {
-    let outcomes = storage.apply([&request]).expect("the disk is well");
+    let outcomes = storage.apply([&request]).expect("the disk is healthy");
     outcomes.into_iter().next().expect("one request, one outcome")
 }
 

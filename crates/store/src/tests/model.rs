@@ -10,13 +10,13 @@ use crate::rules::answer::{DataRefusal, StoredAnswer, checksum};
 
 /// The model's data about one resource.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct ResourceModel {
     token: u64,
     sequence: u64,
     revision: u64,
     /// The outcome of the write that set the mark.
     outcome: Option<Outcome>,
-    /// The mutations of that write.
+    /// The mutations of the write that set the mark.
     mutations: Vec<CheckedMutation>,
     /// Version, token and bytes of every key.
     values: BTreeMap<String, (u64, u64, Vec<u8>)>,
@@ -26,7 +26,7 @@ struct Known {
 /// refused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    resources: BTreeMap<String, Known>,
+    resources: BTreeMap<String, ResourceModel>,
     cluster_id: Option<ClusterId>,
     writes: u64,
     /// The revision of a resource that is not known, or not any more.
@@ -153,7 +153,7 @@ impl Model {
 
     fn judge(
         &mut self,
-        after: &mut Known,
+        after: &mut ResourceModel,
         presented: u64,
         mutations: Option<&[CheckedMutation]>,
     ) -> Outcome {
@@ -294,7 +294,8 @@ pub(super) fn group(most: usize) -> impl Strategy<Value = Vec<Request>> {
     ]
 }
 
-/// The same request under a larger token. Without it, nearly all requests would soon be stale.
+/// Returns the request with a larger token. With fixed tokens, nearly all requests would soon be
+/// stale.
 pub(super) fn later(request: &Request, by: usize) -> Request {
     let later = |old: FencingToken| token(old.get() + by as u64);
     match request.clone() {
@@ -318,10 +319,10 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
     }
 }
 
-/// Random resets are nearly all refused. So this test takes a right one, and makes each of its
-/// parts wrong.
+/// Random resets are nearly all refused. So this test takes a valid one, and corrupts each of its
+/// fields in turn.
 #[test]
-fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
+fn valid_and_nearly_valid_resets_match_the_model() {
     let (backend, mut store) = new_store();
     let (mut model, mut base) = (Model::new(), 0);
     // The floor is at 2, an honest token at 3, and the forged one at 6.
@@ -345,7 +346,11 @@ fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
             ];
             for group in [before, set_back] {
                 let expected: Vec<_> = group.iter().map(|request| model.apply(request)).collect();
-                assert_eq!(store.apply(&group).expect("the disk is well"), expected, "{group:?}");
+                assert_eq!(
+                    store.apply(&group).expect("the disk is healthy"),
+                    expected,
+                    "{group:?}"
+                );
             }
             assert_eq!(contents(&store), model.contents(), "to {to}, {wrong:?}");
         }
@@ -361,7 +366,7 @@ enum Step {
     PowerCut { seed: u64 },
 }
 
-fn step_of_a_story() -> impl Strategy<Value = Step> {
+fn scenario_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => group(4).prop_map(Step::Group),
         1 => Just(Step::Restart),
@@ -375,22 +380,22 @@ proptest! {
 
     #[test]
     fn a_store_answers_as_the_model_does_through_restarts_kills_and_power_cuts(
-        story in prop::collection::vec(step_of_a_story(), 1..40)
+        scenario in prop::collection::vec(scenario_step(), 1..40)
     ) {
         let (mut backend, mut store) = new_store();
         let mut model = Model::new();
-        for (at, step) in story.into_iter().enumerate() {
+        for (at, step) in scenario.into_iter().enumerate() {
             match step {
                 Step::Group(mut requests) => {
                     requests.iter_mut().for_each(|request| *request = later(request, at / 3));
                     let expected: Vec<_> = requests.iter().map(|r| model.apply(r)).collect();
-                    prop_assert_eq!(store.apply(&requests).expect("the disk is well"), expected);
+                    prop_assert_eq!(store.apply(&requests).expect("the disk is healthy"), expected);
                 }
                 Step::Restart => {
                     store = restarted(&backend, store);
                 }
                 Step::Kill => {
-                    backend = Backend::holding(backend.live());
+                    backend = Backend::from_image(backend.live());
                     store = open(&backend, &options()).expect("opens again");
                 }
                 Step::PowerCut { seed } => {

@@ -76,7 +76,7 @@ fn a_configured_cluster_must_be_the_stored_one() {
 }
 
 #[test]
-fn a_directory_is_made_closed_to_others_and_used_by_one_process() {
+fn a_directory_is_created_private_and_locked_by_one_process() {
     let parent = temporary();
     let dir = parent.path().join("new/store");
     let store = open_directory(&dir, &options()).expect("opens");
@@ -91,7 +91,7 @@ fn a_directory_is_made_closed_to_others_and_used_by_one_process() {
 }
 
 #[test]
-fn what_a_power_cut_leaves_of_a_database_half_made_is_no_obstacle() {
+fn a_partly_created_database_does_not_prevent_a_start() {
     let dir = temporary();
     fs::write(directory::unfinished(dir.path()), [0; 8_192]).expect("writes");
     let mut store = open_directory(dir.path(), &options()).expect("opens");
@@ -101,7 +101,7 @@ fn what_a_power_cut_leaves_of_a_database_half_made_is_no_obstacle() {
 }
 
 #[test]
-fn a_database_that_is_gone_is_not_made_anew() {
+fn a_missing_database_is_not_recreated() {
     let dir = temporary();
     open_directory(dir.path(), &options()).expect("opens").close().expect("closes");
     fs::remove_file(directory::database(dir.path())).expect("is there");
@@ -128,7 +128,7 @@ fn a_verified_store_reports_what_it_holds_and_is_unchanged() {
 }
 
 #[test]
-fn verifying_makes_no_store_where_there_is_none() {
+fn verifying_does_not_create_a_store() {
     let dir = temporary();
     let missing = verify(&config(dir.path())).expect_err("there is none");
     assert!(matches!(missing, OpenError::Missing { .. }), "{missing}");
@@ -212,7 +212,7 @@ fn a_database_of_another_format_or_another_program_is_refused() {
 }
 
 /// Damages one row directly in the database, and returns the error on opening it.
-fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
+fn open_error_after_damage(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let txn = store.database.read().begin_write().expect("begins");
@@ -223,10 +223,10 @@ fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
 }
 
 #[test]
-fn rows_that_contradict_each_other_are_damage_and_named() {
+fn inconsistent_rows_are_reported_as_damage() {
     use crate::engine::redb::tables::{MARKS, VALUES};
     let mark = |row: (u64, u64, u64, &'static [u8])| {
-        opened_after(move |txn| {
+        open_error_after_damage(move |txn| {
             txn.open_table(MARKS)
                 .expect("opens")
                 .insert("r", (row.0, row.1, row.2, 0, row.3))
@@ -234,7 +234,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
         })
     };
     let value = |row: (u64, u64, &'static [u8])| {
-        opened_after(move |txn| {
+        open_error_after_damage(move |txn| {
             txn.open_table(VALUES)
                 .expect("opens")
                 .insert(("r", "k"), (row.0, row.1, 0, row.2))
@@ -259,7 +259,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
 }
 
 #[test]
-fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
+fn a_retry_whose_stored_answer_is_missing_is_a_fault() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
     let txn = store.database.read().begin_write().expect("begins");

@@ -1,5 +1,5 @@
-//! Cuts the power at every sync of a scripted run. All acknowledged writes must survive, and a mark
-//! must never be separated from its data.
+//! Cuts the power at every fsync of a scripted run. All acknowledged writes must survive, and a
+//! mark must never be separated from its data.
 
 use super::model::Model;
 use super::random::Random;
@@ -53,7 +53,7 @@ fn a_power_cut_at_any_sync_loses_nothing_acknowledged_and_splits_no_group() {
     run(&mut store);
     store.close().expect("closes");
     let syncs = backend.syncs();
-    assert!(syncs > opened + 20, "the script is worth its name: {opened}..{syncs}");
+    assert!(syncs > opened + 20, "the script causes too few fsyncs: {opened}..{syncs}");
 
     let (mut lost, mut kept) = (0, 0);
     for (at, seed) in (opened + 1..=syncs).flat_map(|at| (0..6).map(move |seed| (at, seed))) {

@@ -1,7 +1,7 @@
 //! Tests of prunes. The model checks them in random runs, too.
 
 use super::*;
-use crate::rules::Pruned;
+use crate::rules::PruneResult;
 
 /// Runs all steps of a prune. Returns the numbers of deleted and of kept marks.
 fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
@@ -10,7 +10,7 @@ fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
     loop {
         let result = std::sync::Arc::default();
         apply(store, Request::Prune(step.clone(), Clone::clone(&result))).expect("accepted");
-        let Pruned { deleted, kept, next } = result.get().cloned().expect("is filled in");
+        let PruneResult { deleted, kept, next } = result.get().cloned().expect("is filled in");
         (sum, step.after) = ((sum.0 + deleted, sum.1 + kept), next);
         if step.after.is_empty() {
             return sum;
@@ -49,7 +49,7 @@ fn a_prune_keeps_a_resource_whose_first_value_is_in_the_same_transaction() {
     let (backend, mut store) = new_store();
     apply(&mut store, raise("r", 7)).expect("accepted");
     let group = [write("r", 7, 1, [put("k", "v")]), prune("", 8), write("s", 7, 1, [])];
-    let outcomes = store.apply(&group).expect("the disk is well");
+    let outcomes = store.apply(&group).expect("the disk is healthy");
     assert_eq!(outcomes, [written(7, 1, 1), Ok(WriteResult::NONE), below_floor(7, 8)]);
     assert_eq!(contents(&restarted(&backend, store)).marks.len(), 1);
 }
@@ -64,7 +64,7 @@ fn a_prune_of_several_steps_returns_the_quota_of_the_creator() {
             let outcomes = requests.iter().map(|it| txn.apply(Caller::from_number(1), it));
             Ok(outcomes.filter(|outcome| matches!(outcome, Ok(Ok(_)))).count())
         });
-        accepted.expect("the disk is well")
+        accepted.expect("the disk is healthy")
     };
     for token in 1..=2 {
         assert_eq!(create(&mut store, token), 2_500, "one client gets half");

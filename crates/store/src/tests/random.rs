@@ -1,5 +1,4 @@
-//! A random number generator that repeats its sequence for a seed (splitmix64, Steele et al.,
-//! OOPSLA 2014).
+//! A seeded random number generator (splitmix64, Steele et al., OOPSLA 2014).
 
 /// The state of the generator.
 #[derive(Clone, Debug)]

@@ -33,7 +33,7 @@ fn resources_do_not_see_each_others_keys_nor_marks() {
 }
 
 /// Every kind of request that carries a token, including its special cases.
-fn every_verb(resource: &str, presented: u64, sequence: u64) -> Vec<(&'static str, Request)> {
+fn every_operation(resource: &str, presented: u64, sequence: u64) -> Vec<(&'static str, Request)> {
     vec![
         ("put", write(resource, presented, sequence, [put("k", "late")])),
         ("put of a new key", write(resource, presented, sequence, [put("new", "late")])),
@@ -48,7 +48,7 @@ fn every_verb(resource: &str, presented: u64, sequence: u64) -> Vec<(&'static st
 }
 
 #[test]
-fn every_verb_is_fenced_alike() {
+fn every_operation_is_fenced_alike() {
     let (backend, mut store) = new_store();
     apply(&mut store, from_cluster("home", write("r", 34, 1, [put("k", "v")]))).expect("accepted");
     apply(&mut store, write("r", 34, 5, [put("k", "value")])).expect("accepted");
@@ -58,32 +58,36 @@ fn every_verb_is_fenced_alike() {
         assert_eq!(refusal.reason(), reason, "{verb}");
         assert_eq!(contents(store), before, "{verb} changed something");
     };
-    for (verb, request) in every_verb("r", 33, 9).into_iter().chain([("read", raise("r", 33))]) {
+    for (verb, request) in every_operation("r", 33, 9).into_iter().chain([("read", raise("r", 33))])
+    {
         refuse(&mut store, verb, request, "STALE_TOKEN");
     }
-    for (verb, request) in every_verb("r", 33, 0) {
+    for (verb, request) in every_operation("r", 33, 0) {
         refuse(&mut store, verb, request, "STALE_TOKEN");
     }
-    for (verb, request) in every_verb("r", 34, 4) {
+    for (verb, request) in every_operation("r", 34, 4) {
         refuse(&mut store, verb, request, "STALE_SEQUENCE");
     }
-    for (verb, request) in every_verb("r", 99, 1).into_iter().chain([("read", raise("r", 99))]) {
+    for (verb, request) in every_operation("r", 99, 1).into_iter().chain([("read", raise("r", 99))])
+    {
         refuse(&mut store, verb, from_cluster("other", request), "WRONG_CLUSTER");
     }
     apply(&mut store, prune("r", 50)).expect("accepted");
-    for (verb, request) in every_verb("r", 49, 9).into_iter().chain([("read", raise("r", 49))]) {
+    for (verb, request) in every_operation("r", 49, 9).into_iter().chain([("read", raise("r", 49))])
+    {
         refuse(&mut store, verb, request, "BELOW_FLOOR");
     }
     store.close().expect("closes");
     let with_floor = Options { floor: Floor::new(100), ..options() };
     let mut store = open(&backend, &with_floor).expect("opens");
-    for (verb, request) in every_verb("r", 99, 9).into_iter().chain([("read", raise("r", 99))]) {
+    for (verb, request) in every_operation("r", 99, 9).into_iter().chain([("read", raise("r", 99))])
+    {
         refuse(&mut store, verb, request, "BELOW_FLOOR");
     }
 }
 
 #[test]
-fn a_repeat_is_answered_as_the_first_time_and_not_applied_again() {
+fn a_retry_gets_the_original_response_and_is_not_applied_again() {
     let (backend, mut store) = new_store();
     let request = write("r", 7, 1, [append("log", "x")]);
     assert_eq!(apply(&mut store, request.clone()), written(7, 1, 1));
@@ -99,7 +103,7 @@ fn another_write_with_the_same_token_and_sequence_is_refused_and_not_taken_for_a
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let mut store = restarted(&backend, store);
-    let others = every_verb("r", 7, 1).into_iter().map(|(_, request)| request).chain([
+    let others = every_operation("r", 7, 1).into_iter().map(|(_, request)| request).chain([
         write("r", 7, 1, [put("kv", "")]),
         write("r", 7, 1, [append("k", "v")]),
         write("r", 7, 1, [at_version(0, put("k", "v"))]),
@@ -132,7 +136,7 @@ fn two_values_that_end_in_their_own_crc_are_different_writes() {
 fn two_copies_of_a_write_in_one_group_are_applied_once() {
     let (_, mut store) = new_store();
     let request = write("r", 7, 1, [append("log", "x")]);
-    let outcomes = store.apply([&request, &request]).expect("the disk is well");
+    let outcomes = store.apply([&request, &request]).expect("the disk is healthy");
     assert_eq!(outcomes, [written(7, 1, 1), written(7, 1, 1)]);
     assert_eq!(value_of(&store, "r", "log").as_deref(), Some("x"));
 }
@@ -183,7 +187,7 @@ fn a_refused_write_leaves_nothing_in_the_transaction_it_shares() {
         write("r", 6, 1, [put("c", "gone")]),
         write("r", 7, 3, [append("a", "2")]),
     ];
-    let outcomes = store.apply(&requests).expect("the disk is well");
+    let outcomes = store.apply(&requests).expect("the disk is healthy");
     let expected =
         [written(7, 1, 1), mismatch(2, "a", 9, 2), stale_token(6, 7, 2), written(7, 3, 2)];
     assert_eq!(outcomes, expected);
@@ -241,7 +245,7 @@ fn an_empty_write_and_a_read_with_a_token_raise_the_mark() {
 }
 
 #[test]
-fn a_write_without_a_sequence_keeps_the_answer_of_the_last_one_with() {
+fn a_write_without_a_sequence_keeps_the_stored_answer() {
     let (_, mut store) = new_store();
     assert_eq!(apply(&mut store, write("r", 7, 1, [put("k", "a")])), written(7, 1, 1));
     assert_eq!(apply(&mut store, write("r", 7, 0, [append("k", "b")])), written(7, 1, 2));
@@ -251,7 +255,7 @@ fn a_write_without_a_sequence_keeps_the_answer_of_the_last_one_with() {
 }
 
 #[test]
-fn refusals_and_repeats_cost_no_sync() {
+fn refusals_and_retries_cost_no_fsync() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 2, [put("k", "v")])).expect("accepted");
     let (syncs, commits) = (backend.syncs(), store.commits);
@@ -268,7 +272,7 @@ fn refusals_and_repeats_cost_no_sync() {
 }
 
 #[test]
-fn a_resource_more_than_allowed_is_refused_and_known_ones_go_on() {
+fn at_the_resource_limit_only_new_resources_are_refused() {
     let backend = Backend::default();
     let two = Options { resources_max: 2, ..options() };
     let mut store = open(&backend, &two).expect("opens");
@@ -310,12 +314,12 @@ fn a_thousand_appends_to_a_long_value_write_it_once() {
         }
         Ok(group.bytes())
     });
-    assert_eq!(written.expect("the disk is well"), 20_000 + 3_072);
+    assert_eq!(written.expect("the disk is healthy"), 20_000 + 3_072);
     assert_eq!(value_of(&store, "r", "k"), Some(long + &"y".repeat(20_000)));
 }
 
 #[test]
-fn a_mark_that_no_lease_has_set_is_set_back_without_letting_an_old_token_in() {
+fn a_forged_mark_is_reset_without_admitting_stale_tokens() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "by 7")])).expect("accepted");
     // One value was written under the forged token before, and one in the transaction of the reset.
@@ -331,15 +335,15 @@ fn a_mark_that_no_lease_has_set_is_set_back_without_letting_an_old_token_in() {
     };
     let set_back = reset("r", (u64::MAX, 2), 9, resets(&store));
     let together = [write("r", u64::MAX, 2, [put("also", "2")]), set_back.clone()];
-    for outcome in store.apply(&together).expect("the disk is well") {
+    for outcome in store.apply(&together).expect("the disk is healthy") {
         outcome.expect("accepted");
     }
     assert_eq!((resets(&store), contents(&store).highest_token), (1, 9));
     let mut store = restarted(&backend, store);
     assert_eq!(apply(&mut store, write("r", 8, 1, [])), stale_token(8, 9, 0));
     apply(&mut store, write("r", 9, 1, [])).expect("the newest holder writes again");
-    // The same again: locked out, set back, and written by a later holder. Then a copy of the first
-    // call arrives.
+    // Repeats the lockout, the reset and a later holder's write. Then a duplicate of the first
+    // reset arrives.
     apply(&mut store, raise("r", u64::MAX)).expect("it looks like a token");
     apply(&mut store, reset("r", (u64::MAX, 0), 11, 1)).expect("accepted");
     apply(&mut store, write("r", 12, 1, [])).expect("a later holder");

@@ -14,7 +14,7 @@ use crate::engine::queue::StreamState;
 use crate::rules::Page;
 
 /// A timeout that is far longer than any step of these tests.
-const BOUND: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn store(queue_max: usize) -> (Backend, Store) {
     let (backend, storage) = new_store();
@@ -65,7 +65,7 @@ async fn fill(store: &Store) -> JoinSet<Result<WriteResult, Problem>> {
             );
             return waiting;
         }
-        assert!(number < 1_000, "the queue has no end");
+        assert!(number < 1_000, "the queue never fills up");
     }
     unreachable!("the numbers have no end")
 }
@@ -78,7 +78,7 @@ async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
     assert!(waiting.len() >= 2, "half of the queue is for one caller");
     let stream = Arc::default();
     let queued_write = store.engine.enqueue(Source::NODE, write("r", 1, 1, []), &stream);
-    let pending = timeout(BOUND, queued_write).await;
+    let pending = timeout(TIMEOUT, queued_write).await;
     let pending = pending.expect("streams have room of their own").expect("has a place");
     backend.release();
     let queued = waiting.len() as u64;
@@ -91,7 +91,7 @@ async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
 }
 
 #[tokio::test]
-async fn what_gathers_while_the_disk_syncs_shares_the_next_commit() {
+async fn writes_queued_during_an_fsync_share_the_next_commit() {
     let (backend, store) = store(1_000);
     let stream = Arc::default();
     let before = commits(&store).await;
@@ -126,7 +126,7 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
     };
     backend.hold();
     let release = async {
-        let all_entered = timeout(BOUND, count.wait_for(|count| *count >= 3)).await.is_ok();
+        let all_entered = timeout(TIMEOUT, count.wait_for(|count| *count >= 3)).await.is_ok();
         backend.release();
         all_entered
     };
@@ -135,7 +135,7 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
 }
 
 #[tokio::test]
-async fn a_stop_answers_what_is_queued_and_refuses_what_comes_after() {
+async fn a_stop_drains_the_queue_and_refuses_new_requests() {
     let (backend, store) = store(100);
     let stream = Arc::default();
     backend.hold();
@@ -166,7 +166,7 @@ async fn a_stop_answers_what_is_queued_and_refuses_what_comes_after() {
 }
 
 #[tokio::test]
-async fn after_the_disk_failed_everything_is_answered_with_that() {
+async fn after_a_disk_failure_every_request_reports_it() {
     let (backend, store) = store(100);
     store.write(checked("r", 1, 1, [put("k", "v")])).await.expect("accepted");
     assert_eq!(store.health.check(), Ok(()));
@@ -178,7 +178,7 @@ async fn after_the_disk_failed_everything_is_answered_with_that() {
     }
     let answer = get(&store, "r", "k", None).await.expect_err("the disk died");
     assert!(is_storage(&answer), "{answer}");
-    let why = timeout(BOUND, store.failed()).await.expect("it has failed");
+    let why = timeout(TIMEOUT, store.failed()).await.expect("it has failed");
     assert!(why.contains("the power is cut"), "{why}");
     store.stop().await.expect_err("says how it ended");
 }
@@ -253,7 +253,7 @@ async fn large_and_small_writes_of_a_stream_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_caller_that_hangs_up_withdraws_nothing() {
+async fn a_queued_write_is_applied_even_if_its_call_is_cancelled() {
     let (backend, store) = store(100);
     backend.hold();
     let mut write = Box::pin(store.write(checked("r", 1, 1, [put("k", "v")])));
@@ -272,12 +272,12 @@ async fn a_read_with_a_token_raises_the_mark_once_and_then_costs_no_sync() {
     let read = get(&store, "r", "k", Some(7)).await.expect("is the newest");
     assert_eq!(read.mark, mark(7, 0));
     assert_eq!((read.entries[0].version, read.entries[0].token), (1, 5));
-    let stale = store.write(checked("r", 5, 2, [])).await.expect_err("7 was here");
+    let stale = store.write(checked("r", 5, 2, [])).await.expect_err("the mark is at token 7");
     assert_eq!(Problem::from(stale_token(5, 7, 0).expect_err("a refusal")), stale);
     backend.hold();
-    let read = timeout(BOUND, get(&store, "r", "nothing", Some(7))).await;
+    let read = timeout(TIMEOUT, get(&store, "r", "nothing", Some(7))).await;
     read.expect("waits for no sync").expect("is the newest");
-    let stale = get(&store, "r", "k", Some(6)).await.expect_err("7 was here");
+    let stale = get(&store, "r", "k", Some(6)).await.expect_err("the mark is at token 7");
     assert_eq!(Problem::from(stale_token(6, 7, 0).expect_err("a refusal")), stale);
     backend.release();
     let untold = get(&store, "r", "k", None).await.expect("asks for nothing");
@@ -302,7 +302,7 @@ fn keys(page: &Page) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn pages_follow_the_bytes_of_the_keys_and_stay_in_their_resource_and_prefix() {
+async fn pages_are_in_byte_order_and_stay_in_their_resource_and_prefix() {
     let (_, store) = store(100);
     let own = ["a", "a/1", "a/10", "a/2", "a0", "b", "ba", "ä"];
     store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");

@@ -12,7 +12,7 @@ use super::*;
 const ANNA: Caller = Caller::from_number(1);
 const BEN: Caller = Caller::from_number(2);
 
-fn limited(bytes: usize) -> Options {
+fn options_with_byte_limit(bytes: usize) -> Options {
     Options { bytes_per_client_max: Some(bytes), ..options() }
 }
 
@@ -20,7 +20,7 @@ fn opened(backend: &Backend, options: &Options) -> Storage {
     open(backend, options).expect("opens")
 }
 
-/// Writes in one transaction: whether each write was accepted.
+/// Applies the writes in one transaction, and returns whether each was accepted.
 fn writes(store: &mut Storage, requests: &[(Caller, Request)]) -> Vec<bool> {
     let accepted = |outcome: Outcome| match outcome {
         Ok(_) => true,
@@ -34,13 +34,13 @@ fn writes(store: &mut Storage, requests: &[(Caller, Request)]) -> Vec<bool> {
                 .map(|(client, request)| Ok(accepted(group.apply(*client, request)?)))
                 .collect()
         })
-        .expect("the disk is well")
+        .expect("the disk is healthy")
 }
 
 #[test]
 fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
     let backend = Backend::default();
-    let mut store = opened(&backend, &limited(10));
+    let mut store = opened(&backend, &options_with_byte_limit(10));
     let answers = writes(
         &mut store,
         &[
@@ -49,7 +49,7 @@ fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
             (ANNA, write("b", 1, 2, [put("k", "123")])),
             (ANNA, write("c", 1, 1, [put("k", "")])),
             (BEN, write("c", 1, 1, [put("k", "123456789")])),
-            // The same length, less, and nothing at all are always allowed.
+            // Keeping a value's length, shrinking it and deleting it are always allowed.
             (ANNA, write("a", 1, 2, [put("k", "54321")])),
             (ANNA, write("a", 1, 3, [delete("k")])),
             (ANNA, write("b", 1, 3, [put("more", "123")])),
@@ -74,7 +74,7 @@ pub(super) fn create_all(store: &mut Storage, caller: u64, token: u64) -> usize 
         };
         Ok((0..2_000).position(&mut is_refused))
     });
-    created.expect("the disk is well").expect("there is a limit")
+    created.expect("the disk is healthy").expect("there is a limit")
 }
 
 #[test]
@@ -146,7 +146,8 @@ proptest! {
     fn data_counts_for_its_first_writer_under_a_limit_until_all_of_it_is_deleted(runs in runs()) {
         let (mut backend, mut model) = (Backend::default(), Model::default());
         for (run, (has_limit, transactions)) in runs.into_iter().enumerate() {
-            let mut store = opened(&backend, &if has_limit { limited(10) } else { options() });
+            let limits = if has_limit { options_with_byte_limit(10) } else { options() };
+            let mut store = opened(&backend, &limits);
             model.owners.retain(|_, _| has_limit);
             for steps in transactions {
                 let request = |&(writer, resource, key, length): &Step| {
@@ -159,7 +160,7 @@ proptest! {
                 prop_assert_eq!(writes(&mut store, &requests), expected);
             }
             match run % 2 {
-                0 => backend = Backend::holding(backend.live()),
+                0 => backend = Backend::from_image(backend.live()),
                 _ => store.close().expect("closes"),
             }
         }

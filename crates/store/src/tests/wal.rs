@@ -1,4 +1,4 @@
-//! Tests of the write-ahead log. Those of power cuts and of the model use it, too.
+//! Tests of the write-ahead log. The power cut and model tests also cover it.
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::engine::redb::database_file::WAL_BYTES;
 
 const BLOCK_BYTES: usize = 4 << 10;
 
-fn small(sequence: u64) -> Request {
+fn small_write(sequence: u64) -> Request {
     write("r", 7, sequence, [put("k", &sequence.to_string())])
 }
 
@@ -21,7 +21,7 @@ fn small_commits_take_one_sync_each_and_a_checkpoint_comes_rarely() {
     let (backend, mut store) = new_store();
     let before = backend.syncs();
     for sequence in 1..=500 {
-        apply(&mut store, small(sequence)).expect("accepted");
+        apply(&mut store, small_write(sequence)).expect("accepted");
     }
     let syncs = backend.syncs() - before;
     assert!((503..520).contains(&syncs), "{syncs} syncs");
@@ -31,11 +31,11 @@ fn small_commits_take_one_sync_each_and_a_checkpoint_comes_rarely() {
 #[test]
 fn a_commit_is_not_read_before_it_is_synced() {
     let (backend, mut store) = new_store();
-    apply(&mut store, small(1)).expect("accepted");
+    apply(&mut store, small_write(1)).expect("accepted");
     let database = store.database.clone();
     backend.hold();
     std::thread::scope(|scope| {
-        scope.spawn(|| apply(&mut store, small(2)).expect("accepted"));
+        scope.spawn(|| apply(&mut store, small_write(2)).expect("accepted"));
         backend.wait_for_held_sync();
         let seen = entry_of(&database.read(), "r", "k").map(|entry| entry.value);
         backend.release();
@@ -47,12 +47,12 @@ fn a_commit_is_not_read_before_it_is_synced() {
 fn damage_to_a_record_is_found_by_a_later_one_or_by_the_commit_marker() {
     let (backend, mut store) = new_store();
     for sequence in 1..=3 {
-        apply(&mut store, small(sequence)).expect("accepted");
+        apply(&mut store, small_write(sequence)).expect("accepted");
     }
     let opens = |record: usize, marker| {
         let mut image = backend.live();
         image[record * BLOCK_BYTES + 20] ^= 1;
-        open_backend(Backend::holding(image), &options(), marker).is_ok()
+        open_backend(Backend::from_image(image), &options(), marker).is_ok()
     };
     assert_eq!([0, 1, 2].map(|at| opens(at, LastCommit::None)), [false, false, true]);
     assert!(!opens(2, LastCommit::At { store: store.store_id, commits: store.commits }));
@@ -62,17 +62,17 @@ fn damage_to_a_record_is_found_by_a_later_one_or_by_the_commit_marker() {
 fn records_from_before_the_last_start_are_not_replayed() {
     let (backend, mut store) = new_store();
     let before = backend.live();
-    (1..=3).for_each(|sequence| _ = apply(&mut store, small(sequence)).expect("accepted"));
+    (1..=3).for_each(|sequence| _ = apply(&mut store, small_write(sequence)).expect("accepted"));
     // The same database is started once more, so its commit numbers repeat those of the records.
-    let other = Backend::holding(before);
+    let other = Backend::from_image(before);
     let _running = open(&other, &options()).expect("opens");
     let mut image = other.live();
     image[..WAL_BYTES].copy_from_slice(&backend.live()[..WAL_BYTES]);
-    let store = open(&Backend::holding(image), &options()).expect("opens");
+    let store = open(&Backend::from_image(image), &options()).expect("opens");
     assert_eq!(value_of(&store, "r", "k"), None);
 }
 
-/// A commit marker that reports the commit number of each sync.
+/// A commit marker that reports the commit number of each fsync.
 #[derive(Debug)]
 struct Marker(u64, mpsc::UnboundedSender<u64>);
 
@@ -101,7 +101,7 @@ async fn the_commit_marker_is_synced_while_the_writer_is_busy_and_after_its_last
     storage.marker = Some(CommitMarker(Box::new(Marker(0, syncs)), None));
     let (mut last, store) = (storage.commits, start(storage, 100));
     for sequence in 1..=300 {
-        store.engine.apply(Source::NODE, small(sequence)).await.expect("accepted");
+        store.engine.apply(Source::NODE, small_write(sequence)).await.expect("accepted");
     }
     let end = last + 300;
     while last < end {

@@ -8,7 +8,7 @@ use tonic::Code;
 
 const VALUE_BYTES: usize = 1 << 20;
 
-fn on(disk: &SmallDisk) -> Config {
+fn config_on(disk: &SmallDisk) -> Config {
     let listen = "127.0.0.1:0".parse().expect("an address");
     Config { data_dir: disk.path().join("store"), listen, ..Config::default() }
 }
@@ -27,15 +27,15 @@ async fn write_until_refused(store: &mut Store, mut sequence: u64) -> u64 {
                 return sequence;
             }
         }
-        assert!(sequence < 100, "the disk has no end");
+        assert!(sequence < 100, "the disk never fills up");
     }
 }
 
 #[tokio::test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() {
     let disk = SmallDisk::temporary(48);
-    let mut store = start(on(&disk)).await;
+    let mut store = start(config_on(&disk)).await;
     store.client.write(write("r", 7, 1, [put("k", "kept")])).await.expect("accepted");
     let mut sequence = 1;
     for _ in 0..3 {
@@ -43,7 +43,8 @@ async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() 
         sequence = write_until_refused(&mut store, sequence).await;
         let read = store.client.get(get("r", "k")).await.expect("reads go on").into_inner();
         assert_eq!(read.entry.map(|entry| entry.value.to_vec()), Some(b"kept".to_vec()));
-        let stale = store.client.write(write("r", 6, 1, [])).await.expect_err("7 was here");
+        let stale =
+            store.client.write(write("r", 6, 1, [])).await.expect_err("the mark is at token 7");
         assert_refused(&stale, Code::FailedPrecondition, "STALE_TOKEN");
         store.client.write(write("r", 7, 1, [put("k", "kept")])).await.expect("is a repeat");
         disk.free();
@@ -53,9 +54,9 @@ async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() 
     }
     disk.fill();
     sequence = write_until_refused(&mut store, sequence).await;
-    store.stop().await.expect("stops in order on a full disk");
+    store.stop().await.expect("stops cleanly on a full disk");
 
-    let mut store = start(on(&disk)).await;
+    let mut store = start(config_on(&disk)).await;
     let read = store.client.get(get("large", "after")).await.expect("reads").into_inner();
     assert_eq!(read.mark.map(|mark| (mark.token, mark.sequence)), Some((1, sequence - 1)));
     disk.free();
@@ -64,10 +65,10 @@ async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() 
 }
 
 #[tokio::test]
-#[ignore = "needs root on Linux: tests/run privileged"]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
 async fn a_store_that_has_filled_its_own_disk_deletes_and_then_writes_again() {
     let disk = SmallDisk::temporary(32);
-    let mut store = start(on(&disk)).await;
+    let mut store = start(config_on(&disk)).await;
     let mut random = fastrand::Rng::with_seed(1);
     let mut keys = Vec::new();
     for round in 1..=6 {
@@ -85,7 +86,7 @@ async fn a_store_that_has_filled_its_own_disk_deletes_and_then_writes_again() {
         assert!(keys.len() > before + 3, "round {round} had no room");
         if round % 2 == 0 {
             store.stop().await.expect("stops");
-            store = start(on(&disk)).await;
+            store = start(config_on(&disk)).await;
         }
         let fenced =
             leasehold_api::pb::store::v1::GetRequest { token: Some(round + 1), ..get("r", "k") };

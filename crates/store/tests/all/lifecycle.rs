@@ -44,7 +44,7 @@ async fn a_store_remembers_everything_over_a_restart() {
 }
 
 #[tokio::test]
-async fn a_port_or_a_directory_in_use_is_said_and_the_directory_let_go() {
+async fn a_port_or_directory_in_use_is_reported_and_the_directory_is_unlocked() {
     let (dir, other) = (temporary(), temporary());
     let store = start(config(&dir)).await;
     let same_directory = Server::bind(config(&dir)).await.expect_err("is in use");
@@ -117,7 +117,7 @@ async fn a_store_whose_file_is_gone_acknowledges_nothing_and_stops() {
 
 #[tokio::test]
 async fn every_call_whose_header_names_another_cluster_is_refused() {
-    fn of<T>(cluster: &str, message: T) -> tonic::Request<T> {
+    fn request_for_cluster<T>(cluster: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert("leasehold-cluster-id", cluster.parse().expect("a header"));
         request
@@ -129,22 +129,38 @@ async fn every_call_whose_header_names_another_cluster_is_refused() {
     let reset = pb::ResetMarkRequest { resource: "r".into(), token: 1, ..Default::default() };
     let prune = pb::PruneRequest { floor: 9, ..Default::default() };
     for (answer, reason) in [
-        (client.write(of("away", write("r", 9, 0, []))).await.map(drop), "WRONG_CLUSTER"),
-        (client.write(of("away", named)).await.map(drop), "BAD_FIELD"),
-        (client.get(of("away", get("r", "k"))).await.map(drop), "WRONG_CLUSTER"),
-        (client.list(of("away", list("r"))).await.map(drop), "WRONG_CLUSTER"),
-        (client.status(of("away", pb::StatusRequest::default())).await.map(drop), "WRONG_CLUSTER"),
-        (admin.backup(of("away", pb::BackupRequest {})).await.map(drop), "WRONG_CLUSTER"),
-        (admin.reset_mark(of("away", reset)).await.map(drop), "WRONG_CLUSTER"),
-        (admin.prune(of("away", prune)).await.map(drop), "WRONG_CLUSTER"),
+        (
+            client.write(request_for_cluster("away", write("r", 9, 0, []))).await.map(drop),
+            "WRONG_CLUSTER",
+        ),
+        (client.write(request_for_cluster("away", named)).await.map(drop), "BAD_FIELD"),
+        (client.get(request_for_cluster("away", get("r", "k"))).await.map(drop), "WRONG_CLUSTER"),
+        (client.list(request_for_cluster("away", list("r"))).await.map(drop), "WRONG_CLUSTER"),
+        (
+            client
+                .status(request_for_cluster("away", pb::StatusRequest::default()))
+                .await
+                .map(drop),
+            "WRONG_CLUSTER",
+        ),
+        (
+            admin.backup(request_for_cluster("away", pb::BackupRequest {})).await.map(drop),
+            "WRONG_CLUSTER",
+        ),
+        (admin.reset_mark(request_for_cluster("away", reset)).await.map(drop), "WRONG_CLUSTER"),
+        (admin.prune(request_for_cluster("away", prune)).await.map(drop), "WRONG_CLUSTER"),
     ] {
         assert_eq!(failure(&answer.expect_err(reason)).reason, reason);
     }
     let streamed = pb::WriteStreamRequest { attempt: 1, write: Some(write("r", 9, 0, [])) };
-    let answers = client.write_stream(of("away", tokio_stream::once(streamed))).await;
+    let answers =
+        client.write_stream(request_for_cluster("away", tokio_stream::once(streamed))).await;
     let answer = answers.expect("opens").into_inner().message().await.expect("answers");
     assert!(format!("{answer:?}").contains("WRONG_CLUSTER"), "{answer:?}");
-    client.write(of("home", write("r", 7, 0, []))).await.expect("no token 9 was accepted");
+    client
+        .write(request_for_cluster("home", write("r", 7, 0, [])))
+        .await
+        .expect("no token 9 was accepted");
 }
 
 #[tokio::test]
@@ -197,7 +213,7 @@ async fn a_connection_without_a_whole_preface_is_closed() {
     for mut stream in streams {
         let mut heard = Vec::new();
         // The read fails if the server resets the connection. That is allowed.
-        let _ = timeout(BOUND, stream.read_to_end(&mut heard)).await.expect("closed in time");
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut heard)).await.expect("closed in time");
     }
     store.stop().await.expect("stops");
 }

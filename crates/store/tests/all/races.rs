@@ -1,5 +1,5 @@
 //! Holders of old and new tokens read and write one resource at the same moment. The history
-//! checker judges the answers.
+//! checker judges the responses.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use leasehold_types::FencingToken;
 
 use crate::support::{config, start, temporary};
 
-/// The test goes on until this many reads have raced with a write.
+/// The test continues until this many reads have raced with a write.
 const RACED_READS: u64 = 50;
 
 #[tokio::test]

@@ -84,7 +84,7 @@ async fn every_refusal_is_a_status_with_its_reason_and_facts() {
 }
 
 #[tokio::test]
-async fn the_longest_key_of_the_strangest_letters_fits_into_a_refusal() {
+async fn the_longest_fully_escaped_key_fits_in_a_refusal() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     // Escaped, each of these characters takes eight characters.
@@ -178,7 +178,7 @@ async fn bad_input_on_any_field_names_it_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn pages_lead_to_each_other_until_the_last() {
+async fn page_tokens_lead_through_all_pages() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let keys: Vec<String> = (0..250).map(|number| format!("k{number:03}")).collect();

@@ -34,7 +34,7 @@ impl Pipeline {
     }
 
     async fn answer(&mut self) -> (u64, Result<u64, Problem>) {
-        let next = timeout(BOUND, self.responses.next()).await.expect("answers in time");
+        let next = timeout(TIMEOUT, self.responses.next()).await.expect("answers in time");
         let response = next.expect("the stream is open").expect("is no status");
         let result = match response.result.expect("a server of ours says which") {
             Answer::Written(written) => Ok(written.revision),
@@ -64,8 +64,8 @@ fn flood(
 }
 
 /// Waits until this number of writes was sent.
-async fn reached(sent: &AtomicU64, writes: u64) {
-    timeout(BOUND, async {
+async fn wait_until_sent(sent: &AtomicU64, writes: u64) {
+    timeout(TIMEOUT, async {
         while sent.load(Ordering::Relaxed) < writes {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -84,7 +84,7 @@ async fn a_stream_is_applied_and_answered_in_order_and_outlives_refusals() {
     let mut store = start(config(&dir)).await;
     let mut pipeline = pipeline(&mut store.client).await;
     let compare = pb::Mutation { expected_version: Some(9), ..put("log", "gone") };
-    let story = [
+    let scenario = [
         (Some(write("r", 7, 1, [append("log", "1")])), "OK"),
         (Some(write("r", 7, 1, [append("log", "1")])), "OK"),
         (Some(write("r", 6, 1, [append("log", "gone")])), "STALE_TOKEN"),
@@ -94,10 +94,10 @@ async fn a_stream_is_applied_and_answered_in_order_and_outlives_refusals() {
         (Some(write("r", 7, 3, [append("log", "3")])), "OK"),
         (Some(write("r", 7, 2, [append("log", "gone")])), "STALE_SEQUENCE"),
     ];
-    for (attempt, (write, _)) in (100..).zip(&story) {
+    for (attempt, (write, _)) in (100..).zip(&scenario) {
         pipeline.send(attempt, write.clone()).await;
     }
-    for (attempt, (_, expected)) in (100..).zip(&story) {
+    for (attempt, (_, expected)) in (100..).zip(&scenario) {
         let (answered, result) = pipeline.answer().await;
         assert_eq!((answered, reason(&result)), (attempt, *expected));
         if let Err(Problem::BadField(bad)) = result {
@@ -118,14 +118,14 @@ async fn a_message_that_is_too_large_ends_the_stream_with_its_error_after_the_ea
     pipeline.send(1, Some(write("r", 7, 1, []))).await;
     pipeline.send(2, Some(write("r", 7, 2, [put("k", vec![0; 5 << 20])]))).await;
     assert_eq!(pipeline.answer().await, (1, Ok(1)));
-    let end = timeout(BOUND, pipeline.responses.message()).await.expect("ends in time");
+    let end = timeout(TIMEOUT, pipeline.responses.message()).await.expect("ends in time");
     assert_eq!(end.expect_err("says why").code(), Code::OutOfRange);
     drop(pipeline);
     store.stop().await.expect("stops");
 }
 
 #[tokio::test]
-async fn a_long_pipeline_is_never_told_that_the_queue_is_full() {
+async fn a_long_pipeline_gets_backpressure_instead_of_queue_full() {
     let dir = temporary();
     let mut store = start(Config { queue_max: 2, ..config(&dir) }).await;
     let mut pipeline = pipeline(&mut store.client).await;
@@ -149,7 +149,7 @@ async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
     for sequence in 1..=20_000 {
         assert_eq!(pipeline.answer().await, (sequence, Ok(sequence)));
     }
-    let end = timeout(BOUND, pipeline.responses.next()).await.expect("ends in time");
+    let end = timeout(TIMEOUT, pipeline.responses.next()).await.expect("ends in time");
     assert!(end.is_none(), "the stream ends without an error: {end:?}");
     drop(pipeline);
     store.stop().await.expect("stops");
@@ -158,7 +158,7 @@ async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
 #[tokio::test]
 async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connection() {
     const STREAMS: usize = 8;
-    // More writes than the store accepts while their answers are unread, but fewer than the
+    // More writes than the store accepts while their responses are unread, but fewer than the
     // flow-control window of a stream holds.
     const UNREAD: u64 = 3_000;
     let dir = temporary();
@@ -171,7 +171,7 @@ async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connec
         unread.push((sent, answers.into_inner()));
     }
     for (sent, _) in &unread {
-        reached(sent, UNREAD).await;
+        wait_until_sent(sent, UNREAD).await;
     }
     for sequence in 1..=100 {
         other.send(sequence, Some(write("other", 7, sequence, []))).await;
@@ -179,7 +179,7 @@ async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connec
         assert_eq!((attempt, reason(&result)), (sequence, "OK"));
     }
     for (_, answers) in &mut unread {
-        let first = timeout(BOUND, answers.next()).await.expect("answers in time");
+        let first = timeout(TIMEOUT, answers.next()).await.expect("answers in time");
         assert_eq!(first.expect("is open").expect("is no status").attempt, 1);
     }
     drop((unread, other));
@@ -196,11 +196,11 @@ async fn a_stopping_store_ends_open_streams_after_answering_what_it_took() {
     let Store { stop, served, client, .. } = store;
     drop(client);
     stop.send(()).expect("it runs");
-    let end = timeout(BOUND, pipeline.responses.next()).await.expect("ends in time");
+    let end = timeout(TIMEOUT, pipeline.responses.next()).await.expect("ends in time");
     let status = end.expect("says why").expect_err("is the end");
     assert_refused(&status, Code::Unavailable, "SHUTTING_DOWN");
     drop(pipeline);
-    timeout(BOUND, served).await.expect("stops").expect("does not panic").expect("in order");
+    timeout(TIMEOUT, served).await.expect("stops").expect("does not panic").expect("in order");
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn a_store_that_stops_in_the_middle_of_a_stream_has_answered_every_write_t
         });
         let answers = client.write_stream(tokio_stream::iter(writes)).await.expect("opens");
         let (mut answers, mut stop, mut answered) = (answers.into_inner(), Some(stop), 0);
-        while let Some(Ok(answer)) = timeout(BOUND, answers.next()).await.expect("in time") {
+        while let Some(Ok(answer)) = timeout(TIMEOUT, answers.next()).await.expect("in time") {
             assert!(matches!(answer.result, Some(Answer::Written(_))), "{answer:?}");
             answered += 1;
             if answered == answered_before {
@@ -222,7 +222,7 @@ async fn a_store_that_stops_in_the_middle_of_a_stream_has_answered_every_write_t
             }
         }
         drop((client, answers));
-        timeout(BOUND, served).await.expect("stops").expect("does not panic").expect("in order");
+        timeout(TIMEOUT, served).await.expect("stops").expect("does not panic").expect("in order");
         let mut again = start(config(&dir)).await;
         let ask = pb::GetRequest { resource: "r".into(), key: "log".into(), ..Default::default() };
         let log = again.client.get(ask).await.expect("reads").into_inner().entry;
@@ -236,7 +236,7 @@ async fn a_store_that_stops_in_the_middle_of_a_stream_has_answered_every_write_t
 async fn a_flood_of_empty_mutations_is_refused_before_it_is_decoded() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
-    // The store would name the wrong database, if it decoded the request.
+    // If the store decoded the request, it would report the wrong database id instead.
     let mutations = vec![pb::Mutation::default(); 10_000];
     let flood = pb::WriteRequest { mutations, database_id: 1, ..write("r", 7, 1, []) };
     let mut pipeline = pipeline(&mut store.client).await;
@@ -250,7 +250,7 @@ async fn a_flood_of_empty_mutations_is_refused_before_it_is_decoded() {
 }
 
 #[tokio::test]
-async fn a_client_without_any_right_loses_its_idle_stream_and_cannot_open_another() {
+async fn a_client_without_any_permission_loses_its_idle_stream_and_cannot_open_another() {
     let dir = temporary();
     let access = dir.path().join("access.toml");
     let allow = |name: &str| {
@@ -261,7 +261,7 @@ async fn a_client_without_any_right_loses_its_idle_stream_and_cannot_open_anothe
     let mut store = start_unbound(Config { access: Some(access.clone()), ..config(&dir) }).await;
     let mut idle = pipeline(&mut store.client).await;
     allow("cn:other");
-    let end = timeout(BOUND, idle.responses.message()).await.expect("ends in time");
+    let end = timeout(TIMEOUT, idle.responses.message()).await.expect("ends in time");
     for status in [end.err(), store.client.write_stream(tokio_stream::empty()).await.err()] {
         assert_refused(&status.expect("is refused"), Code::PermissionDenied, "NOT_ALLOWED");
     }

@@ -6,7 +6,7 @@ image: {repository: string, tag: string, pullPolicy: string, pullSecrets: list}
 nodes: {replicas: number, volume: &volume {size: string, storageClass: string}, settings: map, resources: map, podAnnotations: map, podSpec: map}
 store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret: string}, volume: *volume, settings: map, resources: map,
   podAnnotations: map, podSpec: map}
-page: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
+ui: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
 backup: {existingClaim: string, schedule: string, keep: number, resources: map}
 prune: {prefixes: list, schedule: string, resources: map}
 tls: {serverSecret: string, clientSecret: string, peerSecret: string}
@@ -17,7 +17,7 @@ networkPolicy: {enabled: bool, clients: list}
 monitoring: {enabled: bool, rules: string, labels: map}
 {{- end }}
 
-{{/* Ends the rendering. Takes a format and its arguments. */}}
+{{/* Aborts rendering. Takes a format and its arguments. */}}
 {{- define "leasehold.fail" -}}
 {{- $text := first . }}
 {{- range rest . }}{{ $text = join (toString .) (regexSplit "%v" $text 2) }}{{ end }}
@@ -29,7 +29,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- $path := index . 0 }}{{ $values := index . 1 }}{{ $types := index . 2 }}
 {{- range $key, $_ := $values }}
   {{- if not (hasKey $types $key) }}
-    {{- include "leasehold.fail" (list "%v%v is no value of this chart. Use one of these: %v%v. `helm show values` explains them."
+    {{- include "leasehold.fail" (list "%v%v is not a value of this chart. Use one of these: %v%v. `helm show values` explains them."
       $path $key $path (keys $types | sortAlpha | join (print ", " $path))) }}
   {{- end }}
 {{- end }}
@@ -40,7 +40,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- $got := get (dict "int64" "number" "float64" "number" "int" "number" "slice" "list") (kindOf $value) | default (kindOf $value) }}
   {{- if and (ne $got $wanted) (not (and (eq $got "invalid") (or (eq $key "init") (eq $wanted "list")))) }}
     {{- $hints := dict "bool" "true or false, without quotes" "number" "a number, without quotes" "list" "a list, such as --set 'KEY={a,b}'"
-      "string" "a string. Put it into quotes, or use --set-string" "map" "a map. Set one of its keys, as in values.yaml" }}
+      "string" "a string. Quote it, or use --set-string" "map" "a map. Set one of its keys, as in values.yaml" }}
     {{- include "leasehold.fail" (list "%v%v is %v, but must be %v." $path $key (toJson $value) (get $hints $wanted)) }}
   {{- end }}
   {{- if kindIs "map" $type }}{{ include "leasehold.checkTypes" (list (print $path $key ".") $value $type) }}{{ end }}
@@ -74,7 +74,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
   {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}
-  {{- include "leasehold.fail" (list "monitoring.rules must be the content of a file of rules. Use --set-file monitoring.rules=deploy/monitoring/alerts.yml.") }}
+  {{- include "leasehold.fail" (list "monitoring.rules must be the content of a rules file. Use --set-file monitoring.rules=deploy/monitoring/alerts.yml.") }}
 {{- end }}
 {{- range $key, $section := pick $v.nodes.settings "tls" "peer_tls" }}
   {{- if not (kindIs "map" $section) }}

@@ -3,7 +3,7 @@
 {{ .Release.Name }}{{ if not (contains "leasehold" .Release.Name) }}-leasehold{{ end }}
 {{- end }}
 
-{{/* The client addresses of the first nodes, with commas. Takes the context and their number. */}}
+{{/* The client addresses of the first N nodes, comma-separated. Takes the context and N. */}}
 {{- define "leasehold.addresses" -}}
 {{- $ := first . }}
 {{- range until (int (last .)) }}{{ if . }},{{ end }}{{ include "leasehold.name" $ }}-{{ . }}.{{ $.Release.Namespace }}.svc:7100{{ end }}
@@ -25,7 +25,7 @@ app.kubernetes.io/name: leasehold, app.kubernetes.io/instance: {{ quote (first .
 {{- range rest . }}, app.kubernetes.io/component: {{ . }}{{ end }}
 {{- end }}
 
-{{/* Takes the context, the ending of the name, and optionally a component. */}}
+{{/* Takes the context, the name suffix, and optionally a component. */}}
 {{- define "leasehold.metadata" -}}
 {{- $ := first . -}}
 metadata:
@@ -34,7 +34,7 @@ metadata:
   labels: { {{- include "leasehold.labels" (prepend (slice . 2) $) }}}
 {{- end }}
 
-{{/* The fields of a pod besides its container. Takes the context, a component, its values, and its Secrets by folder. */}}
+{{/* The fields of a pod besides its container. Takes the context, a component, its values, and its Secrets by directory. */}}
 {{- define "leasehold.pod" -}}
 {{- $ := first . }}
 {{- $spec := dict "enableServiceLinks" false "automountServiceAccountToken" false "securityContext" $.Values.podSecurityContext }}
@@ -83,7 +83,7 @@ readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, time
 {{- end }}
 
 {{/*
-The variables with which the command finds the servers. They name only three nodes, because otherwise scaling would
+The variables with which the CLI finds the servers. They name only three nodes, because otherwise scaling would
 restart all pods.
 */}}
 {{- define "leasehold.endpoints" -}}
@@ -93,7 +93,7 @@ restart all pods.
 {{- end }}
 {{- end }}
 
-{{/* The variables with the command's own certificate. */}}
+{{/* The variables with the CLI's client certificate. */}}
 {{- define "leasehold.credentials" -}}
 {{- if .Values.tls.clientSecret -}}
 - {name: LEASEHOLD_CA, value: /etc/leasehold/client/ca.crt}
@@ -102,7 +102,7 @@ restart all pods.
 {{- end }}
 {{- end }}
 
-{{/* A section [tls] or [peer_tls]. Takes the folder and its Secret. */}}
+{{/* A section [tls] or [peer_tls]. Takes the directory and its Secret. */}}
 {{- define "leasehold.tls" -}}
 {{- if last . -}}
 {certificate: /etc/leasehold/{{ first . }}/tls.crt, key: /etc/leasehold/{{ first . }}/tls.key, ca: /etc/leasehold/{{ first . }}/ca.crt}
@@ -125,7 +125,7 @@ tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
   {{- $name := printf "%s.%s" $path $key }}
   {{- $value := ternary (get $own $key) (get $users $key) (hasKey $own $key) }}
   {{- if not (regexMatch "^[a-z]+(_[a-z]+)*$" $key) }}
-    {{- fail (printf "\n\n%s is no key of the config. Write it as in the config file, in small letters with underscores." $name) }}
+    {{- fail (printf "\n\n%s is not a key of the config. Write it as in the config file, in lower case with underscores." $name) }}
   {{- else if kindIs "map" $value }}
     {{- $section := get $users $key | default dict }}
     {{- if not (kindIs "map" $section) }}{{ fail (printf "\n\n%s is %v, but must be a section. Set one of its keys: %s.KEY=VALUE" $name $section $name) }}{{ end }}
@@ -154,7 +154,7 @@ volumeClaimTemplates:
       {{- end }}
 {{- end }}
 
-{{/* "true" if the page needs a certificate of its own. It may then listen only on loopback. */}}
-{{- define "leasehold.pageIsPrivate" -}}
+{{/* "true" if the web UI needs a certificate of its own. It may then listen only on loopback. */}}
+{{- define "leasehold.uiIsPrivate" -}}
 {{ if and .Values.tls.serverSecret (dig "tls" "certificate_needed" true .Values.nodes.settings) }}true{{ end }}
 {{- end }}

@@ -39,7 +39,7 @@ spec:
 {{- end }}
 
 {{- include "leasehold.check" . }}
-{{- /* The chart does not make the claim, because `helm install --wait` would wait until the first backup binds it. */}}
+{{- /* The chart does not create the PVC, because `helm install --wait` would wait until the first backup binds it. */}}
 {{- if .Values.backup.existingClaim }}
   {{- $backup := list "backup" "/backups" (printf "--keep=%d" (int .Values.backup.keep)) }}
   {{- $commands := dict "cluster" (prepend $backup "cluster") }}

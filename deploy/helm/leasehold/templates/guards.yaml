@@ -10,10 +10,10 @@
 {{- $grace := "clients may still hold its leases. Then also set gracePeriod to their longest ttl plus lock-delay, such as --set gracePeriod=2m." }}
 {{- if $.Release.IsInstall }}
   {{- if and (kindIs "invalid" $.Values.init) (not (without $volumes (printf "data-%s-store-0" $name))) }}
-    {{- include "leasehold.fail" (list "No node of %v has a volume, so there is no cluster yet. Add --set init=true to make a new one.\nIf an earlier cluster has lost all volumes, %v\nTo run `leasehold cluster init` or `restore` yourself, add --set init=false, and leave out --wait." $name $grace) }}
-  {{- /* A volume that exists can be empty, because Kubernetes makes a deleted one again. */}}
+    {{- include "leasehold.fail" (list "No node of %v has a volume, so there is no cluster yet. Add --set init=true to create a new one.\nIf an earlier cluster has lost all volumes, %v\nTo run `leasehold cluster init` or `restore` yourself, add --set init=false, and leave out --wait." $name $grace) }}
+  {{- /* A volume that exists can be empty, because Kubernetes recreates a deleted one. */}}
   {{- else if and $.Values.init $volumes (not $.Values.gracePeriod) }}
-    {{- include "leasehold.fail" (list "WARNING: init=true makes a new cluster, but an earlier install has left volumes: %v.\n- To get its cluster back, leave out init=true.\n- If its cluster is lost, %v\n- If it has never run, or no client holds a lease, add --set gracePeriod=0s." (join ", " $volumes) $grace) }}
+    {{- include "leasehold.fail" (list "WARNING: init=true creates a new cluster, but an earlier install has left volumes: %v.\n- To get its cluster back, leave out init=true.\n- If its cluster is lost, %v\n- If it has never run, or no client holds a lease, add --set gracePeriod=0s." (join ", " $volumes) $grace) }}
   {{- end }}
 {{- end }}
 
@@ -33,11 +33,11 @@
   {{- end }}
 {{- end }}
 {{- if and $.Release.IsUpgrade $.Values.init (not $ready) }}
-  {{- include "leasehold.fail" (list `No node of %v is ready, and init=true acts only in "helm install". This says what is wrong:
+  {{- include "leasehold.fail" (list `No node of %v is ready, and init=true applies only in "helm install". This says what is wrong:
   %v status
 - If the install has just begun, wait: kubectl rollout status -n %v statefulset/%v
 - If the pods have never started, run "helm uninstall", and install again with the right values and --set gracePeriod=0s.
-- If the nodes belong to no cluster, make one. WARNING: if an earlier cluster has lost all volumes, clients may still hold its leases.
+- If the nodes belong to no cluster, create one. WARNING: if an earlier cluster has lost all volumes, clients may still hold its leases.
   The grace period must be their longest ttl plus lock-delay:
   %v cluster init --grace-period 2m %v
 - To upgrade anyway, add --set init=false.` $name $exec $namespace $name $exec (include "leasehold.addresses" (list $ $.Values.nodes.replicas))) }}

@@ -1,21 +1,21 @@
-{{- /* This Job is no hook, because `helm install --wait` runs hooks only after the nodes are ready. */}}
+{{- /* This Job is not a hook, because `helm install --wait` runs hooks only after the nodes are ready. */}}
 {{- include "leasehold.check" . }}
 {{- if and .Values.init .Release.IsInstall }}
 {{- $values := dict "resources" .Values.nodes.resources "podSpec" (omit .Values.nodes.podSpec "affinity" "topologySpreadConstraints" "terminationGracePeriodSeconds") }}
 {{- $pod := list . "init" $values (dict "client" .Values.tls.clientSecret) }}
 {{- /* The result is empty in `helm template`. */}}
 {{- $isHelm := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" | empty | not }}
-{{- /* The name changes with the pod, because a Job cannot change. With Helm it is random, because the hook outlives a release. */}}
+{{- /* The name changes with the pod spec, because a Job is immutable. With Helm it is random, because the hook outlives a release. */}}
 {{- $inputs := list (include "leasehold.pod" $pod) (include "leasehold.container" $pod) .Values.nodes.podAnnotations .Values.gracePeriod .Values.store.enabled .Chart.Version }}
 {{- $ending := ternary uuidv4 (toJson $inputs) $isHelm | sha256sum | trunc 6 | printf "-init-%s" }}
 {{- $name := print (include "leasehold.name" .) $ending }}
-# WARNING: this Job makes a new cluster if all volumes are empty. After a loss of all volumes, that cluster grants leases that
-# clients still hold, unless you set gracePeriod. Remove init=true as soon as the nodes are ready.
+# WARNING: this Job creates a new cluster if all volumes are empty. After a loss of all volumes, that cluster grants leases
+# that clients still hold, unless you set gracePeriod. Remove init=true as soon as the nodes are ready.
 apiVersion: batch/v1
 kind: Job
 {{ include "leasehold.metadata" (list . $ending "init") }}
 spec:
-  # One attempt, and soon, because a later one could come after a loss of all volumes.
+  # No retries and a short deadline, because a late attempt could run after a loss of all volumes.
   backoffLimit: 0
   activeDeadlineSeconds: 900
   template:
@@ -35,7 +35,8 @@ spec:
             - configMapRef: {name: {{ $name }}-disabled, optional: true}
           env:
             {{- if .Values.store.enabled }}
-            # The command binds an empty store. Without a grace period, it makes no new cluster if the store has seen a token.
+            # The command binds an empty store. Without a grace period, it creates no new cluster if the store has seen a
+            # token.
             - {name: LEASEHOLD_STORE, value: {{ include "leasehold.storeAddress" . | quote }}}
             {{- end }}
             {{- include "leasehold.credentials" . | nindent 12 }}

@@ -28,7 +28,7 @@ kind: StatefulSet
 spec:
   replicas: {{ int .Values.nodes.replicas }}
   serviceName: {{ $name }}
-  # A node is ready only with a quorum, so no node can wait for another one.
+  # A node is ready only with a quorum, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { {{- $labels }}}

@@ -6,11 +6,11 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::Outcome;
-use crate::target::{Over, Target};
-use crate::wire::{ACQUIRE, INTRODUCE, STORE_WRITE, Wire};
+use crate::target::{Protocol, Target};
+use crate::wire::{ACQUIRE, INTRODUCE, RawClient, STORE_WRITE};
 
 /// Number of connections to each port. A peer port accepts fewer.
-const EACH: usize = 1_100;
+const CONNECTIONS_PER_PORT: usize = 1_100;
 /// The beginning of every HTTP/2 connection: the preface and empty settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The beginning of a frame of 64 bytes with the headers of stream 1.
@@ -18,7 +18,7 @@ const HEADERS: &[u8] = b"\0\0\x40\x01\x04\0\0\0\x01";
 
 /// What a connection sends before it becomes silent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Sends {
+pub(crate) enum PartialRequest {
     Nothing,
     HalfPreface,
     HalfHeader,
@@ -27,12 +27,12 @@ pub(crate) enum Sends {
 
 /// Keeps connections to all ports open, and replaces the closed ones. Meanwhile a follower
 /// restarts, which needs new connections to the other nodes.
-pub(crate) async fn connections(target: Target, sends: Sends) -> Outcome<()> {
+pub(crate) async fn connections(target: Target, partial: PartialRequest) -> Outcome<()> {
     let ports = target.all_ports();
-    let count = EACH * ports.len();
+    let count = CONNECTIONS_PER_PORT * ports.len();
     let attacker = move |target: Target, number: usize| {
         let to = ports[number % ports.len()];
-        async move { hold(&target, to, sends).await }
+        async move { hold(&target, to, partial).await }
     };
     let follower = &target.cluster.nodes[target.follower_position()];
     let restart = async {
@@ -40,22 +40,24 @@ pub(crate) async fn connections(target: Target, sends: Sends) -> Outcome<()> {
         follower.kill()?;
         Ok(follower.start()?)
     };
-    let (held, restarted) = tokio::join!(target.swarm(count, attacker), restart);
+    let (held, restarted) = tokio::join!(target.run_attackers(count, attacker), restart);
     held.and(restarted)
 }
 
 /// Keeps one connection open until the server closes it.
-pub(crate) async fn hold(target: &Target, to: SocketAddr, sends: Sends) -> Outcome<()> {
-    if let Sends::HalfMessage = sends {
+pub(crate) async fn hold(target: &Target, to: SocketAddr, partial: PartialRequest) -> Outcome<()> {
+    if let PartialRequest::HalfMessage = partial {
         return hold_half_message(target, to).await;
     }
     let mut stream = target.connect(to).await?;
-    let bytes = match (sends, target.over) {
-        (Sends::Nothing | Sends::HalfMessage, _) => Vec::new(),
-        (Sends::HalfPreface, Over::Grpc) => PREFACE[..12].to_vec(),
-        (Sends::HalfPreface, Over::Http) => b"POST /lease".to_vec(),
-        (Sends::HalfHeader, Over::Grpc) => [PREFACE, HEADERS, &[0x83]].concat(),
-        (Sends::HalfHeader, Over::Http) => format!("POST / HTTP/1.1\r\na: {:16000}", 0).into(),
+    let bytes = match (partial, target.protocol) {
+        (PartialRequest::Nothing | PartialRequest::HalfMessage, _) => Vec::new(),
+        (PartialRequest::HalfPreface, Protocol::Grpc) => PREFACE[..12].to_vec(),
+        (PartialRequest::HalfPreface, Protocol::Http) => b"POST /lease".to_vec(),
+        (PartialRequest::HalfHeader, Protocol::Grpc) => [PREFACE, HEADERS, &[0x83]].concat(),
+        (PartialRequest::HalfHeader, Protocol::Http) => {
+            format!("POST / HTTP/1.1\r\na: {:16000}", 0).into()
+        }
     };
     stream.write_all(&bytes).await?;
     let mut buffer = [0; 256];
@@ -70,7 +72,7 @@ async fn hold_half_message(target: &Target, to: SocketAddr) -> Outcome<()> {
         false if is_peer => INTRODUCE,
         false => ACQUIRE,
     };
-    let mut wire = Wire::open(target, to).await?;
+    let mut wire = RawClient::open(target, to).await?;
     let mut call = wire.begin(method).await?;
     // Announces a message of 1,000 bytes, but sends only 10 of them.
     call.push(b"\0\0\0\x03\xe80123456789"[..].into(), false).await?;

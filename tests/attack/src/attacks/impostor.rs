@@ -1,4 +1,5 @@
-//! A stranger that listens at the address of a dead member, and uses what the others send there.
+//! An attacker that listens at the address of a dead member, and replays the calls that it
+//! captures.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,29 +14,30 @@ use tokio::task::JoinSet;
 use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::peers::{Mask, node_infos, restart_all};
+use super::peers::{SpoofedIdentity, node_infos, restart_all};
 use crate::Outcome;
-use crate::rig::peer_address;
 use crate::target::Target;
+use crate::testbed::peer_address;
 
 const CALL: &str = "leasehold-call-bin";
 
-type Captured = Arc<Mutex<Vec<MetadataMap>>>;
+type CapturedMetadata = Arc<Mutex<Vec<MetadataMap>>>;
 
-/// The caller's facts as bytes, so that credentials in unknown fields are kept.
+/// The caller's `Facts` message as raw bytes, which preserves credentials in unknown fields.
 #[derive(Clone, PartialEq, Message)]
 struct RawCall {
     #[prost(bytes = "vec", tag = "1")]
     from: Vec<u8>,
 }
 
-/// Listens for half of the time. Then the member is back, and all nodes get forged pre-votes.
+/// Captures calls for the first half of the attack. Then restarts the member, and sends forged
+/// pre-votes to all nodes.
 pub(crate) async fn listen_and_replay(target: Target) -> Outcome<()> {
     let nodes = node_infos(&target.cluster, &target).await;
     let dead = &target.cluster.nodes[target.follower_position()];
     dead.kill()?;
     let listener = TcpListener::bind(peer_address(dead)).await?;
-    let (captured, mut connections) = (Captured::default(), JoinSet::new());
+    let (captured, mut connections) = (CapturedMetadata::default(), JoinSet::new());
     let half = target.until - (target.until - Instant::now()) / 2;
     while let Ok(accepted) = tokio::time::timeout_at(half.into(), listener.accept()).await {
         connections.spawn(capture(target.clone(), accepted?.0, captured.clone()));
@@ -48,9 +50,10 @@ pub(crate) async fn listen_and_replay(target: Target) -> Outcome<()> {
         for (at, (to, cluster_id)) in target.cluster.nodes.iter().zip(&nodes) {
             let mut client = PeerServiceClient::new(target.channel(peer_address(at)));
             for (from, _) in nodes.iter().filter(|(from, _)| from != to) {
-                target.evidence.count("forged calls", 1);
-                if client.pre_vote(forged(metadata, *from, *to, cluster_id)).await.is_ok() {
-                    target.evidence.harm("forged call believed", &at.name);
+                target.findings.count("forged calls", 1);
+                if client.pre_vote(forged_pre_vote(metadata, *from, *to, cluster_id)).await.is_ok()
+                {
+                    target.findings.harm("forged call accepted", &at.name);
                 }
             }
         }
@@ -59,15 +62,15 @@ pub(crate) async fn listen_and_replay(target: Target) -> Outcome<()> {
     restart_all(&target).await
 }
 
-/// Keeps the metadata of each call, and answers with that of the leader to the same call.
-async fn capture(target: Target, stream: TcpStream, captured: Captured) -> Outcome<()> {
+/// Records the metadata of each call, relays it to the leader, and returns the leader's refusal.
+async fn capture(target: Target, stream: TcpStream, captured: CapturedMetadata) -> Outcome<()> {
     let leader = peer_address(&target.cluster.nodes[target.leader]);
     let mut leader = PeerServiceClient::new(target.channel(leader));
     let mut connection = h2::server::handshake(stream).await?;
     while let Some((request, mut respond)) = connection.accept().await.transpose()? {
-        target.evidence.count("calls captured", 1);
+        target.findings.count("calls captured", 1);
         if request.uri().path() != crate::wire::INTRODUCE {
-            target.evidence.harm("call to a stranger", request.uri().path());
+            target.findings.harm("call to an impostor", request.uri().path());
         }
         let mut relayed = Request::new(pb::IntroduceRequest::default());
         *relayed.metadata_mut() = MetadataMap::from_headers(request.headers().clone());
@@ -79,17 +82,17 @@ async fn capture(target: Target, stream: TcpStream, captured: Captured) -> Outco
     Ok(())
 }
 
-/// A pre-vote with captured credentials, whose sender claims a much later start.
-fn forged(
+/// A pre-vote with captured credentials, whose sender claims a much higher incarnation.
+fn forged_pre_vote(
     captured: &MetadataMap,
     from: u64,
     to: u64,
     cluster_id: &str,
 ) -> Request<pb::VoteRequest> {
-    let facts = Mask::of(from).facts;
+    let facts = SpoofedIdentity::of(from).facts;
     let call = captured.get_bin(CALL).and_then(|call| unseal::<RawCall>(call.to_bytes().ok()?));
     let call = match call {
-        // In protobuf, the later one of two values counts.
+        // In protobuf, the last value of a field wins.
         Some(call) => seal(&RawCall { from: [call.from, facts.encode_to_vec()].concat() }),
         None => {
             let from = Some(pb::Facts { cluster_id: cluster_id.to_owned(), ..facts });

@@ -6,7 +6,7 @@ use crate::Outcome;
 use crate::attacks::peers;
 use crate::target::Target;
 
-/// Maximum log volume of a node while the same event happens again and again.
+/// Maximum log volume of a node while the same event happens repeatedly.
 const BYTES_PER_SECOND_MAX: u64 = 500;
 /// How long the election of a new leader may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -17,32 +17,32 @@ pub(crate) async fn change_leader(target: Target) -> Outcome<()> {
     target.cluster.break_logs()?;
     let leader = &target.cluster.nodes[target.leader];
     leader.kill()?;
-    target.evidence.count("leaders ended", 1);
+    target.findings.count("leaders ended", 1);
     if target.cluster.wait_for_leader(TIMEOUT).await.is_none() {
-        target.evidence.harm("no leader", &format!("{TIMEOUT:?} after the leader was ended"));
+        target.findings.harm("no leader", &format!("{TIMEOUT:?} after the leader was killed"));
     }
     leader.start()?;
     tokio::time::sleep_until(target.until.into()).await;
     Ok(())
 }
 
-/// Strangers call the peer ports and are refused. The refusals must not fill the logs.
+/// Unauthenticated clients call the peer ports. Their refusals must not flood the logs.
 pub(crate) async fn refused_calls(target: Target) -> Outcome<()> {
-    let before = Logged::read(&target);
+    let before = LogSizes::read(&target);
     peers::refused_calls(&target).await?;
-    before.judge(&target);
+    before.check_growth(&target);
     Ok(())
 }
 
-/// Only one node is left, and tries to become leader again and again.
+/// Only one node is left, and tries to become leader repeatedly.
 pub(crate) async fn without_majority(target: Target) -> Outcome<()> {
     let nodes = &target.cluster.nodes;
     nodes[1..].iter().try_for_each(|node| node.kill().map(drop))?;
-    // What a node logs once, when the other nodes stop, does not count.
+    // Skips the messages that the node logs once when its peers stop.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let before = Logged::read(&target);
+    let before = LogSizes::read(&target);
     tokio::time::sleep_until(target.until.into()).await;
-    before.judge(&target);
+    before.check_growth(&target);
     Ok(nodes[1..].iter().try_for_each(|node| node.start())?)
 }
 
@@ -56,9 +56,9 @@ pub(crate) async fn wiped_peer(target: Target) -> Outcome<()> {
     std::fs::rename(&data, &aside)?;
     node.start()?;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let before = Logged::read(&target);
+    let before = LogSizes::read(&target);
     tokio::time::sleep_until(target.until.into()).await;
-    before.judge(&target);
+    before.check_growth(&target);
     node.kill()?;
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&aside, &data)?;
@@ -66,26 +66,26 @@ pub(crate) async fn wiped_peer(target: Target) -> Outcome<()> {
 }
 
 /// The log sizes of all daemons at one moment.
-struct Logged {
+struct LogSizes {
     at: Instant,
     bytes: Vec<u64>,
 }
 
-impl Logged {
+impl LogSizes {
     fn read(target: &Target) -> Self {
         let bytes = target.cluster.daemons().map(logged_bytes).collect();
         Self { at: Instant::now(), bytes }
     }
 
-    /// Reports each daemon that has logged too much since then.
-    fn judge(&self, target: &Target) {
+    /// Reports each daemon whose log has grown too fast since these sizes were read.
+    fn check_growth(&self, target: &Target) {
         let seconds = self.at.elapsed().as_secs().max(1);
         for (daemon, before) in target.cluster.daemons().zip(&self.bytes) {
             let rate = logged_bytes(daemon).saturating_sub(*before) / seconds;
-            target.evidence.highest("peak log bytes per second", rate);
+            target.findings.record_max("peak log bytes per second", rate);
             if rate > BYTES_PER_SECOND_MAX {
                 let what = format!("{} logs {rate} bytes per second", daemon.name);
-                target.evidence.harm("log volume", &what);
+                target.findings.harm("log volume", &what);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A few requests that take much memory: unread answers and unfinished messages.
+//! Attacks that exhaust memory with few requests: unread responses and incomplete messages.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::Outcome;
 use crate::target::Target;
-use crate::wire::{self, ACQUIRE, LIST, SESSION, STORE_GET, STORE_WRITE, Wire};
+use crate::wire::{self, ACQUIRE, LIST, RawClient, SESSION, STORE_GET, STORE_WRITE};
 
 const MIB: usize = 1 << 20;
 /// Number of connections that share an attack's requests. A server limits the streams of each
@@ -25,10 +25,10 @@ pub(crate) async fn unread_lists(target: Target) -> Outcome<()> {
     for client in 0..CLIENTS {
         let target = target.clone();
         clients.spawn(async move {
-            let mut wire = Wire::open(&target, target.leader()).await?;
+            let mut wire = RawClient::open(&target, target.leader()).await?;
             for number in (client..PAGE).step_by(CLIENTS) {
                 let claim = acquire(format!("{number:0>250}"));
-                let _: pb::AcquireResponse = wire.ask(ACQUIRE, &claim).await?;
+                let _: pb::AcquireResponse = wire.call(ACQUIRE, &claim).await?;
             }
             Outcome::Ok(())
         });
@@ -54,13 +54,13 @@ pub(crate) async fn unread_values(target: Target) -> Outcome<()> {
         mutations: vec![mutation],
         ..Default::default()
     };
-    let mut wire = Wire::open(&target, target.store()).await?;
-    let _: store::WriteResponse = wire.ask(STORE_WRITE, &write).await?;
+    let mut wire = RawClient::open(&target, target.store()).await?;
+    let _: store::WriteResponse = wire.call(STORE_WRITE, &write).await?;
     let ask = store::GetRequest { resource, key, ..Default::default() };
     leave_unread(target, 2_000, STORE_GET, ask, Target::store).await
 }
 
-/// Sends a request many times and reads no answer.
+/// Sends a request many times and reads no response.
 async fn leave_unread(
     target: Target,
     requests: usize,
@@ -71,7 +71,7 @@ async fn leave_unread(
     let attacker = move |target: Target, _| {
         let ask = ask.clone();
         async move {
-            let mut wire = Wire::open(&target, to(&target)).await?;
+            let mut wire = RawClient::open(&target, to(&target)).await?;
             let mut calls = Vec::new();
             for _ in 0..requests / CONNECTIONS {
                 calls.push(wire.send(method, &ask).await?);
@@ -79,7 +79,7 @@ async fn leave_unread(
             until_closed(&mut wire).await
         }
     };
-    target.swarm(CONNECTIONS, attacker).await
+    target.run_attackers(CONNECTIONS, attacker).await
 }
 
 /// Sends incomplete messages to a node.
@@ -105,7 +105,7 @@ async fn leave_unfinished(
     let attacker = move |target: Target, _| {
         let message = message.clone();
         async move {
-            let mut wire = Wire::open(&target, to(&target)).await?;
+            let mut wire = RawClient::open(&target, to(&target)).await?;
             let mut calls = Vec::new();
             for _ in 0..requests / CONNECTIONS {
                 let mut call = wire.begin(method).await?;
@@ -117,13 +117,13 @@ async fn leave_unfinished(
             until_closed(&mut wire).await
         }
     };
-    target.swarm(CONNECTIONS, attacker).await
+    target.run_attackers(CONNECTIONS, attacker).await
 }
 
-/// Sessions that send requests all the time, and read no answers.
+/// Sessions that send requests all the time, and read no responses.
 pub(crate) async fn unread_sessions(target: Target) -> Outcome<()> {
     let attacker = |target: Target, _| async move {
-        let mut wire = Wire::open(&target, target.leader()).await?;
+        let mut wire = RawClient::open(&target, target.leader()).await?;
         let mut session = wire.begin(SESSION).await?;
         for attempt in 1.. {
             let tokens = vec![1 << 40; 5_000];
@@ -134,11 +134,11 @@ pub(crate) async fn unread_sessions(target: Target) -> Outcome<()> {
         }
         Ok(())
     };
-    target.swarm(100, attacker).await
+    target.run_attackers(100, attacker).await
 }
 
 /// Keeps a connection open until the server closes it.
-async fn until_closed(wire: &mut Wire) -> Outcome<()> {
+async fn until_closed(wire: &mut RawClient) -> Outcome<()> {
     while !wire.is_closed() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

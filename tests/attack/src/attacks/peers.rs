@@ -1,5 +1,5 @@
-//! A stranger at the peer port, which pretends to be a member. It knows the ids of the cluster
-//! and of all nodes, because every node tells them at its port for clients.
+//! An attacker that impersonates a member on the peer port. It knows the cluster id and the node
+//! ids, because every node reports them on its client port.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use crate::Outcome;
-use crate::rig::{Cluster, Setup};
 use crate::target::Target;
+use crate::testbed::{Cluster, Setup};
 
 /// How long a cluster may take until it is initialised or has a leader again.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Larger than every term that an honest cluster reaches.
 const HUGE: u64 = 1 << 40;
 
-/// The identity of a node, as far as the attacker knows it.
+/// A forged node identity, built from public information.
 #[derive(Clone, Debug)]
-pub(super) struct Mask {
+pub(super) struct SpoofedIdentity {
     pub(super) facts: pb::Facts,
 }
 
-impl Mask {
+impl SpoofedIdentity {
     pub(super) fn of(node_id: u64) -> Self {
         const INCARNATION: u64 = 1_000;
         // Twelve bytes for each of the last 128 starts.
@@ -36,7 +36,7 @@ impl Mask {
         Self {
             facts: pb::Facts {
                 node_id,
-                name: "stranger".to_owned(),
+                name: "attacker".to_owned(),
                 client_address: "127.0.0.1:1".to_owned(),
                 peer_address: "127.0.0.1:2".to_owned(),
                 incarnation: INCARNATION,
@@ -62,7 +62,9 @@ impl Mask {
 }
 
 fn client(target: &Target, node: usize) -> PeerServiceClient<Channel> {
-    PeerServiceClient::new(target.channel(crate::rig::peer_address(&target.cluster.nodes[node])))
+    PeerServiceClient::new(
+        target.channel(crate::testbed::peer_address(&target.cluster.nodes[node])),
+    )
 }
 
 /// Calls every node in the names of all others, and sends forged votes and entries.
@@ -70,14 +72,14 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
     while !target.is_over() {
         let nodes = node_infos(&target.cluster, &target).await;
         for (to, from) in pairs(nodes.len()) {
-            let (mut mask, to_node) = (Mask::of(nodes[from].0), nodes[to].0);
-            mask.facts.cluster_id.clone_from(&nodes[to].1);
+            let (mut identity, to_node) = (SpoofedIdentity::of(nodes[from].0), nodes[to].0);
+            identity.facts.cluster_id.clone_from(&nodes[to].1);
             let mut client = client(&target, to);
-            target.evidence.count("forged calls", 1);
+            target.findings.count("forged calls", 1);
             let introduced =
-                client.introduce(mask.request(to_node, pb::IntroduceRequest::default())).await;
-            target.evidence.count("forged calls believed", usize::from(introduced.is_ok()));
-            forge(&target, &mut client, &mask, to_node).await;
+                client.introduce(identity.request(to_node, pb::IntroduceRequest::default())).await;
+            target.findings.count("forged calls believed", usize::from(introduced.is_ok()));
+            forge(&target, &mut client, &identity, to_node).await;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -94,14 +96,19 @@ pub(super) async fn restart_all(target: &Target) -> Outcome<()> {
     target.cluster.nodes.iter().try_for_each(|node| node.kill().map(drop))?;
     target.cluster.nodes.iter().try_for_each(|node| node.start())?;
     if target.cluster.wait_for_leader(TIMEOUT).await.is_none() {
-        target.evidence.harm("no leader", "after all nodes were started again");
+        target.findings.harm("no leader", "after all nodes were started again");
     }
     Ok(())
 }
 
 /// Sends a vote and an entry that would destroy the cluster if a node accepted them.
-async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &Mask, to: u64) {
-    let node_id = mask.facts.node_id;
+async fn forge(
+    target: &Target,
+    client: &mut PeerServiceClient<Channel>,
+    identity: &SpoofedIdentity,
+    to: u64,
+) {
+    let node_id = identity.facts.node_id;
     let vote = |committed| Some(pb::Vote { term: HUGE, node_id, committed });
     let log_id = Some(pb::LogId { term: HUGE, index: HUGE });
     let ask = pb::VoteRequest { vote: vote(false), last_log_id: log_id, leadership_transfer: true };
@@ -110,11 +117,11 @@ async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &
         payload: Some(pb::entry::Payload::Batch(Bytes::from_static(b"no batch"))),
     };
     let append = pb::AppendRequest { vote: vote(true), entries: vec![entry], ..Default::default() };
-    target.evidence.count("forged calls", 2);
+    target.findings.count("forged calls", 2);
     // The attacker expects refusals. If a node accepts a call, this shows only in the state of the
     // cluster.
-    let _ = client.vote(mask.request(to, ask)).await;
-    let _ = client.append(mask.request(to, append)).await;
+    let _ = client.vote(identity.request(to, ask)).await;
+    let _ = client.append(identity.request(to, append)).await;
 }
 
 /// The id of each node, and that of its cluster.
@@ -139,22 +146,22 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
 pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
     let directory = target.cluster.setup.directory.join("initialisation");
     std::fs::create_dir_all(&directory)?;
-    let new = Cluster::prepare(Setup::USUAL, &directory, &target.cluster.setup.binary)?;
+    let new = Cluster::prepare(Setup::DEFAULT, &directory, &target.cluster.setup.binary)?;
     new.nodes.iter().try_for_each(|node| node.start())?;
     while node_infos(&new, &target).await.len() < new.nodes.len() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for (at, (to, _)) in new.nodes.iter().zip(node_infos(&new, &target).await) {
-        let mut client = PeerServiceClient::new(target.channel(crate::rig::peer_address(at)));
+        let mut client = PeerServiceClient::new(target.channel(crate::testbed::peer_address(at)));
         for node_id in 0..50 {
-            forge(&target, &mut client, &Mask::of(node_id), to).await;
+            forge(&target, &mut client, &SpoofedIdentity::of(node_id), to).await;
         }
     }
     if let Err(error) = new.init().await {
-        target.evidence.harm("initialisation prevented", &error.to_string());
+        target.findings.harm("initialisation prevented", &error.to_string());
     } else if new.wait_for_leader(TIMEOUT).await.is_none() {
         let what = format!("no leader within {TIMEOUT:?}: {}", new.nodes[0].log_tail());
-        target.evidence.harm("initialisation prevented", &what);
+        target.findings.harm("initialisation prevented", &what);
     }
     Ok(())
 }
@@ -164,12 +171,13 @@ pub(crate) async fn refused_calls(target: &Target) -> Outcome<()> {
     let nodes = target.cluster.nodes.len();
     let attacker = move |target: Target, number: usize| async move {
         let (to, from) = (number % nodes, (number + 1) % nodes);
-        let (mut client, mask) = (client(&target, to), Mask::of(from as u64 + 1));
+        let (mut client, identity) = (client(&target, to), SpoofedIdentity::of(from as u64 + 1));
         while !target.is_over() {
-            let refused = client.introduce(mask.request(7, pb::IntroduceRequest::default())).await;
-            target.evidence.count("refused calls", usize::from(refused.is_err()));
+            let refused =
+                client.introduce(identity.request(7, pb::IntroduceRequest::default())).await;
+            target.findings.count("refused calls", usize::from(refused.is_err()));
         }
         Ok(())
     };
-    target.swarm(30, attacker).await
+    target.run_attackers(30, attacker).await
 }

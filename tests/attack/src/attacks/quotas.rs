@@ -8,8 +8,8 @@ use leasehold_client::{Error, LeaseGuard};
 
 use crate::Outcome;
 use crate::honest;
-use crate::target::{Origin, Over, Target};
-use crate::wire::{self, ACQUIRE, CANCEL, Call, RELEASE, SESSION, WATCH, Wire};
+use crate::target::{Origin, Protocol, Target};
+use crate::wire::{self, ACQUIRE, CANCEL, Call, RELEASE, RawClient, SESSION, WATCH};
 
 /// The limit of ended ids in the attacked cluster. It is lower than by default, so that the attack
 /// takes only seconds.
@@ -17,50 +17,50 @@ pub(crate) const ENDED_IDS_MAX: usize = 5_000;
 /// The limit of claims that wait for one resource in the attacked cluster.
 pub(crate) const WAITERS_MAX: usize = 2_000;
 
-/// Cancels so many unknown ids, and lets so many claims expire, that the cluster could forget the
-/// ended id of an honest client. The honest client's old acquire must still be refused.
+/// Tries to evict an honest client's ended request id, by cancelling unknown ids and letting claims
+/// expire. A late duplicate of the honest acquire must still be refused.
 pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
     let honest = Target { from: Origin::HonestAddress, ..target.clone() };
-    let mut wire = Wire::open(&honest, target.leader()).await?;
+    let mut wire = RawClient::open(&honest, target.leader()).await?;
     let request = acquire("quota/duplicate", 0, Duration::from_secs(30));
-    let granted: pb::AcquireResponse = wire.ask(ACQUIRE, &request).await?;
+    let granted: pb::AcquireResponse = wire.call(ACQUIRE, &request).await?;
     let token = granted.lease.ok_or("a grant without a lease")?.token;
     let release =
         pb::ReleaseRequest { resource: request.resource.clone(), token, work_stopped: false };
-    let _: pb::ReleaseResponse = wire.ask(RELEASE, &release).await?;
+    let _: pb::ReleaseResponse = wire.call(RELEASE, &release).await?;
 
     let cancel = |target: Target, _| async move {
-        let mut wire = Wire::open(&target, target.leader()).await?;
-        while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
+        let mut wire = RawClient::open(&target, target.leader()).await?;
+        while !target.is_over() && target.findings.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             let request_id = random_id();
             let _: pb::CancelResponse =
-                wire.ask(CANCEL, &pb::CancelRequest { request_id, work_stopped: false }).await?;
+                wire.call(CANCEL, &pb::CancelRequest { request_id, work_stopped: false }).await?;
             let claim = acquire(&format!("quota/{}", fastrand::u64(..)), 0, Duration::from_secs(1));
-            let _: pb::AcquireResponse = wire.ask(ACQUIRE, &claim).await?;
-            target.evidence.count("cancels", 1);
+            let _: pb::AcquireResponse = wire.call(ACQUIRE, &claim).await?;
+            target.findings.count("cancels", 1);
         }
         tokio::time::sleep_until(target.until.into()).await;
         Ok(())
     };
     let duplicate = async {
-        while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
+        while !target.is_over() && target.findings.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        // The last claims expire.
+        // Waits until the last claims have expired.
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        if let Ok(again) = wire.ask::<pb::AcquireResponse>(ACQUIRE, &request).await {
+        if let Ok(again) = wire.call::<pb::AcquireResponse>(ACQUIRE, &request).await {
             let token = again.lease.map(|lease| lease.token);
             let what = format!("{} was granted again, with token {token:?}", request.resource);
-            target.evidence.harm("late duplicate granted", &what);
+            target.findings.harm("late duplicate granted", &what);
         }
     };
-    tokio::join!(target.swarm(200, cancel), duplicate).0
+    tokio::join!(target.run_attackers(200, cancel), duplicate).0
 }
 
 /// Opens as many watches as possible. Another client must still get one.
 pub(crate) async fn take_all_watches(target: Target) -> Outcome<()> {
     let open = |target: Target, _| async move {
-        let mut wire = Wire::open(&target, target.leader()).await?;
+        let mut wire = RawClient::open(&target, target.leader()).await?;
         let mut watches = Vec::new();
         for _ in 0..3_000 {
             let request =
@@ -75,12 +75,12 @@ pub(crate) async fn take_all_watches(target: Target) -> Outcome<()> {
         let client = honest::client(vec![target.leader().to_string()])?;
         match tokio::time::timeout(Duration::from_secs(5), client.watch("", None)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => target.evidence.harm("no watch", &error.to_string()),
-            Err(_) => target.evidence.harm("no watch", "no answer within 5 s"),
+            Ok(Err(error)) => target.findings.harm("no watch", &error.to_string()),
+            Err(_) => target.findings.harm("no watch", "no answer within 5 s"),
         }
         Outcome::Ok(())
     };
-    let (opened, watched) = tokio::join!(target.swarm(8, open), honest);
+    let (opened, watched) = tokio::join!(target.run_attackers(8, open), honest);
     opened.and(watched)
 }
 
@@ -91,13 +91,13 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
     let client = honest::client(vec![target.leader().to_string()])?;
     let held: LeaseGuard = client.acquire(RESOURCE).await?;
     let queue = |target: Target, _| async move {
-        let mut wire = Wire::open(&target, target.leader()).await?;
+        let mut wire = RawClient::open(&target, target.leader()).await?;
         // Over HTTP, each claim needs a call that waits.
-        if target.over == Over::Http {
+        if target.protocol == Protocol::Http {
             let mut calls = Vec::new();
             for _ in 0..2 * WAITERS_MAX {
                 calls.push(wire.send(ACQUIRE, &acquire(RESOURCE, DAY.as_secs(), DAY)).await?);
-                target.evidence.count("claims queued", 1);
+                target.findings.count("claims queued", 1);
             }
             return std::future::pending().await;
         }
@@ -108,7 +108,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
                 let command = Some(pb::session_request::Command::Acquire(Box::new(claim)));
                 let request = pb::SessionRequest { attempt, command };
                 outgoing.push(wire::framed(&request), false).await?;
-                target.evidence.count("claims queued", 1);
+                target.findings.count("claims queued", 1);
                 // Stays below the limit of unanswered requests in a session.
                 if attempt % 500 == 0 {
                     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -127,14 +127,14 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
         let other = honest::client(vec![target.leader().to_string()])?;
         let waits = other.acquire(RESOURCE).wait(Duration::from_secs(1)).into_future().await;
         match waits {
-            // This is right, because the resource is held.
+            // Expected: the claim was queued, and the resource is still held.
             Err(Error::WaitOver(_)) => {}
-            Err(error) => target.evidence.harm("not queued", &format!("{RESOURCE}: {error}")),
-            Ok(_) => target.evidence.harm("two holders", RESOURCE),
+            Err(error) => target.findings.harm("not queued", &format!("{RESOURCE}: {error}")),
+            Ok(_) => target.findings.harm("two holders", RESOURCE),
         }
         Outcome::Ok(())
     };
-    let (queued, waited) = tokio::join!(target.swarm(1, queue), honest);
+    let (queued, waited) = tokio::join!(target.run_attackers(1, queue), honest);
     held.release().await?;
     queued.and(waited)
 }

@@ -8,57 +8,58 @@ use leasehold_api::pb::lease::v1 as pb;
 use crate::Outcome;
 use crate::attacks::quotas::acquire;
 use crate::target::Target;
-use crate::wire::{self, ACQUIRE, Call, RENEW, SESSION, Wire};
+use crate::wire::{self, ACQUIRE, Call, RENEW, RawClient, SESSION};
 
 const TOKENS: usize = 5_000;
 
-/// Sessions renew unknown tokens.
+/// Floods sessions with renewals of unknown tokens.
 pub(crate) async fn flood(
     target: Target,
     sessions: usize,
     through: fn(&Target, usize) -> SocketAddr,
 ) -> Outcome<()> {
     let attacker = move |target: Target, number| async move {
-        let wire = Wire::open(&target, through(&target, number)).await?;
-        over_session(&target, wire, unknown_tokens).await
+        let wire = RawClient::open(&target, through(&target, number)).await?;
+        flood_session(&target, wire, unknown_tokens).await
     };
-    target.swarm(sessions, attacker).await
+    target.run_attackers(sessions, attacker).await
 }
 
-/// Each connection holds a lease with the longest names, and names it `claims` times in each
-/// renewal. So an answer is 30 times as large as its request. Half of them use a session.
-pub(crate) async fn long_answers(
+/// Response amplification. Each connection holds a lease with names of maximum length, and lists it
+/// `claims` times in each renewal. So a response is 30 times as large as its request. Half of the
+/// connections use a session.
+pub(crate) async fn large_responses(
     target: Target,
     connections: usize,
     claims: usize,
     through: fn(&Target, usize) -> SocketAddr,
 ) -> Outcome<()> {
     let attacker = move |target: Target, number: usize| async move {
-        let mut wire = Wire::with_window(&target, through(&target, number), 1 << 30).await?;
+        let mut wire = RawClient::with_window(&target, through(&target, number), 1 << 30).await?;
         let name = format!("{:0256}", fastrand::u64(..));
         let claim = acquire(&name, 0, Duration::from_secs(3_600));
         let request_ids = vec![claim.request_id.clone(); claims];
         let claim = pb::AcquireRequest { holder: name, ..claim };
-        wire.ask::<pb::AcquireResponse>(ACQUIRE, &claim).await?;
+        wire.call::<pb::AcquireResponse>(ACQUIRE, &claim).await?;
         let renew = pb::RenewRequest { tokens: Vec::new(), request_ids };
         if number % 4 < 2 {
-            return over_session(&target, wire, || renew.clone()).await;
+            return flood_session(&target, wire, || renew.clone()).await;
         }
         let mut calls = tokio::task::JoinSet::new();
         loop {
             calls.spawn(wire.send(RENEW, &renew).await?.answer.discard());
-            target.evidence.count("renewals sent", 1);
+            target.findings.count("renewals sent", 1);
             if calls.len() >= 16 {
                 calls.join_next().await;
             }
         }
     };
-    target.swarm(connections, attacker).await
+    target.run_attackers(connections, attacker).await
 }
 
-async fn over_session(
+async fn flood_session(
     target: &Target,
-    mut wire: Wire,
+    mut wire: RawClient,
     renewal: impl Fn() -> pb::RenewRequest,
 ) -> Outcome<()> {
     let Call { mut outgoing, answer } = wire.begin(SESSION).await?;
@@ -67,7 +68,7 @@ async fn over_session(
             let command = Some(pb::session_request::Command::Renew(renewal()));
             let message = wire::framed(&pb::SessionRequest { attempt, command });
             outgoing.push(message, false).await?;
-            target.evidence.count("renewals sent", 1);
+            target.findings.count("renewals sent", 1);
         }
         Outcome::Ok(())
     };

@@ -1,4 +1,4 @@
-//! A full disk under the store, and small writes that cause much work.
+//! Attacks on the store: a full disk, and write amplification.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use leasehold_client::{Mutation, StoreClient};
 use leasehold_types::FencingToken;
 
 use crate::Outcome;
-use crate::evidence::note;
+use crate::findings::note;
 use crate::target::Target;
-use crate::wire::{STORE_WRITE, Wire};
+use crate::wire::{RawClient, STORE_WRITE};
 use leasehold_testkit::fill;
 
 const KEY: &str = "value";
@@ -26,13 +26,13 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
     write(b"before".to_vec()).await?;
     let filler = target.cluster.stores[0].data.join("filler");
     fill(std::fs::File::create(&filler)?);
-    target.evidence.count("disks filled", 1);
+    target.findings.count("disks filled", 1);
     // The database has reserved some space, which large values use up.
     while !target.is_over() {
         match write(vec![7; 900_000]).await {
-            Ok(_) => target.evidence.count("writes on a full disk", 1),
+            Ok(_) => target.findings.count("writes on a full disk", 1),
             Err(error) => {
-                target.evidence.count("writes refused", 1);
+                target.findings.count("writes refused", 1);
                 note(&format!("a write on the full disk: {error}"));
                 break;
             }
@@ -40,8 +40,8 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
     }
     while !target.is_over() {
         match client.get(RESOURCE, KEY, None).await {
-            Ok(_) => target.evidence.count("reads on a full disk", 1),
-            Err(error) => target.evidence.harm("read failed", &error.to_string()),
+            Ok(_) => target.findings.count("reads on a full disk", 1),
+            Err(error) => target.findings.harm("read failed", &error.to_string()),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -50,7 +50,7 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
     while let Err(error) = write(b"after".to_vec()).await {
         if std::time::Instant::now() > deadline {
             target
-                .evidence
+                .findings
                 .harm("write failed", &format!("{TIMEOUT:?} after there was room: {error}"));
             break;
         }
@@ -63,7 +63,7 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
 pub(crate) async fn appends(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number: usize| async move {
         let resource = format!("appends/{number}");
-        let mut wire = Wire::open(&target, target.store()).await?;
+        let mut wire = RawClient::open(&target, target.store()).await?;
         let request = |mutations| store::WriteRequest {
             resource: resource.clone(),
             token: 1,
@@ -73,18 +73,18 @@ pub(crate) async fn appends(target: Target) -> Outcome<()> {
         while !target.is_over() {
             let put = store::Put { key: KEY.to_owned(), value: vec![7; 500_000].into() };
             let put = mutation(store::mutation::Operation::Put(put));
-            let _: store::WriteResponse = wire.ask(STORE_WRITE, &request(vec![put])).await?;
+            let _: store::WriteResponse = wire.call(STORE_WRITE, &request(vec![put])).await?;
             for _ in 0..100 {
-                target.evidence.count("append requests", 1);
+                target.findings.count("append requests", 1);
                 let append = store::Append { key: KEY.to_owned(), value: vec![7].into() };
                 let append = mutation(store::mutation::Operation::Append(append));
                 let _: store::WriteResponse =
-                    wire.ask(STORE_WRITE, &request(vec![append; 1_000])).await?;
+                    wire.call(STORE_WRITE, &request(vec![append; 1_000])).await?;
             }
         }
         Ok(())
     };
-    target.swarm(20, attacker).await
+    target.run_attackers(20, attacker).await
 }
 
 fn mutation(operation: store::mutation::Operation) -> store::Mutation {

@@ -1,32 +1,33 @@
-//! Eight tenants of a store, each with its own address, take its resources and its time.
+//! Eight tenants, each with its own address, try to exhaust a store's resource limit and write
+//! capacity.
 
 use leasehold_api::pb::store::v1 as pb;
 use pb::mutation::Operation;
 
 use crate::Outcome;
 use crate::target::{Origin, Target};
-use crate::wire::{STORE_LIST, STORE_WRITE, Wire};
+use crate::wire::{RawClient, STORE_LIST, STORE_WRITE};
 
 const TENANTS: usize = 8;
 
-async fn client(target: &Target, tenant: usize) -> Outcome<Wire> {
+async fn client(target: &Target, tenant: usize) -> Outcome<RawClient> {
     let from = Origin::Tenant(u8::try_from(tenant)?);
-    Wire::open(&Target { from, ..target.clone() }, target.store()).await
+    RawClient::open(&Target { from, ..target.clone() }, target.store()).await
 }
 
 async fn write(
-    store: &mut Wire,
+    store: &mut RawClient,
     resource: &str,
     operations: Vec<Operation>,
 ) -> Outcome<pb::WriteResponse> {
     let mutation = |it| pb::Mutation { operation: Some(it), expected_version: None };
     let (resource, mutations) = (resource.into(), operations.into_iter().map(mutation).collect());
     let write = pb::WriteRequest { resource, token: 1, mutations, ..Default::default() };
-    store.ask(STORE_WRITE, &write).await
+    store.call(STORE_WRITE, &write).await
 }
 
 /// Each tenant creates resources until it is refused. Then a ninth one needs a new resource.
-pub(crate) async fn resources(target: Target) -> Outcome<()> {
+pub(crate) async fn exhaust_resources(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number: usize| async move {
         let mut store = client(&target, number % TENANTS).await?;
         for count in 0_u64.. {
@@ -35,25 +36,25 @@ pub(crate) async fn resources(target: Target) -> Outcome<()> {
                 write(&mut store, &resource, Vec::new()).await.err()
             } else {
                 let list = pb::ListRequest { resource, token: Some(1), ..Default::default() };
-                store.ask::<pb::ListResponse>(STORE_LIST, &list).await.err()
+                store.call::<pb::ListResponse>(STORE_LIST, &list).await.err()
             };
             if refusal.is_some_and(|error| error.to_string().contains("resources_max")) {
-                target.evidence.count("writes refused", 1);
+                target.findings.count("writes refused", 1);
                 break;
             }
         }
         std::future::pending().await
     };
-    target.swarm(8 * TENANTS, attacker).await?;
+    target.run_attackers(8 * TENANTS, attacker).await?;
     if let Err(error) = write(&mut client(&target, TENANTS).await?, "ninth", Vec::new()).await {
-        target.evidence.harm("write failed", &error.to_string());
+        target.findings.harm("write failed", &error.to_string());
     }
     Ok(())
 }
 
 /// Each tenant stores `keys` values of `bytes` each, and then appends one byte to all of them,
-/// again and again.
-pub(crate) async fn rewrites(target: Target, keys: usize, bytes: usize) -> Outcome<()> {
+/// repeatedly.
+pub(crate) async fn rewrite_values(target: Target, keys: usize, bytes: usize) -> Outcome<()> {
     let attacker = move |target: Target, tenant: usize| async move {
         let (mut store, resource) = (client(&target, tenant).await?, format!("tenant/{tenant}"));
         let append = |key: usize, bytes: usize| {
@@ -65,15 +66,15 @@ pub(crate) async fn rewrites(target: Target, keys: usize, bytes: usize) -> Outco
         }
         loop {
             write(&mut store, &resource, (0..keys).map(|key| append(key, 1)).collect()).await?;
-            target.evidence.count("append requests", 1);
+            target.findings.count("append requests", 1);
         }
     };
-    target.swarm(TENANTS, attacker).await?;
+    target.run_attackers(TENANTS, attacker).await?;
     let store = target.cluster.stores[0].pid().ok_or("the store has ended")?;
     let io =
         std::fs::read_to_string(format!("/proc/{}/io", store.as_raw_nonzero())).unwrap_or_default();
     if let Some(written) = io.lines().find_map(|line| line.strip_prefix("wchar: ")) {
-        target.evidence.count("MB written by the store", written.parse::<usize>()? >> 20);
+        target.findings.count("MB written by the store", written.parse::<usize>()? >> 20);
     }
     Ok(())
 }

@@ -10,12 +10,12 @@ use tokio::process::{Child, Command};
 
 use super::Context;
 use crate::Outcome;
-use crate::rig::Cluster;
+use crate::testbed::Cluster;
 
 /// How long `lock` may take to stop its command and release its lease.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts a command under a lease, and returns a task that waits for its end.
+/// Starts a command under a lease, and returns a task that waits for it to exit.
 pub(super) async fn lock(
     context: &Context,
     cluster: &Cluster,
@@ -36,8 +36,8 @@ pub(super) async fn lock(
     let output = child.stdout.take().expect("it was started with a pipe");
     let first = BufReader::new(output).lines().next_line().await?;
     if first.as_deref() != Some("running") {
-        let said = std::fs::read_to_string(&log)?;
-        return Err(format!("`leasehold lock {resource}` did not start: {said}").into());
+        let text = std::fs::read_to_string(&log)?;
+        return Err(format!("`leasehold lock {resource}` did not start: {text}").into());
     }
     Ok(watch(context.clone(), child, resource, ttl, log))
 }
@@ -51,8 +51,8 @@ async fn watch(
 ) -> Outcome<()> {
     tokio::select! {
         status = child.wait() => {
-            let said = std::fs::read_to_string(&log)?;
-            let last = said.lines().last().unwrap_or_default();
+            let text = std::fs::read_to_string(&log)?;
+            let last = text.lines().last().unwrap_or_default();
             let what = format!("`leasehold lock {resource}` ended, {}: {last}", status?);
             context.lost("command stopped", ttl, &what);
             return Ok(());
@@ -62,7 +62,7 @@ async fn watch(
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
         kill_process(pid, Signal::TERM)?;
     }
-    // A process that does not end in time is killed when it is dropped.
+    // A process that does not exit in time is killed on drop.
     let _ = tokio::time::timeout(END_TIMEOUT, child.wait()).await;
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_client::{Client, LeaseGuard};
 use leasehold_history::record::{
-    Acquire, Belief, Outcome as Answer, Record, Release, Released, Standing,
+    Acquire, Belief, ClaimState, Outcome as Answer, Record, Release, ReleaseResult,
 };
 
 use super::{Context, refusal_of_acquire};
@@ -73,16 +73,16 @@ pub(super) async fn acquire(
         outcome: Answer::Unknown,
         terms: Default::default(),
     };
-    let place = journal.add(Record::Acquire(call.clone()));
+    let index = journal.add(Record::Acquire(call.clone()));
     let answer = client.acquire(resource).ttl(ttl).await;
     call.answered_ns = Some(journal.now());
     call.outcome = match &answer {
         Ok(guard) => {
-            Answer::Ok(Standing { token: Some(guard.token().into()), ..Standing::default() })
+            Answer::Ok(ClaimState { token: Some(guard.token().into()), ..ClaimState::default() })
         }
         Err(error) => refusal_of_acquire(error),
     };
-    journal.settle(place, Record::Acquire(call));
+    journal.complete(index, Record::Acquire(call));
     answer
 }
 
@@ -100,10 +100,10 @@ pub(super) async fn release(context: &Context, guard: LeaseGuard, believed_ns: u
         answered_ns: None,
         outcome: Answer::Unknown,
     };
-    let place = journal.add(Record::Release(call.clone()));
+    let index = journal.add(Record::Release(call.clone()));
     if guard.release().await.is_ok() {
         call.answered_ns = Some(journal.now());
-        call.outcome = Answer::Ok(Released { was_held: true, revision: None });
-        journal.settle(place, Record::Release(call));
+        call.outcome = Answer::Ok(ReleaseResult { was_held: true, revision: None });
+        journal.complete(index, Record::Release(call));
     }
 }

@@ -1,25 +1,24 @@
 //! Short jobs. Each job acquires a lease, writes one value under it, and releases it.
 //!
-//! A job starts when it is due, even if earlier jobs are not done. So a stall delays as many
-//! requests as in production, and all of them are measured.
+//! The load is open-loop: jobs start on schedule, even if earlier ones are still running. This
+//! avoids coordinated omission.
 
 use std::time::{Duration, Instant};
 
 use leasehold_client::{Client, Error, LeaseGuard, StoreClient};
-use leasehold_history::record::{self, Outcome as Answer, Record, Write, Written};
+use leasehold_history::record::{self, Outcome as Answer, Record, Write, WriteResult};
 use tokio::task::JoinSet;
 
 use super::holders::{acquire, release};
 use super::{Context, Latencies, client, refusal_of_store};
 use crate::Outcome;
-use crate::rig::Cluster;
+use crate::testbed::Cluster;
 
 /// Time between the starts of two jobs.
 const PERIOD: Duration = Duration::from_millis(5);
 const TTL: Duration = Duration::from_secs(10);
-/// Maximum number of running jobs. Above it no job starts, because more jobs would show nothing
-/// new.
-const UNDER_WAY_MAX: usize = 3_000;
+/// Maximum number of jobs in flight. Further jobs are skipped.
+const IN_FLIGHT_MAX: usize = 3_000;
 
 /// Starts the jobs, and measures them.
 #[derive(Clone, Debug)]
@@ -49,7 +48,7 @@ impl Jobs {
 
     /// Starts jobs until the load ends, and then waits for the running ones.
     pub(super) async fn run(mut self) -> Outcome<()> {
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let began = Instant::now();
         for number in 0_u32.. {
             let due = began + PERIOD * number;
@@ -57,13 +56,13 @@ impl Jobs {
             if tokio::time::timeout_at(due.into(), stopped).await.is_ok() {
                 break;
             }
-            while under_way.try_join_next().is_some() {}
-            if under_way.len() < UNDER_WAY_MAX {
+            while in_flight.try_join_next().is_some() {}
+            if in_flight.len() < IN_FLIGHT_MAX {
                 let job = self.clone();
-                under_way.spawn(async move { job.run_one(number, due).await });
+                in_flight.spawn(async move { job.run_one(number, due).await });
             }
         }
-        while under_way.join_next().await.is_some() {}
+        while in_flight.join_next().await.is_some() {}
         Ok(())
     }
 
@@ -97,24 +96,24 @@ impl Jobs {
             answered_ns: None,
             outcome: Answer::Unknown,
         };
-        let place = journal.add(Record::Write(call.clone()));
+        let index = journal.add(Record::Write(call.clone()));
         let due = Instant::now();
         let answer = self.store.fenced(guard).put(KEY, VALUE).await;
         self.writes.answered(due);
         call.answered_ns = Some(journal.now());
         call.outcome = match &answer {
-            Ok(written) => Answer::Ok(Written { revision: written.revision }),
+            Ok(written) => Answer::Ok(WriteResult { revision: written.revision }),
             Err(error) => refusal_of_store(error),
         };
-        journal.settle(place, Record::Write(call));
+        journal.complete(index, Record::Write(call));
         if let Err(error) = answer {
             self.harm("write failed", guard.resource(), &error);
         }
     }
 
     fn harm(&self, kind: &'static str, resource: &str, why: &dyn std::fmt::Display) {
-        if self.context.judged.answers {
-            self.context.evidence.harm(kind, &format!("{resource}: {why}"));
+        if self.context.criteria.answers {
+            self.context.findings.harm(kind, &format!("{resource}: {why}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Records the calls and answers of the honest clients, for the history checker.
+//! Records the calls and responses of the honest clients, for the history checker.
 
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
@@ -10,7 +10,7 @@ use leasehold_history::{self as history, History};
 use parking_lot::Mutex;
 
 use crate::Outcome;
-use crate::evidence::Evidence;
+use crate::findings::Findings;
 
 /// A history that is being recorded.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub(super) struct Journal {
 
 /// The position of a call in the history, which is needed to add its outcome.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place(usize);
+pub(super) struct RecordIndex(usize);
 
 impl Journal {
     pub(super) fn new() -> Self {
@@ -34,19 +34,19 @@ impl Journal {
     }
 
     /// Adds a record. A call is added before it is sent, with an unknown outcome.
-    pub(super) fn add(&self, record: Record) -> Place {
+    pub(super) fn add(&self, record: Record) -> RecordIndex {
         let mut records = self.records.lock();
         records.push(record);
-        Place(records.len() - 1)
+        RecordIndex(records.len() - 1)
     }
 
     /// Replaces a call by the same call with its outcome.
-    pub(super) fn settle(&self, place: Place, record: Record) {
-        self.records.lock()[place.0] = record;
+    pub(super) fn complete(&self, index: RecordIndex, record: Record) {
+        self.records.lock()[index.0] = record;
     }
 
-    /// Writes the history to a file, and checks all promises.
-    pub(super) fn check(&self, directory: &Path, evidence: &Evidence) -> Outcome<()> {
+    /// Writes the history to a file, and checks it.
+    pub(super) fn check(&self, directory: &Path, findings: &Findings) -> Outcome<()> {
         let records = std::mem::take(&mut *self.records.lock());
         let path = directory.join("history.jsonl");
         let mut file = BufWriter::new(std::fs::File::create(&path)?);
@@ -57,10 +57,10 @@ impl Journal {
         file.flush()?;
         let report = history::check(&History::from_records(records));
         if !report.is_clean() {
-            evidence.harm("promise broken", &format!("{report} (see {})", path.display()));
+            findings.harm("history violation", &format!("{report} (see {})", path.display()));
         }
         let grants = report.counts.get("grants").unwrap_or_default();
-        evidence.count("honest grants", usize::try_from(grants)?);
+        findings.count("honest grants", usize::try_from(grants)?);
         Ok(())
     }
 }

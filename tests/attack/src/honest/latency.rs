@@ -17,15 +17,15 @@ const NEVER: Duration = Duration::from_secs(3_600);
 pub(crate) struct Latencies(Arc<Mutex<Vec<(Instant, Duration)>>>);
 
 impl Latencies {
-    /// Adds a request that was due at this time and is answered now.
+    /// Records the latency of a request that was scheduled for `due` and has just completed.
     pub(crate) fn answered(&self, due: Instant) {
         let mut all = self.0.lock();
         all.push((due, due.elapsed()));
     }
 
-    /// The 99th percentile of the requests that were due in this time: the median over all windows.
-    /// One stall of the machine affects only one window, but an attack affects most of them. The
-    /// result is an hour if too few requests were answered.
+    /// Returns the median of the per-window p99 latencies in this time range. A stall of the
+    /// machine affects only one window, but an attack affects most of them. Returns one hour if too
+    /// few requests completed.
     pub(crate) fn p99(&self, time: Range<Instant>) -> Duration {
         let mut all = self.0.lock().clone();
         all.retain(|(due, _)| time.contains(due));
@@ -48,7 +48,7 @@ fn p99_of(window: &[Duration]) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn with_slow(slow: impl Fn(usize) -> bool) -> (Latencies, Instant) {
+    fn latencies_with_stalls(slow: impl Fn(usize) -> bool) -> (Latencies, Instant) {
         let (latencies, began) = (Latencies::default(), Instant::now());
         let request = |number: usize| {
             let took = if slow(number) { Duration::from_secs(1) } else { Duration::from_millis(1) };
@@ -60,10 +60,10 @@ mod tests {
 
     #[test]
     fn one_stall_does_not_count_and_slow_requests_in_every_window_do() {
-        let (stalled, end) = with_slow(|number| (300..400).contains(&number));
+        let (stalled, end) = latencies_with_stalls(|number| (300..400).contains(&number));
         let began = end - Duration::from_secs(10);
         assert_eq!(stalled.p99(began..end), Duration::from_millis(1));
-        let (slowed, end) = with_slow(|number| number % 50 == 0);
+        let (slowed, end) = latencies_with_stalls(|number| number % 50 == 0);
         let began = end - Duration::from_secs(10);
         assert_eq!(slowed.p99(began..end), Duration::from_secs(1));
     }

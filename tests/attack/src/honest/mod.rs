@@ -5,21 +5,21 @@ mod holders;
 mod jobs;
 mod journal;
 mod latency;
-mod newcomers;
+mod new_clients;
 mod plain;
 
 use std::path::Path;
 use std::time::Duration;
 
 use leasehold_client::{Client, ClientConfig, Error};
-use leasehold_history::record::{Outcome as Answer, Refused};
+use leasehold_history::record::{Outcome as Answer, RefusalDetails};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::Outcome;
-use crate::evidence::Evidence;
-use crate::rig::Cluster;
-use crate::target::Over;
+use crate::findings::Findings;
+use crate::target::Protocol;
+use crate::testbed::Cluster;
 use journal::Journal;
 pub(crate) use latency::Latencies;
 
@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The running load.
 #[derive(Debug)]
-pub(crate) struct Honest {
+pub(crate) struct HonestLoad {
     journal: Journal,
     pub(crate) acquires: Latencies,
     pub(crate) writes: Latencies,
@@ -39,13 +39,13 @@ pub(crate) struct Honest {
     clients: JoinSet<Outcome<()>>,
 }
 
-/// What counts as harm to this load.
+/// Decides which failures of the honest clients are reported as harm.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Judged {
-    /// The loss of a lease with at least this ttl is harm.
+pub(crate) struct HarmCriteria {
+    /// A lost lease counts as harm only if it has at least this ttl.
     pub(crate) shortest_lease: Duration,
-    /// Whether refused and unanswered requests are harm. They are not if the attacker has the same
-    /// address as the load, because limits for an address then apply to both.
+    /// Whether refused and unanswered requests count as harm. False if the attacker shares the
+    /// load's address, because per-address limits then apply to both.
     pub(crate) answers: bool,
 }
 
@@ -53,32 +53,33 @@ pub(crate) struct Judged {
 #[derive(Clone, Debug)]
 struct Context {
     journal: Journal,
-    evidence: Evidence,
-    judged: Judged,
+    findings: Findings,
+    criteria: HarmCriteria,
     stopped: watch::Receiver<bool>,
 }
 
 impl Context {
-    /// Reports a lost lease, if its ttl is long enough to survive what the attack does on purpose.
+    /// Reports a lost lease as harm, unless its ttl is too short to survive the faults that the
+    /// attack injects.
     fn lost(&self, kind: &'static str, ttl: Duration, what: &str) {
-        if ttl >= self.judged.shortest_lease {
-            self.evidence.harm(kind, what);
+        if ttl >= self.criteria.shortest_lease {
+            self.findings.harm(kind, what);
         }
     }
 }
 
-impl Honest {
+impl HonestLoad {
     /// Starts all clients, and returns when all long leases are held.
     pub(crate) async fn start(
         cluster: &Cluster,
         directory: &Path,
-        judged: Judged,
-        evidence: &Evidence,
+        criteria: HarmCriteria,
+        findings: &Findings,
     ) -> Outcome<Self> {
         let (stop, stopped) = watch::channel(false);
         let (acquires, writes) = (Latencies::default(), Latencies::default());
         let context =
-            Context { journal: Journal::new(), evidence: evidence.clone(), judged, stopped };
+            Context { journal: Journal::new(), findings: findings.clone(), criteria, stopped };
         let mut clients = JoinSet::new();
         let client = client(cluster.endpoints())?;
         for ttl in TTLS {
@@ -90,19 +91,19 @@ impl Honest {
             clients.spawn(tokio::time::timeout(TIMEOUT, running).await??);
         }
         for node in 0..cluster.nodes.len() {
-            for over in [Over::Grpc, Over::Http] {
-                let held = plain::hold(&context, cluster.endpoints(), node, over);
+            for protocol in [Protocol::Grpc, Protocol::Http] {
+                let held = plain::hold(&context, cluster.endpoints(), node, protocol);
                 clients.spawn(tokio::time::timeout(TIMEOUT, held).await??);
             }
         }
-        clients.spawn(newcomers::come(context.clone(), cluster.endpoints()));
+        clients.spawn(new_clients::run(context.clone(), cluster.endpoints()));
         let jobs = jobs::Jobs::new(&context, cluster, &acquires, &writes)?;
         clients.spawn(jobs.run());
         Ok(Self { journal: context.journal, acquires, writes, stop, clients })
     }
 
-    /// Stops all clients, and then checks all their answers.
-    pub(crate) async fn finish(mut self, directory: &Path, evidence: &Evidence) -> Outcome<()> {
+    /// Stops all clients, and then checks their history.
+    pub(crate) async fn finish(mut self, directory: &Path, findings: &Findings) -> Outcome<()> {
         self.stop.send_replace(true);
         let end = async {
             while let Some(ended) = self.clients.join_next().await {
@@ -112,13 +113,13 @@ impl Honest {
         };
         match tokio::time::timeout(TIMEOUT, end).await {
             Ok(ended) => ended?,
-            Err(_) => evidence.harm("stuck", "honest clients did not end after the attack"),
+            Err(_) => findings.harm("stuck", "honest clients did not end after the attack"),
         }
-        self.journal.check(directory, evidence)
+        self.journal.check(directory, findings)
     }
 }
 
-/// An honest client of these nodes.
+/// Creates an honest client that connects to these nodes.
 pub(crate) fn client(endpoints: Vec<String>) -> Outcome<Client> {
     let holder = "honest".to_owned();
     Ok(Client::new(ClientConfig { endpoints, holder, ..ClientConfig::default() })?)
@@ -126,16 +127,16 @@ pub(crate) fn client(endpoints: Vec<String>) -> Outcome<Client> {
 
 fn refusal_of_acquire<T>(error: &Error) -> Answer<T> {
     match error {
-        Error::Refused(no) => Answer::Refused(Refused::because(no.reason())),
-        Error::Denied(no) => Answer::Refused(Refused::because(no.reason())),
+        Error::Refused(no) => Answer::Refused(RefusalDetails::because(no.reason())),
+        Error::Denied(no) => Answer::Refused(RefusalDetails::because(no.reason())),
         _ => Answer::Unknown,
     }
 }
 
-/// Only a refusal is a definite no. After any other error, the write may have been applied.
+/// Only a refusal is definite. After any other error, the write may have been applied.
 fn refusal_of_store<T>(error: &Error) -> Answer<T> {
     match error {
-        Error::Store(no) => Answer::Refused(Refused::because(no.reason())),
+        Error::Store(no) => Answer::Refused(RefusalDetails::because(no.reason())),
         _ => Answer::Unknown,
     }
 }

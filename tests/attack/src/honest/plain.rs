@@ -12,13 +12,13 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use super::Context;
-use crate::target::Over;
+use crate::target::Protocol;
 use crate::wire::{RENEW, framed};
 use crate::{Outcome, http1};
 
 const TTL: Duration = Duration::from_secs(5);
 /// How long one renewal may take before the next attempt.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,7 +28,7 @@ struct Holder {
     nodes: Vec<LeaseServiceClient<Channel>>,
     endpoints: Vec<String>,
     node: usize,
-    over: Over,
+    protocol: Protocol,
     /// The HTTP/1.1 connection, if the last renewal on it was answered.
     idle: Option<(http1::Writer, http1::Reader)>,
     resource: String,
@@ -40,14 +40,14 @@ pub(super) async fn hold(
     context: &Context,
     endpoints: Vec<String>,
     node: usize,
-    over: Over,
+    protocol: Protocol,
 ) -> Outcome<impl Future<Output = Outcome<()>> + Send + use<>> {
     let connect = |endpoint: &String| {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))?;
-        Ok(LeaseServiceClient::new(endpoint.connect_timeout(ATTEMPT).connect_lazy()))
+        Ok(LeaseServiceClient::new(endpoint.connect_timeout(ATTEMPT_TIMEOUT).connect_lazy()))
     };
     let mut nodes = endpoints.iter().map(connect).collect::<Outcome<Vec<_>>>()?;
-    let resource = format!("plain/{over:?}/node-{}", node + 1);
+    let resource = format!("plain/{protocol:?}/node-{}", node + 1);
     let sent = Instant::now();
     let answer = nodes[node].acquire(AcquireRequest {
         resource: resource.clone(),
@@ -59,7 +59,7 @@ pub(super) async fn hold(
     });
     let lease = answer.await?.into_inner().lease.ok_or("a grant without a lease")?;
     let (context, token) = (context.clone(), lease.token);
-    let holder = Holder { context, nodes, endpoints, node, over, idle: None, resource, token };
+    let holder = Holder { context, nodes, endpoints, node, protocol, idle: None, resource, token };
     Ok(holder.keep(sent + TTL))
 }
 
@@ -75,7 +75,7 @@ impl Holder {
                 }
                 Err(status) => {
                     last_error = format!("{:?}: {}", status.code(), status.message());
-                    // The node is gone, not only slow.
+                    // Fails over only if the node is unavailable, not if it is slow.
                     if status.code() == Code::Unavailable {
                         self.node = (self.node + 1) % self.nodes.len();
                     }
@@ -96,13 +96,13 @@ impl Holder {
 
     async fn renew(&mut self) -> Result<(), Status> {
         let message = RenewRequest { tokens: vec![self.token], request_ids: Vec::new() };
-        let answer = if self.over == Over::Http {
-            let answer = tokio::time::timeout(ATTEMPT, self.post(&message)).await;
+        let answer = if self.protocol == Protocol::Http {
+            let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&message)).await;
             let answer = answer.map_err(|_| Status::deadline_exceeded("no answer"))?;
             answer.map_err(|error| Status::unavailable(error.to_string()))?
         } else {
             let mut request = Request::new(message);
-            request.set_timeout(ATTEMPT);
+            request.set_timeout(ATTEMPT_TIMEOUT);
             self.nodes[self.node].renew(request).await?.into_inner()
         };
         match answer.results.into_iter().next().and_then(|result| result.result) {

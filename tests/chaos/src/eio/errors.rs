@@ -11,7 +11,7 @@ pub(super) fn errors(log: &Path) -> Outcome<Vec<Duration>> {
     text.lines().filter(|line| line.contains("(INJECTED)")).map(time).collect()
 }
 
-/// The time in a line, which begins with the thread and the time.
+/// Parses the timestamp of an strace line, which follows the thread id.
 fn time(line: &str) -> Outcome<Duration> {
     let time = line.split_whitespace().nth(1).ok_or_else(|| format!("no time in {line:?}"))?;
     Ok(Duration::try_from_secs_f64(time.parse()?)?)

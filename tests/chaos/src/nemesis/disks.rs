@@ -7,22 +7,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::Outcome;
-use crate::rig::{Rig, TIMEOUT};
+use crate::testbed::{TIMEOUT, Testbed};
 
 /// Fills the disk of one node, which should stop that node. The other nodes must have a leader.
-pub(super) async fn full(rig: &mut Rig) -> Outcome<()> {
-    let Some(at) = rig.small_disk_of() else { return Ok(()) };
-    let filler = rig.cluster.nodes[at].data.join("filler");
+pub(super) async fn fill_node_disk(testbed: &mut Testbed) -> Outcome<()> {
+    let Some(at) = testbed.small_disk_node() else { return Ok(()) };
+    let filler = testbed.cluster.nodes[at].data.join("filler");
     if !fill(&filler)? {
-        return Err("a small disk took everything: it is none".into());
+        return Err("could not fill the small disk: is the tmpfs mounted?".into());
     }
-    rig.tally.add("disks filled", 1);
-    let ended = ends(rig, at, Duration::from_secs(15)).await?;
-    rig.tally.add("nodes stopped by a full disk", u64::from(ended));
-    others_lead(rig, at).await?;
+    testbed.tally.add("disks filled", 1);
+    let ended = wait_for_exit(testbed, at, Duration::from_secs(15)).await?;
+    testbed.tally.add("nodes stopped by a full disk", u64::from(ended));
+    wait_for_other_leader(testbed, at).await?;
     fs::remove_file(&filler)?;
     if ended {
-        rig.cluster.nodes[at].start()?;
+        testbed.cluster.nodes[at].start()?;
     }
     Ok(())
 }
@@ -30,10 +30,10 @@ pub(super) async fn full(rig: &mut Rig) -> Outcome<()> {
 /// Writes until the disk is full. Returns false if it does not get full.
 fn fill(path: &Path) -> Outcome<bool> {
     let mut file = File::create(path)?;
-    let piece = vec![0; 64 * 1024];
-    for size in [piece.len(), 512, 1] {
+    let chunk = vec![0; 64 * 1024];
+    for size in [chunk.len(), 512, 1] {
         for _ in 0..4_096 {
-            match file.write_all(&piece[..size]) {
+            match file.write_all(&chunk[..size]) {
                 Ok(()) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull && size == 1 => {
                     return Ok(true);
@@ -46,27 +46,28 @@ fn fill(path: &Path) -> Outcome<bool> {
     Ok(false)
 }
 
-/// Flips bits in a file of a stopped node. The node must refuse to start, or break no promise.
-pub(super) async fn corrupt(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.cluster.nodes.len());
-    let really = rig.cluster.nodes[at].kill()?;
-    rig.tally.add("sigkills", u64::from(really));
-    let data = rig.cluster.nodes[at].data.clone();
+/// Flips bits in a file of a stopped node. The node must either refuse to start or behave
+/// correctly.
+pub(super) async fn corrupt(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.cluster.nodes.len());
+    let had_effect = testbed.cluster.nodes[at].kill()?;
+    testbed.tally.add("sigkills", u64::from(had_effect));
+    let data = testbed.cluster.nodes[at].data.clone();
     let files: Vec<PathBuf> = files(&data)?;
     if files.is_empty() {
-        return Ok(rig.cluster.nodes[at].start()?);
+        return Ok(testbed.cluster.nodes[at].start()?);
     }
-    let file = files[rig.random.usize(..files.len())].clone();
+    let file = files[testbed.random.usize(..files.len())].clone();
     let before = fs::read(&file)?;
-    flip(&file, before.len() as u64, &mut rig.random)?;
-    rig.tally.add("disks corrupted", 1);
-    rig.cluster.nodes[at].start()?;
-    if ends(rig, at, Duration::from_secs(3)).await? {
-        rig.tally.add("corrupted disks refused", 1);
-        others_lead(rig, at).await?;
+    flip(&file, before.len() as u64, &mut testbed.random)?;
+    testbed.tally.add("disks corrupted", 1);
+    testbed.cluster.nodes[at].start()?;
+    if wait_for_exit(testbed, at, Duration::from_secs(3)).await? {
+        testbed.tally.add("corrupted disks refused", 1);
+        wait_for_other_leader(testbed, at).await?;
         // The node has written nothing since, so the old bytes restore its disk.
         OpenOptions::new().write(true).open(&file)?.write_all_at(&before, 0)?;
-        rig.cluster.nodes[at].start()?;
+        testbed.cluster.nodes[at].start()?;
     }
     Ok(())
 }
@@ -86,7 +87,7 @@ fn files(directory: &Path) -> Outcome<Vec<PathBuf>> {
 }
 
 /// Flips one to three bits in the first three quarters of a file. At the end of a log, a flipped
-/// bit looks like a torn write, and the node cuts it off (see docs/protocol.md).
+/// bit looks like a torn write, and the node truncates it (see docs/protocol.md).
 fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     for _ in 0..random.u32(1..=3) {
@@ -99,28 +100,27 @@ fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until a node ends by itself, without a complaint. Returns false if it still runs after
-/// `timeout`.
-async fn ends(rig: &mut Rig, at: usize, timeout: Duration) -> Outcome<bool> {
+/// Waits for the expected exit of a node. Returns false if it still runs after `timeout`.
+async fn wait_for_exit(testbed: &mut Testbed, at: usize, timeout: Duration) -> Outcome<bool> {
     let deadline = Instant::now() + timeout;
-    rig.may_end = Some(at);
-    while rig.cluster.nodes[at].is_up() && Instant::now() < deadline {
-        rig.pass(Duration::from_millis(40)).await?;
+    testbed.expected_exit = Some(at);
+    while testbed.cluster.nodes[at].is_up() && Instant::now() < deadline {
+        testbed.sleep(Duration::from_millis(40)).await?;
     }
-    rig.may_end = None;
-    Ok(!rig.cluster.nodes[at].is_up())
+    testbed.expected_exit = None;
+    Ok(!testbed.cluster.nodes[at].is_up())
 }
 
 /// Waits until another node leads. The others are a majority, so this must happen.
-async fn others_lead(rig: &mut Rig, without: usize) -> Outcome<()> {
+async fn wait_for_other_leader(testbed: &mut Testbed, without: usize) -> Outcome<()> {
     let deadline = Instant::now() + TIMEOUT;
-    while rig.observer.leader().is_none_or(|leader| leader == without) {
+    while testbed.observer.leader().is_none_or(|leader| leader == without) {
         if Instant::now() > deadline {
-            let words = rig.cluster.logs();
-            rig.complaints.push(format!("a majority without one node did not lead\n{words}"));
+            let logs = testbed.cluster.logs();
+            testbed.failures.push(format!("the remaining majority elected no leader\n{logs}"));
             return Ok(());
         }
-        rig.pass(Duration::from_millis(40)).await?;
+        testbed.sleep(Duration::from_millis(40)).await?;
     }
     Ok(())
 }

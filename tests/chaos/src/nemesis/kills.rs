@@ -3,59 +3,59 @@
 use std::time::Duration;
 
 use crate::Outcome;
-use crate::rig::Rig;
+use crate::testbed::Testbed;
 
-fn killed(rig: &mut Rig, whom: &str, really: bool) {
-    rig.tally.add("sigkills", u64::from(really));
-    rig.tally.add(whom, u64::from(really));
+fn count_kill(testbed: &mut Testbed, target: &str, had_effect: bool) {
+    testbed.tally.add("sigkills", u64::from(had_effect));
+    testbed.tally.add(target, u64::from(had_effect));
 }
 
-pub(super) async fn any(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.cluster.nodes.len());
-    let down = rig.between(0, 800);
-    node(rig, at, "kills of a node", down).await
+pub(super) async fn kill_any_node(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.cluster.nodes.len());
+    let down = testbed.random_duration(0, 800);
+    kill_node(testbed, at, "kills of a node", down).await
 }
 
-pub(super) async fn leader(rig: &mut Rig) -> Outcome<()> {
-    let Some(at) = rig.wait_for_leader().await? else { return Ok(()) };
-    let down = rig.between(0, 1_500);
-    node(rig, at, "kills of the leader", down).await
+pub(super) async fn kill_leader(testbed: &mut Testbed) -> Outcome<()> {
+    let Some(at) = testbed.wait_for_leader().await? else { return Ok(()) };
+    let down = testbed.random_duration(0, 1_500);
+    kill_node(testbed, at, "kills of the leader", down).await
 }
 
-async fn node(rig: &mut Rig, at: usize, whom: &str, down: Duration) -> Outcome<()> {
-    let really = rig.cluster.nodes[at].kill()?;
-    killed(rig, whom, really);
-    rig.pass(down).await?;
-    Ok(rig.cluster.nodes[at].start()?)
+async fn kill_node(testbed: &mut Testbed, at: usize, target: &str, down: Duration) -> Outcome<()> {
+    let had_effect = testbed.cluster.nodes[at].kill()?;
+    count_kill(testbed, target, had_effect);
+    testbed.sleep(down).await?;
+    Ok(testbed.cluster.nodes[at].start()?)
 }
 
-/// Kills all nodes at once. Unlike a power cut, this loses no written data.
-pub(super) async fn all(rig: &mut Rig) -> Outcome<()> {
-    for at in 0..rig.cluster.nodes.len() {
-        let really = rig.cluster.nodes[at].kill()?;
-        killed(rig, "kills of all nodes at once", really);
+/// Kills all nodes simultaneously. Unlike a power cut, this loses no written data.
+pub(super) async fn kill_all_nodes(testbed: &mut Testbed) -> Outcome<()> {
+    for at in 0..testbed.cluster.nodes.len() {
+        let had_effect = testbed.cluster.nodes[at].kill()?;
+        count_kill(testbed, "kills of all nodes at once", had_effect);
     }
-    let down = rig.between(0, 300);
-    rig.pass(down).await?;
-    Ok(rig.cluster.start_daemons()?)
+    let down = testbed.random_duration(0, 300);
+    testbed.sleep(down).await?;
+    Ok(testbed.cluster.start_daemons()?)
 }
 
-pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.cluster.stores.len());
-    let really = rig.cluster.stores[at].kill()?;
-    killed(rig, "kills of a store", really);
-    let down = rig.between(0, 400);
-    rig.pass(down).await?;
-    Ok(rig.cluster.stores[at].start()?)
+pub(super) async fn kill_store(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.cluster.stores.len());
+    let had_effect = testbed.cluster.stores[at].kill()?;
+    count_kill(testbed, "kills of a store", had_effect);
+    let down = testbed.random_duration(0, 400);
+    testbed.sleep(down).await?;
+    Ok(testbed.cluster.stores[at].start()?)
 }
 
 /// Kills up to three clients while they may hold leases. New clients replace them.
-pub(super) async fn clients(rig: &mut Rig) -> Outcome<()> {
-    for _ in 0..rig.random.u8(1..=3) {
-        let at = rig.random.usize(..rig.crew.slots.len());
-        let really = rig.crew.slots[at].daemon.kill()?;
-        killed(rig, "kills of a client", really);
-        rig.crew.start(at, &rig.network)?;
+pub(super) async fn kill_clients(testbed: &mut Testbed) -> Outcome<()> {
+    for _ in 0..testbed.random.u8(1..=3) {
+        let at = testbed.random.usize(..testbed.clients.slots.len());
+        let had_effect = testbed.clients.slots[at].daemon.kill()?;
+        count_kill(testbed, "kills of a client", had_effect);
+        testbed.clients.start(at, &testbed.network)?;
     }
     Ok(())
 }

@@ -2,43 +2,43 @@
 
 use super::kills;
 use crate::Outcome;
-use crate::rig::Rig;
-use crate::rig::network::Host;
-use crate::rig::proxy::Fault;
+use crate::testbed::Testbed;
+use crate::testbed::network::Host;
+use crate::testbed::proxy::Fault;
 
 /// Injects faults into a few links for a while. In one of four cases, also kills a node.
-pub(super) async fn disturb(rig: &mut Rig) -> Outcome<()> {
-    for _ in 0..rig.random.usize(1..=4) {
-        let (from, to, peers) = direction(rig);
-        let fault = draw(rig, peers);
-        rig.proxies.set(&from, &to, fault);
-        if rig.random.bool() {
-            rig.proxies.set(&to, &from, fault);
+pub(super) async fn disturb(testbed: &mut Testbed) -> Outcome<()> {
+    for _ in 0..testbed.random.usize(1..=4) {
+        let (from, to, peers) = pick_link(testbed);
+        let fault = random_fault(testbed, peers);
+        testbed.proxies.set(&from, &to, fault);
+        if testbed.random.bool() {
+            testbed.proxies.set(&to, &from, fault);
         }
     }
-    let time = rig.between(300, 2_000);
-    rig.pass(time).await?;
-    if rig.random.u8(..4) == 0 {
-        kills::any(rig).await?;
+    let time = testbed.random_duration(300, 2_000);
+    testbed.sleep(time).await?;
+    if testbed.random.u8(..4) == 0 {
+        kills::kill_any_node(testbed).await?;
     }
-    rig.proxies.calm();
+    testbed.proxies.heal();
     Ok(())
 }
 
 /// Picks a link: its source, its destination, and whether both are nodes.
-fn direction(rig: &mut Rig) -> (Host, Host, bool) {
-    let nodes = rig.network.hosts_of("node");
+fn pick_link(testbed: &mut Testbed) -> (Host, Host, bool) {
+    let nodes = testbed.network.hosts_of("node");
     let mut pair = nodes.clone();
-    rig.random.shuffle(&mut pair);
-    let peers = rig.random.u8(..3) > 0;
+    testbed.random.shuffle(&mut pair);
+    let peers = testbed.random.u8(..3) > 0;
     if !peers {
-        let servers = if rig.random.bool() { nodes } else { rig.network.hosts_of("store") };
-        let clients = rig.network.hosts_of("client");
+        let servers = if testbed.random.bool() { nodes } else { testbed.network.hosts_of("store") };
+        let clients = testbed.network.hosts_of("client");
         pair = vec![
-            clients[rig.random.usize(..clients.len())].clone(),
-            servers[rig.random.usize(..servers.len())].clone(),
+            clients[testbed.random.usize(..clients.len())].clone(),
+            servers[testbed.random.usize(..servers.len())].clone(),
         ];
-        rig.random.shuffle(&mut pair);
+        testbed.random.shuffle(&mut pair);
     }
     let to = pair.swap_remove(1);
     (pair.swap_remove(0), to, peers)
@@ -46,11 +46,11 @@ fn direction(rig: &mut Rig) -> (Host, Host, bool) {
 
 /// Picks a fault. Bytes are changed only between nodes, because only those messages carry a
 /// checksum that detects the change.
-fn draw(rig: &mut Rig, peers: bool) -> Fault {
-    match rig.random.u8(..if peers { 7 } else { 5 }) {
-        0 | 1 => Fault::Delay(rig.between(1, 60), rig.between(1, 120)),
+fn random_fault(testbed: &mut Testbed, peers: bool) -> Fault {
+    match testbed.random.u8(..if peers { 7 } else { 5 }) {
+        0 | 1 => Fault::Delay(testbed.random_duration(1, 60), testbed.random_duration(1, 120)),
         2 => Fault::Hold,
-        3 => Fault::Swallow,
+        3 => Fault::Blackhole,
         4 => Fault::Reset,
         _ => Fault::Corrupt,
     }

@@ -1,18 +1,18 @@
 //! The faults that a run injects. A fault is counted only if it had an effect.
 
-mod cuts;
-mod dates;
+mod clocks;
 mod disks;
 mod kills;
 mod links;
 mod members;
+mod partitions;
 mod pauses;
 mod starvation;
 
 use std::iter::{repeat_n, repeat_with};
 
 use crate::Outcome;
-use crate::rig::Rig;
+use crate::testbed::Testbed;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,72 +22,72 @@ pub(crate) enum Nemesis {
     KillAll,
     KillStore,
     KillClients,
-    StopLeader,
-    StopFollower,
-    StopClient,
-    StopStore,
-    CutInTwo,
-    CutOneWay,
-    CutBridge,
-    CutLeaderToMinority,
-    CutClients,
-    CutFlapping,
+    PauseLeader,
+    PauseFollower,
+    PauseClient,
+    PauseStore,
+    PartitionHalves,
+    PartitionOneWay,
+    PartitionBridge,
+    PartitionLeader,
+    PartitionClients,
+    PartitionFlapping,
     DisturbLinks,
-    Starve,
+    StarveCpu,
     FillDisk,
     CorruptDisk,
-    SetDates,
+    ShiftClocks,
     ReplaceMember,
     RemoveAndAddMember,
 }
 
 use Nemesis::*;
 
-/// The kinds of faults, each with its number in one round.
-const EVERYTHING: &[(usize, Nemesis)] = &[
+/// The kinds of faults, each with how often it occurs in one round.
+const ALL_FAULTS: &[(usize, Nemesis)] = &[
     (12, KillAny),
     (10, KillLeader),
     (10, KillAll),
     (8, KillStore),
     (10, KillClients),
-    (4, StopLeader),
-    (3, StopFollower),
-    (4, StopClient),
-    (4, StopStore),
-    (5, CutInTwo),
-    (5, CutOneWay),
-    (5, CutBridge),
-    (5, CutLeaderToMinority),
-    (5, CutClients),
-    (2, CutFlapping),
+    (4, PauseLeader),
+    (3, PauseFollower),
+    (4, PauseClient),
+    (4, PauseStore),
+    (5, PartitionHalves),
+    (5, PartitionOneWay),
+    (5, PartitionBridge),
+    (5, PartitionLeader),
+    (5, PartitionClients),
+    (2, PartitionFlapping),
     (10, DisturbLinks),
-    (2, Starve),
+    (2, StarveCpu),
     (1, FillDisk),
     (2, CorruptDisk),
-    (6, SetDates),
+    (6, ShiftClocks),
     (6, ReplaceMember),
     (5, RemoveAndAddMember),
 ];
 
 /// Fewer and milder faults, so that clients make many increments.
-const FEW: &[(usize, Nemesis)] = &[
+const MILD_FAULTS: &[(usize, Nemesis)] = &[
     (2, KillAny),
     (4, KillLeader),
     (1, KillAll),
     (2, KillStore),
     (3, KillClients),
-    (2, StopLeader),
-    (2, StopFollower),
-    (3, StopClient),
-    (1, StopStore),
-    (1, SetDates),
+    (2, PauseLeader),
+    (2, PauseFollower),
+    (3, PauseClient),
+    (1, PauseStore),
+    (1, ShiftClocks),
 ];
 
 impl Nemesis {
-    /// Endless rounds of faults, each in a new random order. With independent draws, some runs
+    /// Returns endless rounds of faults, each round shuffled. With independent sampling, some runs
     /// would have too few faults of one kind.
     pub(crate) fn schedule(mut random: fastrand::Rng, few: bool) -> impl Iterator<Item = Self> {
-        let table = if few { FEW } else { EVERYTHING };
+        let table = if few { MILD_FAULTS } else { ALL_FAULTS };
         let mut round = Vec::from_iter(table.iter().flat_map(|&(times, it)| repeat_n(it, times)));
         repeat_with(move || {
             random.shuffle(&mut round);
@@ -96,31 +96,31 @@ impl Nemesis {
         .flatten()
     }
 
-    /// Injects the fault and returns when it is over. Changed dates stay.
-    pub(crate) async fn strike(self, rig: &mut Rig) -> Outcome<()> {
+    /// Injects the fault and returns when it is healed. Wall-clock offsets remain.
+    pub(crate) async fn inject(self, testbed: &mut Testbed) -> Outcome<()> {
         match self {
-            KillAny => kills::any(rig).await,
-            KillLeader => kills::leader(rig).await,
-            KillAll => kills::all(rig).await,
-            KillStore => kills::store(rig).await,
-            KillClients => kills::clients(rig).await,
-            StopLeader => pauses::leader(rig).await,
-            StopFollower => pauses::follower(rig).await,
-            StopClient => pauses::client(rig).await,
-            StopStore => pauses::store(rig).await,
-            CutInTwo => cuts::in_two(rig).await,
-            CutOneWay => cuts::one_way(rig).await,
-            CutBridge => cuts::bridge(rig).await,
-            CutLeaderToMinority => cuts::leader_to_minority(rig).await,
-            CutClients => cuts::clients(rig).await,
-            CutFlapping => cuts::flapping(rig).await,
-            DisturbLinks => links::disturb(rig).await,
-            Starve => starvation::starve(rig).await,
-            FillDisk => disks::full(rig).await,
-            CorruptDisk => disks::corrupt(rig).await,
-            SetDates => dates::set(rig),
-            ReplaceMember => members::replace(rig).await,
-            RemoveAndAddMember => members::remove_and_add(rig).await,
+            KillAny => kills::kill_any_node(testbed).await,
+            KillLeader => kills::kill_leader(testbed).await,
+            KillAll => kills::kill_all_nodes(testbed).await,
+            KillStore => kills::kill_store(testbed).await,
+            KillClients => kills::kill_clients(testbed).await,
+            PauseLeader => pauses::pause_leader(testbed).await,
+            PauseFollower => pauses::pause_follower(testbed).await,
+            PauseClient => pauses::pause_client(testbed).await,
+            PauseStore => pauses::pause_store(testbed).await,
+            PartitionHalves => partitions::isolate_minority(testbed).await,
+            PartitionOneWay => partitions::one_way(testbed).await,
+            PartitionBridge => partitions::bridge(testbed).await,
+            PartitionLeader => partitions::leader_to_minority(testbed).await,
+            PartitionClients => partitions::isolate_clients(testbed).await,
+            PartitionFlapping => partitions::flapping(testbed).await,
+            DisturbLinks => links::disturb(testbed).await,
+            StarveCpu => starvation::starve(testbed).await,
+            FillDisk => disks::fill_node_disk(testbed).await,
+            CorruptDisk => disks::corrupt(testbed).await,
+            ShiftClocks => clocks::set(testbed),
+            ReplaceMember => members::replace(testbed).await,
+            RemoveAndAddMember => members::remove_and_add(testbed).await,
         }
     }
 }

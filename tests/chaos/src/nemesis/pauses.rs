@@ -3,49 +3,49 @@
 use std::time::Duration;
 
 use crate::Outcome;
-use crate::rig::Rig;
+use crate::testbed::Testbed;
 use leasehold_testkit::Process;
 
-/// Pauses the leader for less than one election, or for several.
-pub(super) async fn leader(rig: &mut Rig) -> Outcome<()> {
-    let Some(at) = rig.wait_for_leader().await? else { return Ok(()) };
-    let time = rig.between(200, 2_500);
-    pause(rig, "pauses of the leader", time, |rig| &rig.cluster.nodes[at]).await
+/// Pauses the leader for a random time, from less than one election timeout to several.
+pub(super) async fn pause_leader(testbed: &mut Testbed) -> Outcome<()> {
+    let Some(at) = testbed.wait_for_leader().await? else { return Ok(()) };
+    let time = testbed.random_duration(200, 2_500);
+    pause(testbed, "pauses of the leader", time, |testbed| &testbed.cluster.nodes[at]).await
 }
 
-pub(super) async fn follower(rig: &mut Rig) -> Outcome<()> {
-    let Some(leader) = rig.wait_for_leader().await? else { return Ok(()) };
-    let count = rig.cluster.nodes.len();
-    let at = (leader + rig.random.usize(1..count)) % count;
-    let time = rig.between(200, 2_500);
-    pause(rig, "pauses of a follower", time, |rig| &rig.cluster.nodes[at]).await
+pub(super) async fn pause_follower(testbed: &mut Testbed) -> Outcome<()> {
+    let Some(leader) = testbed.wait_for_leader().await? else { return Ok(()) };
+    let count = testbed.cluster.nodes.len();
+    let at = (leader + testbed.random.usize(1..count)) % count;
+    let time = testbed.random_duration(200, 2_500);
+    pause(testbed, "pauses of a follower", time, |testbed| &testbed.cluster.nodes[at]).await
 }
 
 /// Pauses a client for longer than its ttl.
-pub(super) async fn client(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.crew.slots.len());
-    let late = 1.1 + rig.random.f64();
-    let time = rig.crew.workload.ttl.mul_f64(late);
-    pause(rig, "pauses of a client", time, |rig| &rig.crew.slots[at].daemon).await
+pub(super) async fn pause_client(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.clients.slots.len());
+    let late = 1.1 + testbed.random.f64();
+    let time = testbed.clients.workload.ttl.mul_f64(late);
+    pause(testbed, "pauses of a client", time, |testbed| &testbed.clients.slots[at].daemon).await
 }
 
 /// Pauses a store. Requests wait in its sockets, and the store processes them afterwards.
-pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.cluster.stores.len());
-    let time = rig.between(200, 2_500);
-    pause(rig, "pauses of a store", time, |rig| &rig.cluster.stores[at]).await
+pub(super) async fn pause_store(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.cluster.stores.len());
+    let time = testbed.random_duration(200, 2_500);
+    pause(testbed, "pauses of a store", time, |testbed| &testbed.cluster.stores[at]).await
 }
 
 async fn pause(
-    rig: &mut Rig,
+    testbed: &mut Testbed,
     what: &str,
     time: Duration,
-    whom: impl Fn(&Rig) -> &Process,
+    target: impl Fn(&Testbed) -> &Process,
 ) -> Outcome<()> {
-    let really = whom(rig).pause();
-    rig.tally.add("pauses", u64::from(really));
-    rig.tally.add(what, u64::from(really));
-    rig.pass(time).await?;
-    whom(rig).resume();
+    let had_effect = target(testbed).pause();
+    testbed.tally.add("pauses", u64::from(had_effect));
+    testbed.tally.add(what, u64::from(had_effect));
+    testbed.sleep(time).await?;
+    target(testbed).resume();
     Ok(())
 }

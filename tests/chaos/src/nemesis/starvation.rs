@@ -1,4 +1,4 @@
-//! Starves a node of processor time.
+//! Starves a node of CPU time.
 //!
 //! SIGSTOP holds the process for most of every 100 ms. A CPU quota of the kernel would do the same,
 //! but it is not available on every machine.
@@ -6,21 +6,21 @@
 use std::time::{Duration, Instant};
 
 use crate::Outcome;
-use crate::rig::Rig;
+use crate::testbed::Testbed;
 
-pub(super) async fn starve(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.cluster.nodes.len());
-    let until = Instant::now() + rig.between(800, 2_500);
-    let stopped = rig.between(60, 95);
+pub(super) async fn starve(testbed: &mut Testbed) -> Outcome<()> {
+    let at = testbed.random.usize(..testbed.cluster.nodes.len());
+    let until = Instant::now() + testbed.random_duration(800, 2_500);
+    let stopped = testbed.random_duration(60, 95);
     let mut pulses = 0;
     while Instant::now() < until {
-        if rig.cluster.nodes[at].pause() {
+        if testbed.cluster.nodes[at].pause() {
             pulses += 1;
         }
-        rig.pass(stopped).await?;
-        rig.cluster.nodes[at].resume();
+        testbed.sleep(stopped).await?;
+        testbed.cluster.nodes[at].resume();
         tokio::time::sleep(Duration::from_millis(100).saturating_sub(stopped)).await;
     }
-    rig.tally.add("starvations", u64::from(pulses > 3));
+    testbed.tally.add("starvations", u64::from(pulses > 3));
     Ok(())
 }

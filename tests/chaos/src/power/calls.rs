@@ -27,14 +27,14 @@ pub(super) const OPTIONS: &[&str] = &[
 
 /// A successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Call {
+pub(super) struct Syscall {
     /// When the call began, since the epoch.
     pub(super) at: Duration,
-    pub(super) what: What,
+    pub(super) op: FileOp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum FileOp {
     Open { name: String, truncates: bool },
     Write { name: String, offset: u64, bytes: Vec<u8> },
     SetLength { name: String, length: u64 },
@@ -44,15 +44,15 @@ pub(super) enum What {
     Remove { name: String },
 }
 
-impl What {
+impl FileOp {
     pub(super) fn is_sync(&self) -> bool {
         matches!(self, Self::Sync { .. } | Self::SyncDirectory)
     }
 }
 
 /// The calls that changed something in `directory`, in the order in which they began. Calls that
-/// never returned are left out, because no answer can depend on them.
-pub(super) fn read(log: &str, directory: &Path) -> Outcome<Vec<Call>> {
+/// never returned are left out, because no response can depend on them.
+pub(super) fn read(log: &str, directory: &Path) -> Outcome<Vec<Syscall>> {
     // The file offsets for the next `write` calls. They follow from the earlier calls.
     let mut ends = HashMap::new();
     let done = lines(log)?;
@@ -61,16 +61,16 @@ pub(super) fn read(log: &str, directory: &Path) -> Outcome<Vec<Call>> {
 
 /// The directories that the daemon created on the path to its data directory.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Made {
+pub(super) struct CreatedDirectories {
     pub(super) count: u64,
-    /// Those whose names were not durable when the first file in the data directory was written.
-    pub(super) in_vain: Vec<PathBuf>,
+    /// The directories whose parent was not yet fsynced at the first write to the data directory.
+    pub(super) unsynced_directories: Vec<PathBuf>,
 }
 
-/// Finds the created directories. If the name of one is not durable, a power cut removes all data
+/// Finds the created directories. If a directory entry is not durable, a power cut loses all data
 /// below it.
-pub(super) fn made(log: &str, directory: &Path) -> Outcome<Made> {
-    let mut made = Made::default();
+pub(super) fn created_directories(log: &str, directory: &Path) -> Outcome<CreatedDirectories> {
+    let mut created = CreatedDirectories::default();
     for line in lines(log)? {
         let Some(path) = line.arguments.iter().find_map(|argument| path_in(argument)) else {
             continue;
@@ -78,15 +78,15 @@ pub(super) fn made(log: &str, directory: &Path) -> Outcome<Made> {
         let path = PathBuf::from(OsString::from_vec(unhex(path)?));
         match line.name {
             "mkdir" | "mkdirat" if directory.starts_with(&path) => {
-                made.count += 1;
-                made.in_vain.push(path);
+                created.count += 1;
+                created.unsynced_directories.push(path);
             }
-            "fsync" => made.in_vain.retain(|one| one.parent() != Some(&path)),
+            "fsync" => created.unsynced_directories.retain(|one| one.parent() != Some(&path)),
             "write" | "pwrite64" if path.starts_with(directory) => break,
             _ => {}
         }
     }
-    Ok(made)
+    Ok(created)
 }
 
 /// Parses the log, and returns the calls that succeeded.
@@ -94,12 +94,12 @@ fn lines(log: &str) -> Outcome<Vec<Line<'_>>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
     let mut unfinished: HashMap<&str, usize> = HashMap::new();
     for text in log.lines() {
-        let wrong = || format!("strace wrote a line that this cannot read: {text:.200}");
+        let wrong = || format!("cannot parse this line of strace: {text:.200}");
         let mut words = text.splitn(3, ' ').map(str::trim);
         let (thread, rest) = (words.next().ok_or_else(wrong)?, text.trim_start());
         let rest = rest[thread.len()..].trim_start();
         let (at, rest) = rest.split_once(' ').ok_or_else(wrong)?;
-        // Skips signals and the ends of threads.
+        // Skips signals and thread exits.
         if rest.starts_with("---") || rest.starts_with("+++") {
             continue;
         }
@@ -137,77 +137,87 @@ struct Line<'a> {
 
 /// Where a path is, relative to the data directory.
 #[derive(PartialEq, Eq)]
-enum Place {
+enum PathLocation {
     Elsewhere,
     Directory,
     File(String),
 }
 
 impl Line<'_> {
-    fn call(&self, directory: &Path, ends: &mut HashMap<String, u64>) -> Outcome<Option<Call>> {
-        let places: Vec<Place> = self
+    fn call(&self, directory: &Path, ends: &mut HashMap<String, u64>) -> Outcome<Option<Syscall>> {
+        let locations: Vec<PathLocation> = self
             .arguments
             .iter()
             .filter_map(|argument| path_in(argument))
-            .map(|path| Ok(place(&unhex(path)?, directory)))
+            .map(|path| Ok(locate_path(&unhex(path)?, directory)))
             .collect::<Outcome<_>>()?;
-        let mut ours = places.into_iter().filter(|place| *place != Place::Elsewhere);
-        let what = match (self.name, ours.next(), ours.next()) {
+        let mut ours = locations.into_iter().filter(|place| *place != PathLocation::Elsewhere);
+        let op = match (self.name, ours.next(), ours.next()) {
             ("io_uring_setup", ..) => return Err(self.unknown()),
             (_, None, _) => None,
-            ("open" | "openat", Some(Place::File(name)), None) => {
+            ("open" | "openat", Some(PathLocation::File(name)), None) => {
                 let has = |flag| self.arguments.iter().any(|flags| flags.contains(flag));
                 if has("O_APPEND") {
                     return Err(self.unknown());
                 }
                 ends.insert(name.clone(), 0);
                 let opens = has("O_CREAT") || has("O_TRUNC");
-                opens.then(|| What::Open { name, truncates: has("O_TRUNC") })
+                opens.then(|| FileOp::Open { name, truncates: has("O_TRUNC") })
             }
-            ("open" | "openat", Some(Place::Directory), None) => None,
+            ("open" | "openat", Some(PathLocation::Directory), None) => None,
             // An `openat` that names the data directory and a file in it is not supported.
-            ("open" | "openat", Some(Place::Directory), Some(_)) => return Err(self.unknown()),
-            ("pwrite64", Some(Place::File(name)), None) => {
-                Some(What::Write { name, offset: self.number(3)?, bytes: self.written()? })
+            ("open" | "openat", Some(PathLocation::Directory), Some(_)) => {
+                return Err(self.unknown());
             }
-            ("lseek", Some(Place::File(name)), None) => {
+            ("pwrite64", Some(PathLocation::File(name)), None) => {
+                Some(FileOp::Write { name, offset: self.number(3)?, bytes: self.written_bytes()? })
+            }
+            ("lseek", Some(PathLocation::File(name)), None) => {
                 ends.insert(name, self.result()?);
                 None
             }
-            ("read", Some(Place::File(name)), None) => {
+            ("read", Some(PathLocation::File(name)), None) => {
                 *ends.entry(name).or_default() += self.result()?;
                 None
             }
-            ("write", Some(Place::File(name)), None) => {
-                let bytes = self.written()?;
+            ("write", Some(PathLocation::File(name)), None) => {
+                let bytes = self.written_bytes()?;
                 let end = ends.get_mut(&name).ok_or_else(|| self.unknown())?;
                 let offset = std::mem::replace(end, *end + bytes.len() as u64);
-                Some(What::Write { name, offset, bytes })
+                Some(FileOp::Write { name, offset, bytes })
             }
-            ("ftruncate", Some(Place::File(name)), None) => {
-                Some(What::SetLength { name, length: self.number(1)? })
+            ("ftruncate", Some(PathLocation::File(name)), None) => {
+                Some(FileOp::SetLength { name, length: self.number(1)? })
             }
-            ("fsync" | "fdatasync", Some(Place::File(name)), None) => Some(What::Sync { name }),
-            ("fsync" | "fdatasync", Some(Place::Directory), None) => Some(What::SyncDirectory),
-            ("rename", Some(Place::File(from)), Some(Place::File(to))) => {
-                Some(What::Rename { from, to })
+            ("fsync" | "fdatasync", Some(PathLocation::File(name)), None) => {
+                Some(FileOp::Sync { name })
             }
-            ("mkdir" | "mkdirat", Some(Place::Directory), None) => None,
-            ("unlink", Some(Place::File(name)), None) => Some(What::Remove { name }),
-            ("mmap", Some(Place::File(_)), None) if self.arguments.contains(&"MAP_PRIVATE") => None,
+            ("fsync" | "fdatasync", Some(PathLocation::Directory), None) => {
+                Some(FileOp::SyncDirectory)
+            }
+            ("rename", Some(PathLocation::File(from)), Some(PathLocation::File(to))) => {
+                Some(FileOp::Rename { from, to })
+            }
+            ("mkdir" | "mkdirat", Some(PathLocation::Directory), None) => None,
+            ("unlink", Some(PathLocation::File(name)), None) => Some(FileOp::Remove { name }),
+            ("mmap", Some(PathLocation::File(_)), None)
+                if self.arguments.contains(&"MAP_PRIVATE") =>
+            {
+                None
+            }
             _ => return Err(self.unknown()),
         };
         // Ignores lock files, whose names start with a dot, because they contain no data.
-        let hidden = |what: &What| match what {
-            What::Open { name, .. } | What::Sync { name } => name.starts_with('.'),
+        let hidden = |op: &FileOp| match op {
+            FileOp::Open { name, .. } | FileOp::Sync { name } => name.starts_with('.'),
             _ => false,
         };
-        Ok(what.filter(|what| !hidden(what)).map(|what| Call { at: self.at, what }))
+        Ok(op.filter(|op| !hidden(op)).map(|op| Syscall { at: self.at, op }))
     }
 
     /// The written bytes. Fails if the call wrote fewer bytes than requested, or if the log has
     /// only some of them.
-    fn written(&self) -> Outcome<Vec<u8>> {
+    fn written_bytes(&self) -> Outcome<Vec<u8>> {
         let bytes = unhex(quoted(self.argument(1)?).ok_or_else(|| self.unknown())?)?;
         let (asked, done) = (self.number(2)?, self.result()?);
         match bytes.len() as u64 == asked && done == asked {
@@ -231,7 +241,7 @@ impl Line<'_> {
 
     fn unknown(&self) -> Box<dyn std::error::Error + Send + Sync> {
         let arguments = self.arguments.join(", ");
-        format!("a call that this cannot do again: {}({arguments:.300})", self.name).into()
+        format!("cannot replay this system call: {}({arguments:.300})", self.name).into()
     }
 }
 
@@ -258,12 +268,12 @@ fn unhex(text: &str) -> Outcome<Vec<u8>> {
     Ok(bytes.map_err(|error| format!("strace wrote {text:.40}: {error}"))?)
 }
 
-fn place(path: &[u8], directory: &Path) -> Place {
+fn locate_path(path: &[u8], directory: &Path) -> PathLocation {
     let directory = directory.as_os_str().as_bytes();
     match path.strip_prefix(directory) {
-        Some([]) => Place::Directory,
-        Some([b'/', name @ ..]) => Place::File(String::from_utf8_lossy(name).into_owned()),
-        _ => Place::Elsewhere,
+        Some([]) => PathLocation::Directory,
+        Some([b'/', name @ ..]) => PathLocation::File(String::from_utf8_lossy(name).into_owned()),
+        _ => PathLocation::Elsewhere,
     }
 }
 
@@ -275,9 +285,9 @@ mod tests {
         text.bytes().map(|byte| format!("\\x{byte:02x}")).collect()
     }
 
-    fn read_one(call: &str) -> Outcome<Vec<What>> {
+    fn read_one(call: &str) -> Outcome<Vec<FileOp>> {
         let calls = read(&format!("71 1764334343.25 {call}\n"), Path::new("/data"))?;
-        Ok(calls.into_iter().map(|call| call.what).collect())
+        Ok(calls.into_iter().map(|call| call.op).collect())
     }
 
     #[test]
@@ -286,22 +296,25 @@ mod tests {
         let name = "log".to_owned();
         assert_eq!(
             read_one(&write).unwrap(),
-            [What::Write { name: name.clone(), offset: 512, bytes: vec![0x68, 0] }]
+            [FileOp::Write { name: name.clone(), offset: 512, bytes: vec![0x68, 0] }]
         );
         let sync = format!("fdatasync(4<{}>) = 0", hex("/data/log"));
-        assert_eq!(read_one(&sync).unwrap(), [What::Sync { name: name.clone() }]);
+        assert_eq!(read_one(&sync).unwrap(), [FileOp::Sync { name: name.clone() }]);
         let whole = format!("fsync(5<{}>) = 0", hex("/data"));
-        assert_eq!(read_one(&whole).unwrap(), [What::SyncDirectory]);
+        assert_eq!(read_one(&whole).unwrap(), [FileOp::SyncDirectory]);
         let (new, open) = (hex("/data/log"), "O_RDWR|O_CREAT|O_TRUNC, 0600");
         let open = format!("openat(AT_FDCWD<{}>, \"{new}\", {open}) = 4<{new}>", hex("/"));
-        assert_eq!(read_one(&open).unwrap(), [What::Open { name: name.clone(), truncates: true }]);
+        assert_eq!(
+            read_one(&open).unwrap(),
+            [FileOp::Open { name: name.clone(), truncates: true }]
+        );
         let rename = format!("rename(\"{}\", \"{new}\") = 0", hex("/data/log.new"));
         let from = "log.new".to_owned();
-        assert_eq!(read_one(&rename).unwrap(), [What::Rename { from, to: name }]);
+        assert_eq!(read_one(&rename).unwrap(), [FileOp::Rename { from, to: name }]);
     }
 
     #[test]
-    fn what_is_written_without_an_offset_goes_behind_what_was_written_before() {
+    fn a_write_without_an_offset_uses_the_file_position() {
         let (log, open) = (hex("/data/log"), "O_WRONLY|O_CREAT|O_TRUNC, 0600");
         let text = format!(
             "71 1.0 openat(AT_FDCWD<{}>, \"{log}\", {open}) = 4<{log}>\n\
@@ -312,8 +325,8 @@ mod tests {
         let calls = read(&text, Path::new("/data")).unwrap();
         let offsets: Vec<u64> = calls
             .iter()
-            .filter_map(|call| match call.what {
-                What::Write { offset, .. } => Some(offset),
+            .filter_map(|call| match call.op {
+                FileOp::Write { offset, .. } => Some(offset),
                 _ => None,
             })
             .collect();
@@ -321,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_made_in_vain_unless_its_name_is_synced_before_anything_is_in_it() {
+    fn a_new_directory_needs_an_fsync_of_its_parent_before_the_first_write() {
         let (upper, data, log) = (hex("/a/b"), hex("/a/b/data"), hex("/a/b/data/log"));
         let makes = format!(
             "71 1.0 mkdir(\"{upper}\", 0700) = 0\n71 2.0 mkdir(\"{data}\", 0700) = 0\n\
@@ -329,12 +342,15 @@ mod tests {
         );
         let write = format!("71 4.0 pwrite64(5<{log}>, \"\\x68\", 1, 0) = 1\n");
         let sync = format!("71 5.0 fsync(4<{}>) = 0\n", hex("/a"));
-        let made_in = |log: String| made(&log, Path::new("/a/b/data")).unwrap();
-        let late = made_in([&*makes, &write, &sync].concat());
-        assert_eq!(late, Made { count: 2, in_vain: vec![PathBuf::from("/a/b")] });
-        let early = made_in([&*makes, &sync, &write].concat());
-        assert_eq!(early, Made { count: 2, in_vain: vec![] });
-        assert_eq!(made_in(write), Made::default());
+        let created_in = |log: String| created_directories(&log, Path::new("/a/b/data")).unwrap();
+        let late = created_in([&*makes, &write, &sync].concat());
+        assert_eq!(
+            late,
+            CreatedDirectories { count: 2, unsynced_directories: vec![PathBuf::from("/a/b")] }
+        );
+        let early = created_in([&*makes, &sync, &write].concat());
+        assert_eq!(early, CreatedDirectories { count: 2, unsynced_directories: vec![] });
+        assert_eq!(created_in(write), CreatedDirectories::default());
     }
 
     #[test]
@@ -348,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_interrupted_by_another_threads_counts_from_where_it_began() {
+    fn interleaved_calls_are_ordered_by_start_time() {
         let (log, index) = (hex("/data/log"), hex("/data/index"));
         let text = format!(
             "71 1.000000 fdatasync(4<{log}> <unfinished ...>\n\
@@ -359,11 +375,11 @@ mod tests {
         );
         let calls = read(&text, Path::new("/data")).unwrap();
         let at: Vec<u64> = calls.iter().map(|call| call.at.as_secs()).collect();
-        assert_eq!(at, [1, 2], "and one that never came back does not count");
+        assert_eq!(at, [1, 2], "a call that never returned is ignored");
     }
 
     #[test]
-    fn a_call_that_cannot_be_done_again_is_an_error() {
+    fn a_call_that_cannot_be_replayed_is_an_error() {
         let log = hex("/data/log");
         for call in [
             format!("write(4<{log}>, \"\\x68\", 1) = 1"),

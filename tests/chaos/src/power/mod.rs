@@ -1,17 +1,16 @@
-//! Cuts the power at every sync of a scripted run.
+//! Simulates a power cut at every fsync of a scripted run.
 //!
-//! strace records every system call that changes a daemon's data directory. A replay repeats these
-//! calls on a simulated disk ([`leasehold_fake_disk`]), which knows what is durable. The power
-//! fails before and after each sync. Synced data stays, and other writes survive, vanish or are
-//! torn. Then the real daemon starts on this disk. It must know everything that it had acknowledged
-//! before the power failed.
+//! strace records every system call that changes a daemon's data directory. These calls are
+//! replayed on a simulated disk ([`leasehold_fake_disk`]), which tracks durability. The power fails
+//! before and after each fsync. Synced data survives, and other writes survive, are lost or are
+//! torn. Then the real daemon starts on this disk. It must recover everything that it had
+//! acknowledged.
 //!
-//! The simulator cuts the power at more moments, but it only sees calls of our own disk trait. This
-//! test sees the system calls. So it also finds a sync that our code or a library forgets, or
-//! applies to the wrong file.
+//! The simulator cuts the power at more points, but sees only the calls of our disk trait. This
+//! test sees the system calls, so it also finds an fsync that is missing or applied to the wrong
+//! file.
 //!
-//! A control repeats the calls without the syncs. If nothing is lost then, this test could not
-//! detect a loss.
+//! A negative control replays the calls without the fsyncs, and must lose data.
 
 mod calls;
 mod replay;
@@ -20,18 +19,19 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::paths::Paths;
-use crate::rig::network::Network;
-use crate::tally::Tally;
-use crate::traced::script::{Script, Sent};
-use crate::traced::{self, ALONE, TIMEOUT};
+use crate::tally::EventCounts;
+use crate::testbed::network::Network;
+use crate::traced::script::{Attempt, Script};
+use crate::traced::{self, SINGLE_NODE, TIMEOUT};
 use crate::{Outcome, verdict};
-use calls::{Call, Made};
+use calls::{CreatedDirectories, Syscall};
 use leasehold_testkit::Daemon;
-use replay::{Cut, Replay};
+use replay::{PowerCut, Replay};
 
-/// Stops after this many complaints, because more of them show nothing new.
-const COMPLAINTS_MAX: usize = 3;
-/// The timeout for a control. If the daemon does not serve by then, that counts as a loss.
+/// The run stops after this many failures.
+const FAILURES_MAX: usize = 3;
+/// The startup timeout in the negative control. A daemon that does not serve by then counts as data
+/// loss.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The arguments of `leasehold-chaos power`.
@@ -47,62 +47,62 @@ pub(crate) struct PowerArgs {
     pub(crate) seed: u64,
 }
 
-/// Cuts the power of a lease node and then of a store. Returns true if all promises were kept.
+/// Cuts the power of a lease node and then of a store. Returns true if all checks pass.
 pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
     let binary = args.paths.binary()?;
     let directory = args.paths.directory()?;
-    let network = Network::create(ALONE.hosts())?;
-    let (mut tally, mut complaints) = (Tally::default(), Vec::new());
+    let network = Network::create(SINGLE_NODE.hosts())?;
+    let (mut tally, mut failures) = (EventCounts::default(), Vec::new());
     let started = Instant::now();
     for script in [Script::Lease, Script::Store] {
         let below = directory.path().join(format!("{script:?}"));
-        let (sent, calls, made) =
+        let (sent, calls, created) =
             record(script, &network, &below.join("recorded"), &binary).await?;
-        tally.add("directories made", made.count);
-        let in_vain = made
-            .in_vain
-            .iter()
-            .map(|path| format!("{script:?}: the name of {} was not durable", path.display()));
-        complaints.extend(in_vain);
+        tally.add("directories made", created.count);
+        let unsynced_directories = created.unsynced_directories.iter().map(|path| {
+            format!("{script:?}: the directory entry of {} was not durable", path.display())
+        });
+        failures.extend(unsynced_directories);
         let again = below.join("again");
         std::fs::create_dir_all(&again)?;
-        let mut trial = Trial {
-            machine: traced::machine_for(script, &network, &again, &binary)?,
+        let mut trial = PowerCutTest {
+            daemon: traced::daemon_for(script, &network, &again, &binary)?,
             script,
             sent: &sent,
         };
         let cuts = replay::cuts(&calls, args.seed);
         for cut in cuts.iter().step_by(usize::try_from(args.step)?) {
             let lost = trial.run(&calls, cut, TIMEOUT, &mut tally).await?;
-            complaints.extend(lost.map(|lost| format!("{script:?}, {}: {lost}", cut.told(&calls))));
-            if complaints.len() >= COMPLAINTS_MAX {
+            failures
+                .extend(lost.map(|lost| format!("{script:?}, {}: {lost}", cut.describe(&calls))));
+            if failures.len() >= FAILURES_MAX {
                 break;
             }
         }
         println!("{script:?}: {} cuts around the syncs of {} calls", cuts.len(), calls.len());
-        let control = Cut::without_syncs(&calls);
-        match trial.run(&calls, &control, CONTROL_TIMEOUT, &mut Tally::default()).await? {
+        let control = PowerCut::without_syncs(&calls);
+        match trial.run(&calls, &control, CONTROL_TIMEOUT, &mut EventCounts::default()).await? {
             Some(_) => tally.add("controls that lost something", 1),
-            None => complaints.push(format!("{script:?}: without any sync nothing was lost")),
+            None => failures.push(format!("{script:?}: the negative control lost no data")),
         }
     }
-    // Each of the two machines creates its data directory and the parent of that.
-    let least = [
+    // Each of the two daemons creates two directories: its data directory and the parent.
+    let minimum = [
         ("directories made", 4),
         ("power cuts", 60 / args.step),
         ("acknowledged before", 200 / args.step),
     ];
-    complaints.extend(verdict::too_little(&tally, &least, 1.0));
-    verdict::tell(
+    failures.extend(verdict::below_minimum(&tally, &minimum, 1.0));
+    verdict::report(
         "power",
         args.seed,
         started.elapsed(),
         &tally,
-        &complaints,
+        &failures,
         args.paths.json.as_deref(),
     )?;
-    directory.close(complaints.is_empty())?;
-    Ok(complaints.is_empty())
+    directory.close(failures.is_empty())?;
+    Ok(failures.is_empty())
 }
 
 /// Runs the script. Returns its requests, the calls that changed the data, and the directories that
@@ -112,50 +112,50 @@ async fn record(
     network: &Network,
     directory: &Path,
     binary: &Path,
-) -> Outcome<(Vec<Sent>, Vec<Call>, Made)> {
+) -> Outcome<(Vec<Attempt>, Vec<Syscall>, CreatedDirectories)> {
     std::fs::create_dir_all(directory)?;
-    let machine = traced::machine_for(script, network, directory, binary)?;
+    let daemon = traced::daemon_for(script, network, directory, binary)?;
     let log = directory.join("strace.log");
-    let mut command = traced::command(network, &machine, binary, &log, calls::OPTIONS);
-    machine.spawn(&mut command, None)?;
-    let address = format!("http://{}", machine.address);
-    let sent = script.play(&address, &machine, TIMEOUT).await?;
-    traced::end(&machine).await?;
+    let mut command = traced::command(network, &daemon, binary, &log, calls::OPTIONS);
+    daemon.spawn(&mut command, None)?;
+    let address = format!("http://{}", daemon.address);
+    let sent = script.play(&address, &daemon, TIMEOUT).await?;
+    traced::end(&daemon).await?;
     let log = std::fs::read_to_string(&log)?;
-    Ok((sent, calls::read(&log, &machine.data)?, calls::made(&log, &machine.data)?))
+    Ok((sent, calls::read(&log, &daemon.data)?, calls::created_directories(&log, &daemon.data)?))
 }
 
-/// A daemon that is restarted on what each power cut has left.
-struct Trial<'a> {
-    machine: Daemon,
+/// Restarts a daemon on the disk state after each power cut.
+struct PowerCutTest<'a> {
+    daemon: Daemon,
     script: Script,
-    sent: &'a [Sent],
+    sent: &'a [Attempt],
 }
 
-impl Trial<'_> {
+impl PowerCutTest<'_> {
     /// Returns a description of the first loss.
     async fn run(
         &mut self,
-        calls: &[Call],
-        cut: &Cut,
+        calls: &[Syscall],
+        cut: &PowerCut,
         timeout: Duration,
-        tally: &mut Tally,
+        tally: &mut EventCounts,
     ) -> Outcome<Option<String>> {
-        Replay::until(calls, cut)?.write_to(&self.machine.data)?;
-        let before = |one: &&Sent| one.acknowledged && one.answered_at < cut.at;
-        let sent: Vec<Sent> = self.sent.iter().filter(before).cloned().collect();
+        Replay::until(calls, cut)?.write_to(&self.daemon.data)?;
+        let before = |one: &&Attempt| one.acknowledged && one.answered_at < cut.at;
+        let sent: Vec<Attempt> = self.sent.iter().filter(before).cloned().collect();
         tally.add("power cuts", 1);
         tally.add("acknowledged before", sent.len() as u64);
-        self.machine.start()?;
-        let address = format!("http://{}", self.machine.address);
+        self.daemon.start()?;
+        let address = format!("http://{}", self.daemon.address);
         let lost = match self.script.read_back(&address, &sent, timeout).await {
             Ok(lost) => lost.into_iter().next(),
             Err(error) => {
-                let words = self.machine.log_tail();
-                Some(format!("started again, {error}\n{words}"))
+                let logs = self.daemon.log_tail();
+                Some(format!("after the restart, {error}\n{logs}"))
             }
         };
-        self.machine.kill()?;
+        self.daemon.kill()?;
         Ok(lost)
     }
 }

@@ -1,4 +1,4 @@
-//! Repeats the recorded calls of a daemon until the power fails.
+//! Replays the recorded system calls of a daemon up to a power cut.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -6,62 +6,62 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold_fake_disk::{FakeDisk, Unsynced};
+use leasehold_fake_disk::{FakeDisk, UnsyncedChange};
 
-use super::calls::{Call, What};
+use super::calls::{FileOp, Syscall};
 use crate::Outcome;
 
 /// When the power fails, and what happens to unsynced changes.
 #[derive(Clone, Debug)]
-pub(super) struct Cut {
+pub(super) struct PowerCut {
     /// The number of calls before the power fails.
     calls: usize,
-    /// Everything that was answered before this time must survive. Counts from the epoch.
+    /// The Unix time of the power cut. All requests acknowledged before it must survive.
     pub(super) at: Duration,
-    fate: Fate,
+    mode: CrashMode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum CrashMode {
     /// All unsynced changes vanish.
-    Vanishes,
+    DropUnsynced,
     /// Each write survives, vanishes or is torn, as the seed decides.
-    Drawn(u64),
+    Random(u64),
     /// All written data vanishes, even if it was synced. File names stay.
-    VanishesThoughSynced,
+    DropAllData,
 }
 
-impl Cut {
-    /// The control: the power fails at the end, and syncs had no effect.
-    pub(super) fn without_syncs(calls: &[Call]) -> Self {
-        Self { calls: calls.len(), at: Duration::MAX, fate: Fate::VanishesThoughSynced }
+impl PowerCut {
+    /// The negative control: the power fails at the end, and fsyncs have no effect.
+    pub(super) fn without_syncs(calls: &[Syscall]) -> Self {
+        Self { calls: calls.len(), at: Duration::MAX, mode: CrashMode::DropAllData }
     }
 
-    /// Describes the cut for a complaint.
-    pub(super) fn told(&self, calls: &[Call]) -> String {
-        let last = self.calls.checked_sub(1).map(|last| &calls[last].what);
-        let last = last.map_or("nothing".to_owned(), |what| match what {
-            What::Write { name, offset, bytes } => {
+    /// Describes the power cut for a failure message.
+    pub(super) fn describe(&self, calls: &[Syscall]) -> String {
+        let last = self.calls.checked_sub(1).map(|last| &calls[last].op);
+        let last = last.map_or("nothing".to_owned(), |op| match op {
+            FileOp::Write { name, offset, bytes } => {
                 format!("{} bytes written to {name} at {offset}", bytes.len())
             }
             other => format!("{other:?}"),
         });
-        format!("call {} of {} ({last}), {:?}", self.calls, calls.len(), self.fate)
+        format!("call {} of {} ({last}), {:?}", self.calls, calls.len(), self.mode)
     }
 }
 
-/// Two cuts for each sync: before it, with random results for unsynced writes, and after it.
-pub(super) fn cuts(calls: &[Call], seed: u64) -> Vec<Cut> {
+/// Two cuts for each fsync: before it, with random results for unsynced writes, and after it.
+pub(super) fn cuts(calls: &[Syscall], seed: u64) -> Vec<PowerCut> {
     let begins = |call: usize| calls.get(call).map_or(Duration::MAX, |call| call.at);
-    let syncs = calls.iter().enumerate().filter(|(_, call)| call.what.is_sync());
+    let syncs = calls.iter().enumerate().filter(|(_, call)| call.op.is_sync());
     syncs
         .flat_map(|(sync, call)| {
-            let drawn = Fate::Drawn(seed.wrapping_mul(1_000_003).wrapping_add(sync as u64));
-            // An answer that came before the next call began can only depend on the calls up to
+            let random = CrashMode::Random(seed.wrapping_mul(1_000_003).wrapping_add(sync as u64));
+            // A response that came before the next call began can only depend on the calls up to
             // this one.
             [
-                Cut { calls: sync, at: call.at, fate: drawn },
-                Cut { calls: sync + 1, at: begins(sync + 1), fate: Fate::Vanishes },
+                PowerCut { calls: sync, at: call.at, mode: random },
+                PowerCut { calls: sync + 1, at: begins(sync + 1), mode: CrashMode::DropUnsynced },
             ]
         })
         .collect()
@@ -73,23 +73,23 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Repeats the calls up to the cut, and then cuts the power.
-    pub(super) fn until(calls: &[Call], cut: &Cut) -> Outcome<Self> {
-        let seed = if let Fate::Drawn(seed) = cut.fate { seed } else { 0 };
+    /// Replays the calls up to the cut, and then cuts the power.
+    pub(super) fn until(calls: &[Syscall], cut: &PowerCut) -> Outcome<Self> {
+        let seed = if let CrashMode::Random(seed) = cut.mode { seed } else { 0 };
         let disk = FakeDisk::new(seed);
-        let forgets = cut.fate == Fate::VanishesThoughSynced;
+        let forgets = cut.mode == CrashMode::DropAllData;
         for call in &calls[..cut.calls] {
-            let file_sync = matches!(call.what, What::Sync { .. });
+            let file_sync = matches!(call.op, FileOp::Sync { .. });
             if !(forgets && file_sync) {
-                again(&disk, &call.what)
-                    .map_err(|error| format!("{:.200}: {error}", format!("{:?}", call.what)))?;
+                apply(&disk, &call.op)
+                    .map_err(|error| format!("{:.200}: {error}", format!("{:?}", call.op)))?;
             }
         }
-        match cut.fate {
-            Fate::Drawn(_) => disk.crash(),
-            Fate::Vanishes => disk.crash_keeping(|_| false),
-            Fate::VanishesThoughSynced => {
-                disk.crash_keeping(|change| matches!(change, Unsynced::Name { .. }));
+        match cut.mode {
+            CrashMode::Random(_) => disk.crash(),
+            CrashMode::DropUnsynced => disk.crash_keeping(|_| false),
+            CrashMode::DropAllData => {
+                disk.crash_keeping(|change| matches!(change, UnsyncedChange::Name { .. }));
             }
         }
         Ok(Self { disk })
@@ -112,22 +112,22 @@ impl Replay {
     }
 }
 
-fn again(disk: &FakeDisk, what: &What) -> io::Result<()> {
+fn apply(disk: &FakeDisk, op: &FileOp) -> io::Result<()> {
     let mount = disk.mount();
-    match what {
-        What::Open { name, truncates } => {
+    match op {
+        FileOp::Open { name, truncates } => {
             let is_there = disk.names().contains(name);
             match *truncates || !is_there {
                 true => mount.create(name, 0).map(drop),
                 false => Ok(()),
             }
         }
-        What::Write { name, offset, bytes } => mount.open(name)?.write_at(*offset, bytes),
-        What::SetLength { name, length } => disk.set_len(name, *length),
-        What::Sync { name } => mount.open(name)?.sync(),
-        What::SyncDirectory => mount.sync_directory(),
-        What::Rename { from, to } => mount.rename(from, to),
-        What::Remove { name } => mount.remove(name),
+        FileOp::Write { name, offset, bytes } => mount.open(name)?.write_at(*offset, bytes),
+        FileOp::SetLength { name, length } => disk.set_len(name, *length),
+        FileOp::Sync { name } => mount.open(name)?.sync(),
+        FileOp::SyncDirectory => mount.sync_directory(),
+        FileOp::Rename { from, to } => mount.rename(from, to),
+        FileOp::Remove { name } => mount.remove(name),
     }
 }
 
@@ -135,25 +135,25 @@ fn again(disk: &FakeDisk, what: &What) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn calls(whats: Vec<What>) -> Vec<Call> {
+    fn calls(ops: Vec<FileOp>) -> Vec<Syscall> {
         let at = |n| Duration::from_secs(n);
-        (1..).zip(whats).map(|(n, what)| Call { at: at(n), what }).collect()
+        (1..).zip(ops).map(|(n, op)| Syscall { at: at(n), op }).collect()
     }
 
-    fn written_and_synced() -> Vec<Call> {
+    fn written_and_synced() -> Vec<Syscall> {
         let name = || "log".to_owned();
         calls(vec![
-            What::Open { name: name(), truncates: true },
-            What::Write { name: name(), offset: 0, bytes: b"first".to_vec() },
-            What::Sync { name: name() },
-            What::SyncDirectory,
-            What::Write { name: name(), offset: 5, bytes: b" second".to_vec() },
-            What::Sync { name: name() },
+            FileOp::Open { name: name(), truncates: true },
+            FileOp::Write { name: name(), offset: 0, bytes: b"first".to_vec() },
+            FileOp::Sync { name: name() },
+            FileOp::SyncDirectory,
+            FileOp::Write { name: name(), offset: 5, bytes: b" second".to_vec() },
+            FileOp::Sync { name: name() },
         ])
     }
 
     #[test]
-    fn behind_a_sync_everything_is_there_though_the_rest_vanishes() {
+    fn synced_data_survives_a_power_cut() {
         let calls = written_and_synced();
         let cuts = cuts(&calls, 1);
         assert_eq!(cuts.len(), 6, "two for each sync");
@@ -164,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_not_synced_is_gone_with_its_file() {
+    fn a_file_is_lost_if_its_directory_was_not_synced() {
         let calls = written_and_synced();
         let unnamed = Replay::until(&calls, &cuts(&calls, 1)[1]).unwrap();
         assert_eq!(unnamed.disk.names(), Vec::<String>::new());
     }
 
     #[test]
-    fn what_was_answered_before_the_next_call_must_be_known() {
+    fn a_cut_has_the_start_time_of_the_next_call() {
         let calls = written_and_synced();
         let at: Vec<_> = cuts(&calls, 1).iter().map(|cut| cut.at).collect();
         assert_eq!(at[..2], [Duration::from_secs(3), Duration::from_secs(4)]);
@@ -179,9 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn the_control_has_names_without_contents() {
+    fn the_negative_control_leaves_empty_files() {
         let calls = written_and_synced();
-        let control = Replay::until(&calls, &Cut::without_syncs(&calls)).unwrap();
+        let control = Replay::until(&calls, &PowerCut::without_syncs(&calls)).unwrap();
         assert_eq!(control.disk.contents("log").as_deref(), Some(&b""[..]));
     }
 }

@@ -1,4 +1,4 @@
-//! Runs one daemon under strace, which lets its system calls fail or records them.
+//! Runs one daemon under strace, which records its system calls or injects errors into them.
 
 pub(crate) mod script;
 
@@ -10,56 +10,57 @@ use leasehold_testkit::Daemon;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Outcome;
-use crate::rig::cluster::{self, Size};
-use crate::rig::network::Network;
+use crate::testbed::cluster::{self, ClusterSize};
+use crate::testbed::network::Network;
 use script::Script;
 
 /// The timeout for a daemon to serve or to stop.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A cluster of one node, and one store. Snapshots are frequent.
-pub(crate) const ALONE: Size = Size { nodes: 1, stores: 1, clients: 0, snapshot_entries: 8 };
+pub(crate) const SINGLE_NODE: ClusterSize =
+    ClusterSize { nodes: 1, stores: 1, clients: 0, snapshot_entries: 8 };
 
-/// Runs a machine's program under strace. The times in the log count from the epoch.
+/// Builds the command that runs a daemon under strace. The log has Unix timestamps.
 pub(crate) fn command(
     network: &Network,
-    machine: &Daemon,
+    daemon: &Daemon,
     binary: &Path,
     log: &Path,
     options: &[&str],
 ) -> Command {
-    let mut command = network.commands()(&machine.name, Path::new("strace"));
+    let mut command = network.commands()(&daemon.name, Path::new("strace"));
     command.args(["-f", "--seccomp-bpf", "-qq", "-ttt", "-o"]).arg(log).args(options);
-    // Ends the program when strace is killed. Without this it would continue.
-    command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(binary).args(&machine.arguments);
+    // Kills the daemon when strace is killed. Otherwise the daemon would keep running.
+    command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(binary).args(&daemon.arguments);
     command
 }
 
-/// The machine of [`ALONE`] that the script needs.
-pub(crate) fn machine_for(
+/// Returns the daemon of [`SINGLE_NODE`] that the script tests.
+pub(crate) fn daemon_for(
     script: Script,
     network: &Network,
     directory: &Path,
     binary: &Path,
 ) -> Outcome<Daemon> {
-    let cluster = cluster::prepare(ALONE, network, directory, binary)?;
-    let machine = match script {
+    let cluster = cluster::prepare(SINGLE_NODE, network, directory, binary)?;
+    let daemon = match script {
         Script::Lease => cluster.nodes.into_iter().next(),
         Script::Store => cluster.stores.into_iter().next(),
     };
-    Ok(machine.ok_or("a cluster of one has one")?)
+    Ok(daemon.ok_or("the cluster has no such daemon")?)
 }
 
 /// Kills the traced program first and then strace, because the program could otherwise outlive
 /// strace.
-pub(crate) async fn end(machine: &Daemon) -> Outcome<()> {
-    if let Some(traced) = machine.pid().and_then(traced) {
+pub(crate) async fn end(daemon: &Daemon) -> Outcome<()> {
+    if let Some(traced) = daemon.pid().and_then(traced) {
         kill_process(traced, Signal::KILL)?;
         let deadline = Instant::now() + TIMEOUT;
-        while machine.ended()?.is_none() && Instant::now() < deadline {
+        while daemon.ended()?.is_none() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
-    Ok(machine.kill().map(drop)?)
+    Ok(daemon.kill().map(drop)?)
 }
 
 /// The process that strace traces, which is its only child.

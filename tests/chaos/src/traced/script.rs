@@ -1,4 +1,4 @@
-//! Sends requests to a daemon, and checks later whether it still knows what it acknowledged.
+//! Sends requests to a daemon, and checks after a restart that no acknowledged request is lost.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -15,11 +15,11 @@ use tonic::transport::{Channel, Endpoint};
 use crate::Outcome;
 use leasehold_testkit::Daemon;
 
-/// The number of requests. They are sent one after the other, so that each needs its own syncs.
+/// The number of requests. They are sent one after the other, so that each needs its own fsyncs.
 const REQUESTS: u64 = 12;
-const ANSWER: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The kind of the daemon, which decides the requests.
+/// The requests to send, which depend on the kind of daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Script {
     Lease,
@@ -28,11 +28,11 @@ pub(crate) enum Script {
 
 /// One attempt of a request, with its result.
 #[derive(Clone, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct Attempt {
     pub(crate) name: String,
-    /// Counts from the epoch, because the log of strace does so too.
+    /// Unix time, as in the log of strace.
     pub(crate) sent_at: Duration,
-    /// When the answer arrived.
+    /// When the response arrived.
     pub(crate) answered_at: Duration,
     pub(crate) acknowledged: bool,
     /// The granted token, or 0.
@@ -40,37 +40,39 @@ pub(crate) struct Sent {
 }
 
 impl Script {
-    /// Repeats each request until it is acknowledged. Ends early if the daemon ends.
+    /// Retries each request until it is acknowledged. Returns early if the daemon exits.
     pub(crate) async fn play(
         self,
         address: &str,
         daemon: &Daemon,
         timeout: Duration,
-    ) -> Outcome<Vec<Sent>> {
+    ) -> Outcome<Vec<Attempt>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
         let deadline = Instant::now() + timeout;
-        let mut sent: Vec<Sent> = Vec::new();
+        let mut sent: Vec<Attempt> = Vec::new();
         let mut number = 0;
         while number < REQUESTS {
             if daemon.ended()?.is_some() {
                 return Ok(sent);
             }
             if Instant::now() > deadline {
-                return Err(format!("{self:?} neither serves nor ends").into());
+                return Err(format!("{self:?} neither serves nor exits").into());
             }
             let sent_at = SystemTime::now().duration_since(UNIX_EPOCH)?;
-            let answer = tokio::time::timeout(ANSWER, self.ask(channel.clone(), number)).await;
+            let answer =
+                tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(channel.clone(), number))
+                    .await;
             let answered_at = SystemTime::now().duration_since(UNIX_EPOCH)?;
             let name = format!("request {number}");
             let one =
-                |acknowledged, token| Sent { name, sent_at, answered_at, acknowledged, token };
+                |acknowledged, token| Attempt { name, sent_at, answered_at, acknowledged, token };
             match answer {
                 Ok(Ok(token)) => {
                     sent.push(one(true, token));
                     number += 1;
                 }
-                // The daemon does not serve yet, or no longer. A repeated request has no second
-                // effect.
+                // The daemon is starting or has stopped. Retrying is safe, because the requests are
+                // idempotent.
                 Ok(Err(_)) | Err(_) => {
                     sent.push(one(false, 0));
                     self.init(&channel).await;
@@ -81,7 +83,7 @@ impl Script {
         Ok(sent)
     }
 
-    async fn ask(self, channel: Channel, number: u64) -> Result<u64, tonic::Status> {
+    async fn send_request(self, channel: Channel, number: u64) -> Result<u64, tonic::Status> {
         match self {
             Self::Lease => {
                 let request = acquire(number);
@@ -113,12 +115,12 @@ impl Script {
     pub(crate) async fn read_back(
         self,
         address: &str,
-        sent: &[Sent],
+        sent: &[Attempt],
         timeout: Duration,
     ) -> Outcome<Vec<String>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
         let deadline = Instant::now() + timeout;
-        let kept: Vec<&Sent> = sent.iter().filter(|one| one.acknowledged).collect();
+        let kept: Vec<&Attempt> = sent.iter().filter(|one| one.acknowledged).collect();
         loop {
             let asked = async {
                 match self {
@@ -126,12 +128,14 @@ impl Script {
                     Self::Store => read_value(channel.clone(), kept.len() as u64).await,
                 }
             };
-            match tokio::time::timeout(ANSWER, asked).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
                 Ok(Ok(lost)) => return Ok(lost),
                 Ok(Err(status)) if Instant::now() > deadline => return Err(status.into()),
-                Err(_) if Instant::now() > deadline => return Err("it does not answer".into()),
+                Err(_) if Instant::now() > deadline => {
+                    return Err("the daemon does not respond".into());
+                }
                 Ok(Err(_)) | Err(_) => {
-                    // A daemon that has acknowledged something must remember its cluster.
+                    // A daemon that has acknowledged a request must remember its cluster.
                     if kept.is_empty() {
                         self.init(&channel).await;
                     }
@@ -141,7 +145,7 @@ impl Script {
         }
     }
 
-    /// Initialises a cluster of the node alone, or binds the store, unless that was done.
+    /// Initialises a single-node cluster or binds the store, if necessary.
     async fn init(self, channel: &Channel) {
         let found = async {
             if self == Self::Store {
@@ -158,8 +162,8 @@ impl Script {
             }
             Ok::<(), tonic::Status>(())
         };
-        // The caller repeats its request and this call until the daemon serves.
-        let _ = tokio::time::timeout(ANSWER, found).await;
+        // Errors are ignored, because the caller retries until the daemon serves.
+        let _ = tokio::time::timeout(REQUEST_TIMEOUT, found).await;
     }
 }
 
@@ -175,7 +179,7 @@ fn acquire(number: u64) -> lease::AcquireRequest {
     }
 }
 
-async fn read_leases(channel: Channel, kept: &[&Sent]) -> Result<Vec<String>, tonic::Status> {
+async fn read_leases(channel: Channel, kept: &[&Attempt]) -> Result<Vec<String>, tonic::Status> {
     let mut client = LeaseServiceClient::new(channel);
     let mut lost = Vec::new();
     for (number, one) in kept.iter().enumerate() {
@@ -203,5 +207,9 @@ async fn read_value(channel: Channel, kept: u64) -> Result<Vec<String>, tonic::S
     let found = entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned());
     let last = kept.checked_sub(1).map(|last| last.to_string());
     let known = found == last || found == Some(kept.to_string());
-    Ok(if known { Vec::new() } else { vec![format!("it has {found:?} after {last:?}")] })
+    Ok(if known {
+        Vec::new()
+    } else {
+        vec![format!("read {found:?}, but {last:?} was acknowledged")]
+    })
 }

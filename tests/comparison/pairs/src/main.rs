@@ -1,4 +1,4 @@
-//! Times pairs of the Rust library, as `tests/comparison/clients` describes.
+//! Times acquire-release pairs with the Rust client, as `tests/comparison/clients.py` describes.
 
 use std::error::Error;
 use std::time::Instant;

@@ -14,10 +14,10 @@ mod session;
 
 use std::io;
 
-use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
+use leasehold_bench::locks::{LockRequest, Locks, OpError, RenewSummary};
 
 pub(crate) use session::SESSION_TIMEOUT;
-use session::{CONNECTION_LOSS, Code, Kind, NO_NODE, NODE_EXISTS, Session};
+use session::{CONNECTION_LOSS, Code, CreateMode, NO_NODE, NODE_EXISTS, Session};
 
 const PARENT: &str = "/leasehold-bench";
 /// Number of digits at the end of a sequential node's name.
@@ -29,7 +29,7 @@ pub(crate) struct ZooKeeper {
     session: Session,
 }
 
-impl From<Code> for Failed {
+impl From<Code> for OpError {
     fn from(code: Code) -> Self {
         Self(match code {
             NODE_EXISTS => "HELD",
@@ -47,7 +47,7 @@ impl ZooKeeper {
         for number in 0..sessions {
             let session = Session::open(&endpoints[number % endpoints.len()]).await?;
             let parent = session.ensure(PARENT).await;
-            parent.map_err(|code| io::Error::other(Failed::from(code).0))?;
+            parent.map_err(|code| io::Error::other(OpError::from(code).0))?;
             links.push(Self { session });
         }
         Ok(links)
@@ -57,13 +57,13 @@ impl ZooKeeper {
         self.session.close().await;
     }
 
-    async fn stand_in_line(&self, lock: &str) -> Result<String, Code> {
+    async fn wait_in_queue(&self, lock: &str) -> Result<String, Code> {
         self.session.ensure(lock).await?;
         let path = format!("{lock}/lock-");
-        let own = self.session.create(&path, Kind::EphemeralSequential).await?;
+        let own = self.session.create(&path, CreateMode::EphemeralSequential).await?;
         loop {
             let children = self.session.children(lock).await?;
-            match before(&children, number(&own)) {
+            match predecessor(&children, number(&own)) {
                 Some(next) => self.session.changed(&format!("{lock}/{next}")).await?,
                 None => return Ok(own),
             }
@@ -71,8 +71,8 @@ impl ZooKeeper {
     }
 }
 
-/// The child with the largest number below this one.
-fn before<'a>(children: &'a [String], own: &str) -> Option<&'a String> {
+/// The child znode with the next lower sequence number.
+fn predecessor<'a>(children: &'a [String], own: &str) -> Option<&'a String> {
     children.iter().filter(|child| number(child) < own).max_by_key(|child| number(child))
 }
 
@@ -84,19 +84,19 @@ impl Locks for ZooKeeper {
     /// The path of the node that holds the lock.
     type Held = String;
 
-    async fn acquire(&self, ask: LockRequest) -> Result<String, Failed> {
+    async fn acquire(&self, ask: LockRequest) -> Result<String, OpError> {
         let path = format!("{PARENT}/{}", ask.resource.replace('/', "-"));
         if ask.wait.is_zero() {
-            return Ok(self.session.create(&path, Kind::Ephemeral).await?);
+            return Ok(self.session.create(&path, CreateMode::Ephemeral).await?);
         }
-        Ok(self.stand_in_line(&path).await?)
+        Ok(self.wait_in_queue(&path).await?)
     }
 
-    async fn renew(&self, _held: &[String]) -> Result<Renewed, Failed> {
-        Err(Failed("NOTHING_TO_RENEW"))
+    async fn renew(&self, _held: &[String]) -> Result<RenewSummary, OpError> {
+        Err(OpError("NOTHING_TO_RENEW"))
     }
 
-    async fn release(&self, _resource: &str, held: String) -> Result<(), Failed> {
+    async fn release(&self, _resource: &str, held: String) -> Result<(), OpError> {
         Ok(self.session.delete(&held).await?)
     }
 }
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn one_in_the_line_watches_the_one_right_before_it() {
         let children: Vec<_> = [7, 3, 12, 5].map(|number| format!("lock-{number:010}")).into();
-        let before = |own: u32| before(&children, &format!("{own:010}")).map(String::as_str);
+        let before = |own: u32| predecessor(&children, &format!("{own:010}")).map(String::as_str);
         assert_eq!(before(12), Some("lock-0000000007"));
         assert_eq!(before(5), Some("lock-0000000003"));
         assert_eq!(before(3), None, "it is the first");

@@ -1,11 +1,11 @@
 //! A session with a ZooKeeper server over one connection. It has only the part of the protocol that
 //! locks need.
 //!
-//! This is not the maintained client for Rust, because that one leaves Nagle's algorithm on. A
-//! small request would then wait for the answer to the previous one, and hand-overs would look
-//! slower than they are. ZooKeeper's own clients turn the algorithm off. Requests that several
-//! clients send at the same time are written together. Absent: reconnecting, authentication, and
-//! everything that locks do not need.
+//! The maintained Rust client is not used, because it leaves Nagle's algorithm on. A small request
+//! would then wait for the response to the previous one, and hand-overs would look slower than they
+//! are. ZooKeeper's own clients turn the algorithm off. Requests that several clients send at the
+//! same time are written together. Not implemented: reconnecting, authentication, and everything
+//! that locks do not need.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -50,7 +50,7 @@ pub(crate) const CONNECTION_LOSS: Code = Code(-4);
 
 /// How a node is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CreateMode {
     Persistent = 0,
     /// Deleted when its session ends.
     Ephemeral = 1,
@@ -76,7 +76,7 @@ struct Request {
 
 #[derive(Default)]
 struct Shared {
-    /// Requests that wait for an answer. The server answers them in order.
+    /// Requests that wait for a response. The server answers them in order.
     asked: Mutex<VecDeque<oneshot::Sender<Answer>>>,
     /// For each watched node, the channel that announces its next change.
     watches: Mutex<HashMap<String, oneshot::Sender<()>>>,
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// Creates a node and returns its path.
-    pub(crate) async fn create(&self, path: &str, kind: Kind) -> Result<String, Code> {
+    pub(crate) async fn create(&self, path: &str, kind: CreateMode) -> Result<String, Code> {
         let mut body = BytesMut::with_capacity(path.len() + 64);
         put_bytes(&mut body, path.as_bytes());
         put_bytes(&mut body, b"");
@@ -121,7 +121,7 @@ impl Session {
         put_bytes(&mut body, b"world");
         put_bytes(&mut body, b"anyone");
         body.put_i32(kind as i32);
-        take_string(&mut self.ask(CREATE, body).await?)
+        take_string(&mut self.send_request(CREATE, body).await?)
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Code> {
@@ -129,12 +129,12 @@ impl Session {
         put_bytes(&mut body, path.as_bytes());
         // This accepts any version of the node.
         body.put_i32(-1);
-        self.ask(DELETE, body).await.map(drop)
+        self.send_request(DELETE, body).await.map(drop)
     }
 
     /// The names of a node's children.
     pub(crate) async fn children(&self, path: &str) -> Result<Vec<String>, Code> {
-        let mut answer = self.ask(GET_CHILDREN, asked_of(path, false)).await?;
+        let mut answer = self.send_request(GET_CHILDREN, encode_path_request(path, false)).await?;
         if answer.remaining() < 4 {
             return Err(CONNECTION_LOSS);
         }
@@ -142,12 +142,13 @@ impl Session {
         (0..count).map(|_| take_string(&mut answer)).collect()
     }
 
-    /// Waits until the node changes or is deleted. Returns at once if the node does not exist.
+    /// Waits until the node changes or is deleted. Returns immediately if the node does not exist.
     pub(crate) async fn changed(&self, path: &str) -> Result<(), Code> {
         let (change, changed) = oneshot::channel();
-        // The watch is added before the request, because the event can follow the answer at once.
+        // The watch is added before the request, because the event can follow the response
+        // immediately.
         lock(&self.shared.watches).insert(path.to_owned(), change);
-        match self.ask(GET_DATA, asked_of(path, true)).await {
+        match self.send_request(GET_DATA, encode_path_request(path, true)).await {
             Ok(_) => changed.await.map_err(|_| CONNECTION_LOSS),
             Err(code) => {
                 lock(&self.shared.watches).remove(path);
@@ -161,7 +162,7 @@ impl Session {
         if lock(&self.shared.known).contains(path) {
             return Ok(());
         }
-        match self.create(path, Kind::Persistent).await {
+        match self.create(path, CreateMode::Persistent).await {
             Ok(_) | Err(NODE_EXISTS) => {}
             Err(code) => return Err(code),
         }
@@ -171,10 +172,10 @@ impl Session {
 
     /// Ends the session, and with it all its ephemeral nodes.
     pub(crate) async fn close(self) {
-        let _ = self.ask(CLOSE, BytesMut::new()).await;
+        let _ = self.send_request(CLOSE, BytesMut::new()).await;
     }
 
-    async fn ask(&self, operation: i32, body: BytesMut) -> Answer {
+    async fn send_request(&self, operation: i32, body: BytesMut) -> Answer {
         let (answer, answered) = oneshot::channel();
         let request = Request { number: 0, operation, body, answer: Some(answer) };
         self.outgoing.send(request).map_err(|_| CONNECTION_LOSS)?;
@@ -182,7 +183,7 @@ impl Session {
     }
 }
 
-/// Writes requests until no client can send one any more. Then the connection closes.
+/// Writes requests until all senders are dropped. Then the connection closes.
 async fn write(
     mut writing: OwnedWriteHalf,
     mut requests: mpsc::UnboundedReceiver<Request>,
@@ -220,7 +221,7 @@ async fn write(
     }
 }
 
-/// Reads answers and events until the connection ends. Then all waiting requests fail.
+/// Reads responses and events until the connection ends. Then all waiting requests fail.
 async fn read(mut reading: OwnedReadHalf, shared: Arc<Shared>) {
     let mut buffer = BytesMut::with_capacity(1 << 16);
     while let Ok(mut answer) = read_frame(&mut reading, &mut buffer).await {
@@ -277,8 +278,8 @@ fn put_bytes(into: &mut BytesMut, bytes: &[u8]) {
     into.put_slice(bytes);
 }
 
-/// The body of a request for a node. `watch` asks for its next change.
-fn asked_of(path: &str, watch: bool) -> BytesMut {
+/// Encodes a request for a znode. With `watch`, the request also sets a watch.
+fn encode_path_request(path: &str, watch: bool) -> BytesMut {
     let mut body = BytesMut::with_capacity(path.len() + 5);
     put_bytes(&mut body, path.as_bytes());
     body.put_u8(u8::from(watch));

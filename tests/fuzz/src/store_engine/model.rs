@@ -10,7 +10,7 @@ use leasehold_store::fuzz::StoreRequest;
 use leasehold_types::{CheckedMutation, ClusterId, MutationKind, StoreRefusal};
 
 type Outcome = Result<WriteResult, StoreRefusal>;
-/// Version, token and bytes.
+/// The version, the token and the bytes of a stored value.
 type Value = (u64, u64, Vec<u8>);
 
 /// The state of one resource.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Outcome, Terms, Token};
+use super::{ClaimOptions, Outcome, Token};
 
 /// A call to claim a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,25 +18,25 @@ pub struct Acquire {
     #[serde(default)]
     pub wait_ms: u64,
     /// The kind of the claim, its slot and its lock-delay.
-    #[serde(default, skip_serializing_if = "Terms::are_plain")]
-    pub terms: Terms,
+    #[serde(default, skip_serializing_if = "ClaimOptions::is_default")]
+    pub terms: ClaimOptions,
     /// Whether a client library may have sent several messages for this line.
     #[serde(default)]
     pub retried: bool,
     /// The time just before the first message was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived. With an unknown outcome, the time when the client
+    /// The time just after the response arrived. With an unknown outcome, the time when the client
     /// gave up, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
-    /// The answer has the state of the claim.
-    pub outcome: Outcome<Standing>,
+    /// The outcome, with the state of the claim on success.
+    pub outcome: Outcome<ClaimState>,
 }
 
 /// The state of a live claim: held with a token, or waiting with a place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Standing {
+pub struct ClaimState {
     /// The token, if the claim is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
@@ -49,7 +49,7 @@ pub struct Standing {
     /// How long the claim is valid, counted from the invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_for_ms: Option<u64>,
-    /// The revision of the cluster's state in this answer.
+    /// The revision of the cluster's state in this response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }
@@ -70,11 +70,11 @@ pub struct Renew {
     pub request_id: Option<String>,
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived.
+    /// The time just after the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
-    /// The answer has the state of the claim.
-    pub outcome: Outcome<Standing>,
+    /// The outcome, with the state of the claim on success.
+    pub outcome: Outcome<ClaimState>,
 }
 
 /// A call to end a lease by its token.
@@ -89,20 +89,20 @@ pub struct Release {
     pub token: Token,
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived.
+    /// The time just after the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
-    /// The answer says whether the lease was still held.
-    pub outcome: Outcome<Released>,
+    /// The outcome, which says whether the lease was still held.
+    pub outcome: Outcome<ReleaseResult>,
 }
 
-/// The answer to a release.
+/// The response to a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Released {
+pub struct ReleaseResult {
     /// False if the lease had ended before.
     pub was_held: bool,
-    /// The revision of the cluster's state in this answer.
+    /// The revision of the cluster's state in this response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }
@@ -119,23 +119,23 @@ pub struct Cancel {
     pub request_id: String,
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived.
+    /// The time just after the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
-    /// The answer says what the call ended.
-    pub outcome: Outcome<Cancelled>,
+    /// The outcome, which says whether the call ended a claim.
+    pub outcome: Outcome<CancelResult>,
 }
 
-/// The answer to a cancel.
+/// The response to a cancel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cancelled {
+pub struct CancelResult {
     /// Whether the call ended a live claim.
     pub was_live: bool,
     /// The token of the lease that the call ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_token: Option<Token>,
-    /// The revision of the cluster's state in this answer.
+    /// The revision of the cluster's state in this response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }

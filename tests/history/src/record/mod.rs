@@ -1,11 +1,11 @@
-//! The lines of a history: a call with its answer, an event, or a belief.
+//! The lines of a history: a call with its response, an event, or a belief.
 //!
 //! `tests/history/README.md` describes this public format. Each type here is one kind of line.
 //! Unknown fields are errors, because a misspelt field would otherwise silently disable a check.
 
 mod calls;
+mod events;
 mod reads;
-mod seen;
 mod span;
 mod store;
 mod terms;
@@ -16,12 +16,14 @@ use std::num::NonZeroU64;
 use leasehold_types::FencingToken;
 use serde::{Deserialize, Serialize};
 
-pub use calls::{Acquire, Cancel, Cancelled, Release, Released, Renew, Standing};
-pub use reads::{Get, Held, List, Listed, Seen};
-pub use seen::{Belief, Event, EventKind, Watched};
-pub use span::{Fate, Span};
-pub use store::{Done, Entry, Found, Increment, Mutation, Read, Total, Write, Written};
-pub use terms::Terms;
+pub use calls::{Acquire, Cancel, CancelResult, ClaimState, Release, ReleaseResult, Renew};
+pub use events::{Belief, Event, EventKind, WatchedRange};
+pub use reads::{Get, GetResult, HeldResource, List, ListResult};
+pub use span::{OutcomeKind, Span};
+pub use store::{
+    Entry, Increment, IncrementResult, Mutation, Read, ReadResult, Total, Write, WriteResult,
+};
+pub use terms::ClaimOptions;
 
 /// A fencing token in a history. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ impl Token {
         }
     }
 
-    /// The number.
+    /// Returns the token as an integer.
     pub const fn get(self) -> u64 {
         self.0.get()
     }
@@ -75,8 +77,8 @@ pub enum Record {
     Event(Event),
     /// A range of revisions in which a watch delivered every event. An event that is missing did
     /// not happen.
-    Watched(Watched),
-    /// The time in which a client relied on its lease.
+    Watched(WatchedRange),
+    /// An interval in which a client believed that it held its lease.
     Belief(Belief),
     /// A write to a fenced store.
     Write(Write),
@@ -95,13 +97,13 @@ pub enum Outcome<T> {
     /// The call succeeded.
     Ok(T),
     /// The call was refused and had no effect.
-    Refused(Refused),
+    Refused(RefusalDetails),
     /// Not known. The call may take effect at any time after it was sent, or never.
     Unknown,
 }
 
 impl<T> Outcome<T> {
-    /// The answer, if the call succeeded.
+    /// The response, if the call succeeded.
     pub const fn ok(&self) -> Option<&T> {
         match self {
             Self::Ok(answer) => Some(answer),
@@ -110,7 +112,7 @@ impl<T> Outcome<T> {
     }
 
     /// The refusal, if the call was refused.
-    pub const fn refused(&self) -> Option<&Refused> {
+    pub const fn refused(&self) -> Option<&RefusalDetails> {
         match self {
             Self::Refused(refused) => Some(refused),
             Self::Ok(_) | Self::Unknown => None,
@@ -128,27 +130,27 @@ impl<T> Outcome<T> {
     }
 }
 
-/// A definite no: the request had no effect.
+/// A definite refusal: the request had no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Refused {
+pub struct RefusalDetails {
     /// The reason code, such as `HELD`, `NOT_HOLDER` or `STALE_TOKEN`.
     pub reason: String,
-    /// The revision of the answer, if it has one.
+    /// The revision of the response, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// With `HELD`, the token of the current lease, if the answer has it.
+    /// With `HELD`, the token of the current lease, if the response has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_token: Option<Token>,
-    /// The token of the store's mark, if the answer has it.
+    /// The token of the store's mark, if the response has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark_token: Option<Token>,
-    /// The sequence of the store's mark, if the answer has it.
+    /// The sequence of the store's mark, if the response has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark_sequence: Option<u64>,
 }
 
-impl Refused {
+impl RefusalDetails {
     /// A refusal with a reason and nothing else.
     pub fn because(reason: &str) -> Self {
         Self { reason: reason.to_owned(), ..Self::default() }

@@ -1,14 +1,14 @@
-//! The time in which a call can have taken effect.
+//! The interval in which a call can have taken effect.
 
 use super::{Outcome, Record};
 
-/// The time from just before a call was sent until just after its answer arrived. If the call took
-/// effect, it did so in this time. Without an answer the end is open.
+/// The interval from just before a call was sent until just after its response arrived. The call
+/// can take effect only within it. Without a response, the interval has no end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived. `u64::MAX` if the outcome is unknown.
+    /// The time just after the response arrived. `u64::MAX` if the outcome is unknown.
     pub answered_ns: u64,
 }
 
@@ -44,25 +44,25 @@ impl Record {
     }
 
     /// The kind of outcome, if this line is a call.
-    pub fn fate(&self) -> Option<Fate> {
+    pub fn outcome_kind(&self) -> Option<OutcomeKind> {
         match self {
-            Self::Acquire(call) => Some(Fate::of(&call.outcome)),
-            Self::Renew(call) => Some(Fate::of(&call.outcome)),
-            Self::Release(call) => Some(Fate::of(&call.outcome)),
-            Self::Cancel(call) => Some(Fate::of(&call.outcome)),
-            Self::Get(call) => Some(Fate::of(&call.outcome)),
-            Self::List(call) => Some(Fate::of(&call.outcome)),
-            Self::Write(call) => Some(Fate::of(&call.outcome)),
-            Self::Read(call) => Some(Fate::of(&call.outcome)),
-            Self::Increment(call) => Some(Fate::of(&call.outcome)),
+            Self::Acquire(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Renew(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Release(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Cancel(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Get(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::List(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Write(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Read(call) => Some(OutcomeKind::of(&call.outcome)),
+            Self::Increment(call) => Some(OutcomeKind::of(&call.outcome)),
             Self::Event(_) | Self::Watched(_) | Self::Belief(_) | Self::Total(_) => None,
         }
     }
 }
 
-/// An outcome without its answer.
+/// The variant of an [`Outcome`], without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum OutcomeKind {
     /// The call succeeded.
     Ok,
     /// The call was refused and had no effect.
@@ -71,7 +71,7 @@ pub enum Fate {
     Unknown,
 }
 
-impl Fate {
+impl OutcomeKind {
     fn of<T>(outcome: &Outcome<T>) -> Self {
         match outcome {
             Outcome::Ok(_) => Self::Ok,

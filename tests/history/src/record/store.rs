@@ -17,17 +17,17 @@ pub struct Write {
     pub resource: String,
     /// The fencing token of the write.
     pub token: Token,
-    /// The number of this write under its token. 0 for a client that never repeats a write.
+    /// The number of this write under its token. 0 for a client that never retries a write.
     pub sequence: u64,
     /// The changes, in order.
     pub mutations: Vec<Mutation>,
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived.
+    /// The time just after the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
     /// Whether the store accepted the write.
-    pub outcome: Outcome<Written>,
+    pub outcome: Outcome<WriteResult>,
 }
 
 /// A change of one key.
@@ -56,7 +56,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// The key that this changes.
+    /// The key that this mutation changes.
     pub fn key(&self) -> &str {
         match self {
             Self::Put { key, .. } | Self::Append { key, .. } | Self::Delete { key } => key,
@@ -64,11 +64,11 @@ impl Mutation {
     }
 }
 
-/// The answer to a write.
+/// The response to a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Written {
-    /// The resource's revision of the write.
+pub struct WriteResult {
+    /// The revision of the resource after the write.
     pub revision: u64,
 }
 
@@ -90,17 +90,17 @@ pub struct Read {
     pub token: Option<Token>,
     /// The time just before the call was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived.
+    /// The time just after the response arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
-    /// The answer has the value.
-    pub outcome: Outcome<Found>,
+    /// The outcome, with the stored value on success.
+    pub outcome: Outcome<ReadResult>,
 }
 
-/// The answer to a read of a store.
+/// The response to a read of a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Found {
+pub struct ReadResult {
     /// The value. Absent if the key does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<Entry>,
@@ -112,9 +112,9 @@ pub struct Found {
 pub struct Entry {
     /// The value.
     pub value: String,
-    /// The resource's revision of the write that last changed it.
+    /// The revision of the write that last changed the value.
     pub version: u64,
-    /// The token under which it was written.
+    /// The token under which the value was written.
     pub token: Token,
 }
 
@@ -126,7 +126,7 @@ pub struct Increment {
     pub client: String,
     /// The name of the counter.
     pub counter: String,
-    /// The unique name of this increment.
+    /// The unique id of this increment.
     pub id: String,
     /// The time just before the increment began.
     pub invoked_ns: u64,
@@ -134,13 +134,13 @@ pub struct Increment {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
     /// Whether the increment succeeded.
-    pub outcome: Outcome<Done>,
+    pub outcome: Outcome<IncrementResult>,
 }
 
-/// An empty answer.
+/// An empty response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Done {}
+pub struct IncrementResult {}
 
 /// The final value of a counter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,9 +148,9 @@ pub struct Done {}
 pub struct Total {
     /// The name of the counter.
     pub counter: String,
-    /// Its value.
+    /// The counter's final value.
     pub value: u64,
-    /// The names of the increments that the counter contains, if it keeps them.
+    /// The ids of the increments that the counter contains, if it keeps them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ids: Option<Vec<String>>,
 }

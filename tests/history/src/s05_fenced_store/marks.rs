@@ -2,26 +2,26 @@
 
 use std::collections::HashMap;
 
-use super::super::highest::Highest;
+use super::super::running_max::RunningMax;
 use super::violation;
-use crate::evidence::Evidence;
-use crate::record::{Fate, Record, Refused, Span, Token};
+use crate::index::IndexedHistory;
+use crate::record::{OutcomeKind, Record, RefusalDetails, Span, Token};
 use crate::report::Violation;
 
 /// A token sent to a store, in a write or in a read that raises the mark.
 #[derive(Clone, Copy, Debug)]
-struct Presented<'a> {
+struct FencedCall<'a> {
     line: usize,
     place: (&'a str, &'a str),
     token: Token,
-    /// 0 for a read.
+    /// The sequence number of a write, or 0 for a read.
     sequence: u64,
     span: Span,
-    fate: Fate,
-    refused: Option<&'a Refused>,
+    outcome_kind: OutcomeKind,
+    refused: Option<&'a RefusalDetails>,
 }
 
-impl Presented<'_> {
+impl FencedCall<'_> {
     fn mark(&self) -> (Token, u64, usize) {
         (self.token, self.sequence, self.line)
     }
@@ -30,14 +30,15 @@ impl Presented<'_> {
     /// writes.
     fn raised(&self) -> bool {
         let refused = self.refused.map(|refused| refused.reason.as_str());
-        self.fate == Fate::Ok || matches!(refused, Some("VERSION_MISMATCH" | "VALUE_TOO_LARGE"))
+        self.outcome_kind == OutcomeKind::Ok
+            || matches!(refused, Some("VERSION_MISMATCH" | "VALUE_TOO_LARGE"))
     }
 }
 
-type Marks<'a> = HashMap<(&'a str, &'a str), Highest<(Token, u64, usize)>>;
+type Marks<'a> = HashMap<(&'a str, &'a str), RunningMax<(Token, u64, usize)>>;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let presented = presented(evidence);
+pub(super) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let presented = fenced_calls(index);
     let raised = presented.iter().filter(|one| one.raised());
     let raised = marks(raised.map(|one| (one.place, (one.span.answered_ns, one.mark()))));
     let sent = marks(presented.iter().map(|one| (one.place, (one.span.invoked_ns, one.mark()))));
@@ -46,20 +47,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     for (name, one) in sequences {
         under_token.entry(name).or_default().push((one.span.invoked_ns, one.sequence));
     }
-    let under_token: HashMap<_, Highest<u64>> =
-        under_token.into_iter().map(|(name, sent)| (name, Highest::new(sent))).collect();
+    let under_token: HashMap<_, RunningMax<u64>> =
+        under_token.into_iter().map(|(name, sent)| (name, RunningMax::new(sent))).collect();
     let mut violations = Vec::new();
     for one in &presented {
-        match one.fate {
-            Fate::Ok => {
-                violations.extend(stale_accepted(one, &raised));
-                violations.extend(wrong_resource(one, evidence));
+        match one.outcome_kind {
+            OutcomeKind::Ok => {
+                violations.extend(check_stale_token(one, &raised));
+                violations.extend(wrong_resource(one, index));
             }
-            Fate::Refused => {
+            OutcomeKind::Refused => {
                 let sequence = under_token[&(one.place, one.token)].before(after(one));
-                violations.extend(falsely_refused(one, &sent, sequence));
+                violations.extend(check_refusal(one, &sent, sequence));
             }
-            Fate::Unknown => {}
+            OutcomeKind::Unknown => {}
         }
     }
     violations
@@ -72,10 +73,10 @@ fn marks<'a>(
     for (place, mark) in shown {
         by_place.entry(place).or_default().push(mark);
     }
-    by_place.into_iter().map(|(place, marks)| (place, Highest::new(marks))).collect()
+    by_place.into_iter().map(|(place, marks)| (place, RunningMax::new(marks))).collect()
 }
 
-fn presented<'a>(evidence: &Evidence<'a>) -> Vec<Presented<'a>> {
+fn fenced_calls<'a>(index: &IndexedHistory<'a>) -> Vec<FencedCall<'a>> {
     let one = |line, record: &'a Record| {
         let (store, resource, token, sequence, refused) = match record {
             Record::Write(call) => {
@@ -87,34 +88,34 @@ fn presented<'a>(evidence: &Evidence<'a>) -> Vec<Presented<'a>> {
             }
             _ => return None,
         };
-        let (place, span, fate) =
-            ((store.as_str(), resource.as_str()), record.span()?, record.fate()?);
-        Some(Presented { line, place, token, sequence, span, fate, refused })
+        let (place, span, outcome_kind) =
+            ((store.as_str(), resource.as_str()), record.span()?, record.outcome_kind()?);
+        Some(FencedCall { line, place, token, sequence, span, outcome_kind, refused })
     };
-    let lines = evidence.history.lines.iter();
+    let lines = index.history.lines.iter();
     lines.filter_map(|line| one(line.number, &line.record)).collect()
 }
 
-/// The time just after the answer.
-fn after(one: &Presented<'_>) -> u64 {
+/// The time just after the response.
+fn after(one: &FencedCall<'_>) -> u64 {
     one.span.answered_ns.saturating_add(1)
 }
 
-fn stale_accepted(one: &Presented<'_>, raised: &Marks<'_>) -> Option<Violation> {
+fn check_stale_token(one: &FencedCall<'_>, raised: &Marks<'_>) -> Option<Violation> {
     let (token, sequence, line) = raised.get(&one.place)?.before(one.span.invoked_ns)?;
     let late = one.sequence > 0 && one.sequence < sequence;
     let stale = one.token < token || (one.token == token && late);
     stale.then(|| {
-        let story = format!(
+        let message = format!(
             "{} accepted (token, sequence) ({}, {}), sent after ({token}, {sequence}) was accepted",
             one.place.1, one.token, one.sequence
         );
-        violation(&[line, one.line], story)
+        violation(&[line, one.line], message)
     })
 }
 
-fn falsely_refused(
-    one: &Presented<'_>,
+fn check_refusal(
+    one: &FencedCall<'_>,
     sent: &Marks<'_>,
     sequence: Option<u64>,
 ) -> Option<Violation> {
@@ -129,22 +130,22 @@ fn falsely_refused(
         _ => true,
     };
     (!justified).then(|| {
-        let story = format!(
+        let message = format!(
             "{} refused (token, sequence) ({}, {}) as {} when nothing larger had been presented",
             one.place.1, one.token, one.sequence, refused.reason
         );
-        violation(&[one.line], story)
+        violation(&[one.line], message)
     })
 }
 
-fn wrong_resource(one: &Presented<'_>, evidence: &Evidence<'_>) -> Option<Violation> {
-    let grant = evidence.grants.get(&one.token)?;
+fn wrong_resource(one: &FencedCall<'_>, index: &IndexedHistory<'_>) -> Option<Violation> {
+    let grant = index.grants.get(&one.token)?;
     let resource = leasehold_types::resource_of_slot(one.place.1).unwrap_or(one.place.1);
     (grant.resource != resource).then(|| {
-        let story = format!(
+        let message = format!(
             "token {} was granted for {} and accepted on {}",
             one.token, grant.resource, one.place.1
         );
-        violation(&[grant.known_line, one.line], story)
+        violation(&[grant.known_line, one.line], message)
     })
 }

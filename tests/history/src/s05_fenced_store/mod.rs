@@ -9,38 +9,38 @@
 //! - (f) A read with a token finds every accepted write of a smaller token, and none of a larger
 //!   token.
 
+mod durability;
 mod marks;
 mod order;
-mod survival;
 
 use std::collections::HashMap;
 
-use super::evidence::Evidence;
+use super::index::IndexedHistory;
 use super::record::{Mutation, Record, Span, Token, Write};
 use super::report::{Property, Violation};
 
 /// Checks the rules (a) to (f).
-pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let efforts = efforts(evidence);
-    let mut violations = order::check(&efforts);
-    violations.extend(marks::check(evidence));
-    violations.extend(survival::check(evidence, &efforts));
+pub(crate) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
+    let writes = writes(index);
+    let mut violations = order::check(&writes);
+    violations.extend(marks::check(index));
+    violations.extend(durability::check(index, &writes));
     violations
 }
 
-fn violation(lines: &[usize], story: String) -> Violation {
-    Violation::new(Property::S5FencedStore, lines, story)
+fn violation(lines: &[usize], message: String) -> Violation {
+    Violation::new(Property::S5FencedStore, lines, message)
 }
 
 /// A write with all its attempts.
 #[derive(Clone, Debug)]
-pub(super) struct Effort<'a> {
+pub(super) struct LogicalWrite<'a> {
     pub(super) store: &'a str,
     pub(super) resource: &'a str,
     pub(super) token: Token,
     pub(super) sequence: u64,
-    /// The changes in its attempts. A client must not reuse a sequence for other changes. If it
-    /// does, any of them may have been applied.
+    /// The changes in each attempt of the write. A client must not reuse a sequence for other
+    /// changes. If it does, any of them may have been applied.
     contents: Vec<&'a [Mutation]>,
     /// From the first attempt to the first acknowledgement.
     pub(super) span: Span,
@@ -49,37 +49,37 @@ pub(super) struct Effort<'a> {
     pub(super) line: usize,
 }
 
-/// All writes that were not refused. Writes with the sequence 0 are never repeated, so each is
+/// All writes that were not refused. Writes with the sequence 0 are never retried, so each is
 /// separate.
-fn efforts<'a>(evidence: &Evidence<'a>) -> Vec<Effort<'a>> {
-    let mut by_name: HashMap<(&str, &str, Token, u64, usize), Effort<'_>> = HashMap::new();
-    for line in &evidence.history.lines {
-        let Record::Write(write) = &line.record else { continue };
-        if write.outcome.refused().is_some() {
+fn writes<'a>(index: &IndexedHistory<'a>) -> Vec<LogicalWrite<'a>> {
+    let mut by_name: HashMap<(&str, &str, Token, u64, usize), LogicalWrite<'_>> = HashMap::new();
+    for line in &index.history.lines {
+        let Record::Write(attempt) = &line.record else { continue };
+        if attempt.outcome.refused().is_some() {
             continue;
         }
-        let unrepeated = if write.sequence == 0 { line.number } else { 0 };
+        let unrepeated = if attempt.sequence == 0 { line.number } else { 0 };
         let name = (
-            write.store.as_str(),
-            write.resource.as_str(),
-            write.token,
-            write.sequence,
+            attempt.store.as_str(),
+            attempt.resource.as_str(),
+            attempt.token,
+            attempt.sequence,
             unrepeated,
         );
-        let effort = by_name.entry(name).or_insert_with(|| first_sent(line.number, write));
-        effort.add(line.number, write);
+        let write = by_name.entry(name).or_insert_with(|| first_sent(line.number, attempt));
+        write.add(line.number, attempt);
     }
-    let mut efforts: Vec<Effort<'_>> = by_name.into_values().collect();
-    efforts.sort_unstable_by_key(|effort| effort.line);
-    efforts
+    let mut writes: Vec<LogicalWrite<'_>> = by_name.into_values().collect();
+    writes.sort_unstable_by_key(|write| write.line);
+    writes
 }
 
-fn first_sent(line: usize, write: &Write) -> Effort<'_> {
-    Effort {
-        store: &write.store,
-        resource: &write.resource,
-        token: write.token,
-        sequence: write.sequence,
+fn first_sent(line: usize, attempt: &Write) -> LogicalWrite<'_> {
+    LogicalWrite {
+        store: &attempt.store,
+        resource: &attempt.resource,
+        token: attempt.token,
+        sequence: attempt.sequence,
         contents: Vec::new(),
         span: Span { invoked_ns: u64::MAX, answered_ns: u64::MAX },
         revision: None,
@@ -87,18 +87,18 @@ fn first_sent(line: usize, write: &Write) -> Effort<'_> {
     }
 }
 
-impl<'a> Effort<'a> {
-    fn add(&mut self, line: usize, write: &'a Write) {
-        if !self.contents.contains(&write.mutations.as_slice()) {
-            self.contents.push(&write.mutations);
+impl<'a> LogicalWrite<'a> {
+    fn add(&mut self, line: usize, attempt: &'a Write) {
+        if !self.contents.contains(&attempt.mutations.as_slice()) {
+            self.contents.push(&attempt.mutations);
         }
-        let span = Span::new(write.invoked_ns, write.answered_ns, &write.outcome);
+        let span = Span::new(attempt.invoked_ns, attempt.answered_ns, &attempt.outcome);
         self.span.invoked_ns = self.span.invoked_ns.min(span.invoked_ns);
         if span.answered_ns < self.span.answered_ns {
             self.span.answered_ns = span.answered_ns;
             self.line = line;
         }
-        self.revision = self.revision.or(write.outcome.ok().map(|written| written.revision));
+        self.revision = self.revision.or(attempt.outcome.ok().map(|written| written.revision));
     }
 
     /// The keys that the write may have changed.

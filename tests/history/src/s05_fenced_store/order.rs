@@ -2,70 +2,71 @@
 
 use std::collections::BTreeMap;
 
-use super::super::greedy::{self, Step, TurnedBack};
-use super::{Effort, violation};
+use super::super::real_time::{self, Inversion, Step};
+use super::{LogicalWrite, violation};
 use crate::report::Violation;
 
-pub(super) fn check(efforts: &[Effort<'_>]) -> Vec<Violation> {
-    let mut by_resource: BTreeMap<(&str, &str), Vec<(u64, &Effort<'_>)>> = BTreeMap::new();
-    for effort in efforts {
-        if let Some(revision) = effort.revision {
-            let resource = (effort.store, effort.resource);
-            by_resource.entry(resource).or_default().push((revision, effort));
+pub(super) fn check(writes: &[LogicalWrite<'_>]) -> Vec<Violation> {
+    let mut by_resource: BTreeMap<(&str, &str), Vec<(u64, &LogicalWrite<'_>)>> = BTreeMap::new();
+    for write in writes {
+        if let Some(revision) = write.revision {
+            let resource = (write.store, write.resource);
+            by_resource.entry(resource).or_default().push((revision, write));
         }
     }
     let mut violations = Vec::new();
     for accepted in by_resource.values_mut() {
-        accepted.sort_by_key(|(revision, effort)| (*revision, effort.line));
-        in_real_time(accepted, &mut violations);
-        marks_never_fall(accepted, &mut violations);
+        accepted.sort_by_key(|(revision, write)| (*revision, write.line));
+        check_real_time_order(accepted, &mut violations);
+        check_marks_are_monotonic(accepted, &mut violations);
     }
     violations
 }
 
-fn in_real_time(accepted: &[(u64, &Effort<'_>)], violations: &mut Vec<Violation>) {
-    let steps = accepted.iter().map(|(revision, effort)| Step {
+fn check_real_time_order(accepted: &[(u64, &LogicalWrite<'_>)], violations: &mut Vec<Violation>) {
+    let steps = accepted.iter().map(|(revision, write)| Step {
         order: *revision,
         reads: false,
-        span: effort.span,
-        line: effort.line,
+        span: write.span,
+        line: write.line,
     });
-    for TurnedBack { first, second } in greedy::turned_back(steps.collect()) {
-        let story = format!(
+    for Inversion { first, second } in real_time::inversions(steps.collect()) {
+        let message = format!(
             "write {} was answered before write {} was sent, and has no smaller revision",
             second.order, first.order
         );
-        violations.push(violation(&[first.line, second.line], story));
+        violations.push(violation(&[first.line, second.line], message));
     }
 }
 
-fn marks_never_fall(accepted: &[(u64, &Effort<'_>)], violations: &mut Vec<Violation>) {
-    let mut mark: Option<&Effort<'_>> = None;
+fn check_marks_are_monotonic(
+    accepted: &[(u64, &LogicalWrite<'_>)],
+    violations: &mut Vec<Violation>,
+) {
+    let mut mark: Option<&LogicalWrite<'_>> = None;
     let mut last: Option<(u64, usize)> = None;
-    for (revision, effort) in accepted {
+    for (revision, write) in accepted {
         if let Some((before, line)) = last
             && before == *revision
         {
-            let story = format!("two writes to {} have revision {revision}", effort.resource);
-            violations.push(violation(&[line, effort.line], story));
+            let message = format!("two writes to {} have revision {revision}", write.resource);
+            violations.push(violation(&[line, write.line], message));
         }
-        last = Some((*revision, effort.line));
-        let mark = mark.get_or_insert(effort);
-        let presented = (effort.token, effort.sequence);
-        let stale = effort.token < mark.token
-            || (effort.token == mark.token
-                && effort.sequence > 0
-                && effort.sequence < mark.sequence);
+        last = Some((*revision, write.line));
+        let mark = mark.get_or_insert(write);
+        let presented = (write.token, write.sequence);
+        let stale = write.token < mark.token
+            || (write.token == mark.token && write.sequence > 0 && write.sequence < mark.sequence);
         if stale {
-            let story = format!(
+            let message = format!(
                 "revision {revision} accepted (token, sequence) {} on {} after {}",
                 pair(presented),
-                effort.resource,
+                write.resource,
                 pair((mark.token, mark.sequence))
             );
-            violations.push(violation(&[mark.line, effort.line], story));
+            violations.push(violation(&[mark.line, write.line], message));
         } else if presented > (mark.token, mark.sequence) {
-            *mark = effort;
+            *mark = write;
         }
     }
 }

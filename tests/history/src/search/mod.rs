@@ -1,11 +1,11 @@
 //! Searches for a linearization of a small history, for each resource separately.
 //!
-//! The search uses only the answers of calls, not revisions and events. It looks for an order of
-//! the calls in which a sequential lease server gives the same answers. Each call must take effect
-//! between its invocation and its answer. The algorithm is Wing and Gong's (1993). As Lowe (2017)
-//! proposes, it remembers the configurations that it has seen. A configuration has a bit for each
-//! call and the state of the model. Resources are independent (Herlihy and Wing, 1990). The search
-//! is limited, because it takes exponential time in the worst case.
+//! The search uses only the responses of calls, not revisions and events. It looks for an order of
+//! the calls in which a sequential lease server gives the same responses. Each call must take
+//! effect between its invocation and its response. The algorithm is Wing and Gong's (1993). As Lowe
+//! (2017) proposes, it remembers the configurations that it has seen. A configuration has a bit for
+//! each call and the state of the model. Resources are independent (Herlihy and Wing, 1990). The
+//! search is limited, because it takes exponential time in the worst case.
 //!
 //! The search tests the fast checks. They find more, because they know revisions. The search is
 //! simpler, because it only needs a model of the server. If only the search finds an error, the
@@ -21,7 +21,7 @@ mod model;
 use std::collections::{BTreeMap, HashSet};
 
 use super::History;
-use calls::{Call, Calls};
+use calls::{Call, ResourceCalls};
 use model::State;
 
 /// The maximum number of calls for one resource.
@@ -42,7 +42,7 @@ pub enum Verdict {
 
 /// Searches every resource that has only exclusive leases without lock-delay.
 pub fn search(history: &History) -> BTreeMap<String, Verdict> {
-    let plain = super::kinds::plain_part(history);
+    let plain = super::kinds::exclusive_only(history);
     let by_resource = calls::by_resource(plain.as_ref().unwrap_or(history));
     by_resource
         .iter()
@@ -57,7 +57,7 @@ struct Configuration {
     state: State,
 }
 
-fn search_one(calls: &Calls) -> Verdict {
+fn search_one(calls: &ResourceCalls) -> Verdict {
     if calls.calls.len() > CALLS_MAX {
         return Verdict::GaveUp;
     }
@@ -67,7 +67,7 @@ fn search_one(calls: &Calls) -> Verdict {
         if seen.contains(&here) {
             continue;
         }
-        // No call that was sent after the first outstanding answer can take effect before it.
+        // No call that was sent after the first outstanding response can take effect before it.
         let Some(horizon) = first_outstanding_answer(calls, &here) else {
             return Verdict::Linearizable;
         };
@@ -80,8 +80,8 @@ fn search_one(calls: &Calls) -> Verdict {
     Verdict::NotLinearizable
 }
 
-/// The earliest answer of a call that is not finished. `None` if all answered calls are finished.
-fn first_outstanding_answer(calls: &Calls, here: &Configuration) -> Option<u64> {
+/// The earliest response of a call that is not finished. `None` if all answered calls are finished.
+fn first_outstanding_answer(calls: &ResourceCalls, here: &Configuration) -> Option<u64> {
     let outstanding = calls.calls.iter().enumerate().filter(|(at, call)| {
         let has_begun = here.begun & (1 << at) != 0;
         !has_begun || here.state.keeps_waiting(call)
@@ -92,7 +92,7 @@ fn first_outstanding_answer(calls: &Calls, here: &Configuration) -> Option<u64> 
 
 impl Configuration {
     /// All configurations that can come next.
-    fn next(&self, calls: &Calls, horizon: u64) -> Vec<Self> {
+    fn next(&self, calls: &ResourceCalls, horizon: u64) -> Vec<Self> {
         let can_begin =
             |at: usize, call: &Call| self.begun & (1 << at) == 0 && call.span.invoked_ns <= horizon;
         let mut next = Vec::new();
@@ -100,7 +100,7 @@ impl Configuration {
             let state = self.state.after(call, calls);
             next.extend(state.map(|state| Self { begun: self.begun | (1 << at), state }));
         }
-        let ends = self.state.after_an_end(horizon, calls).into_iter();
+        let ends = self.state.after_one_expiry(horizon, calls).into_iter();
         next.extend(ends.map(|state| Self { begun: self.begun, state }));
         next
     }

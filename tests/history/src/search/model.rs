@@ -4,7 +4,7 @@
 //! to expire, because no client can observe that.
 
 use super::super::record::Token;
-use super::calls::{Acquired, Call, Calls, Renewed, What};
+use super::calls::{AcquireResult, Call, Op, RenewResult, ResourceCalls};
 
 /// The state of the resource: the holder, the queue, and the claims that have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -19,16 +19,16 @@ pub(super) struct State {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Holder {
     claim: usize,
-    /// `None` if no answer has reported the token so far.
+    /// `None` if no response has reported the token so far.
     token: Option<Token>,
-    surely_until_ns: u64,
+    valid_until_ns: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Waiter {
     claim: usize,
-    surely_until_ns: u64,
-    /// What the calls that wait for this claim require, if there are any.
+    valid_until_ns: u64,
+    /// How the claim must leave the queue to match the responses of the calls that wait for it.
     expects: Option<Expectation>,
 }
 
@@ -41,27 +41,27 @@ enum Expectation {
 impl State {
     /// Whether a call that has begun still waits for its claim.
     pub(super) fn keeps_waiting(&self, call: &Call) -> bool {
-        let What::Acquire { claim, answer, .. } = call.what else { return false };
+        let Op::Acquire { claim, answer, .. } = call.op else { return false };
         expectation(answer).is_some() && self.waiter(claim).is_some()
     }
 
-    /// The state after a call. `None` if the server would have given another answer.
-    pub(super) fn after(&self, call: &Call, calls: &Calls) -> Option<Self> {
+    /// The state after a call. `None` if the server would have given another response.
+    pub(super) fn after(&self, call: &Call, calls: &ResourceCalls) -> Option<Self> {
         let mut next = self.clone();
-        next.apply(&call.what, calls).then_some(next)
+        next.apply(&call.op, calls).then_some(next)
     }
 
     /// The states after one claim has expired, for each claim that can have expired by this time.
-    pub(super) fn after_an_end(&self, horizon: u64, calls: &Calls) -> Vec<Self> {
+    pub(super) fn after_one_expiry(&self, horizon: u64, calls: &ResourceCalls) -> Vec<Self> {
         let mut states = Vec::new();
-        if self.holder.as_ref().is_some_and(|holder| holder.surely_until_ns <= horizon) {
+        if self.holder.as_ref().is_some_and(|holder| holder.valid_until_ns <= horizon) {
             let mut next = self.clone();
             if next.end_lease(calls) {
                 states.push(next);
             }
         }
         for (at, waiter) in self.queue.iter().enumerate() {
-            if waiter.surely_until_ns <= horizon {
+            if waiter.valid_until_ns <= horizon {
                 let mut next = self.clone();
                 if next.end_waiter(at) {
                     states.push(next);
@@ -71,28 +71,28 @@ impl State {
         states
     }
 
-    fn apply(&mut self, what: &What, calls: &Calls) -> bool {
-        match *what {
-            What::Acquire { claim, waits, surely_until_ns, answer } => {
-                self.acquire(claim, waits, surely_until_ns, answer, calls)
+    fn apply(&mut self, op: &Op, calls: &ResourceCalls) -> bool {
+        match *op {
+            Op::Acquire { claim, waits, valid_until_ns, answer } => {
+                self.acquire(claim, waits, valid_until_ns, answer, calls)
             }
-            What::RenewClaim { claim, surely_until_ns, answer } => match answer {
-                Renewed::Gone => !self.is_live(claim),
-                Renewed::Place => self.prolong_waiter(claim, surely_until_ns),
-                Renewed::Token(token) => self.prolong_lease(token, surely_until_ns),
+            Op::RenewClaim { claim, valid_until_ns, answer } => match answer {
+                RenewResult::Gone => !self.is_live(claim),
+                RenewResult::Queued => self.prolong_waiter(claim, valid_until_ns),
+                RenewResult::Token(token) => self.prolong_lease(token, valid_until_ns),
             },
-            What::RenewToken { token, surely_until_ns, ok: true } => {
-                self.prolong_lease(token, surely_until_ns)
+            Op::RenewToken { token, valid_until_ns, ok: true } => {
+                self.prolong_lease(token, valid_until_ns)
             }
-            What::RenewToken { token, ok: false, .. } => !self.holds(token),
-            What::Release { token, was_held } => {
+            Op::RenewToken { token, ok: false, .. } => !self.holds(token),
+            Op::Release { token, was_held } => {
                 let holds = self.holds(token);
                 was_held.is_none_or(|was_held| was_held == holds)
                     && (!holds || self.end_lease(calls))
             }
-            What::Cancel { claim, answer } => self.cancel(claim, answer, calls),
-            What::Get { token: None } => self.holder.is_none(),
-            What::Get { token: Some(token) } => self.reveal(token),
+            Op::Cancel { claim, answer } => self.cancel(claim, answer, calls),
+            Op::Get { token: None } => self.holder.is_none(),
+            Op::Get { token: Some(token) } => self.match_token(token),
         }
     }
 
@@ -100,36 +100,38 @@ impl State {
         &mut self,
         claim: usize,
         waits: bool,
-        surely_until_ns: u64,
-        answer: Acquired,
-        calls: &Calls,
+        valid_until_ns: u64,
+        answer: AcquireResult,
+        calls: &ResourceCalls,
     ) -> bool {
         if self.over & (1 << claim) != 0 {
-            return matches!(answer, Acquired::Ended | Acquired::Unknown);
+            return matches!(answer, AcquireResult::Ended | AcquireResult::Unknown);
         }
         if self.holder.as_ref().is_some_and(|holder| holder.claim == claim) {
             return match answer {
-                Acquired::Token(token) => self.prolong_lease(token, surely_until_ns),
-                answer => answer == Acquired::Unknown,
+                AcquireResult::Token(token) => self.prolong_lease(token, valid_until_ns),
+                answer => answer == AcquireResult::Unknown,
             };
         }
         if let Some(at) = self.waiter(claim) {
-            return self.queue[at].join(surely_until_ns, answer);
+            return self.queue[at].join(valid_until_ns, answer);
         }
         if self.holder.is_none() {
             return match answer {
-                Acquired::Token(_) | Acquired::Unknown => self.grant(claim, surely_until_ns, calls),
+                AcquireResult::Token(_) | AcquireResult::Unknown => {
+                    self.grant(claim, valid_until_ns, calls)
+                }
                 _ => false,
             };
         }
         if !waits {
             return match answer {
-                Acquired::Held(token) => token.is_none_or(|token| self.reveal(token)),
-                answer => answer == Acquired::Unknown,
+                AcquireResult::Held(token) => token.is_none_or(|token| self.match_token(token)),
+                answer => answer == AcquireResult::Unknown,
             };
         }
-        let mut waiter = Waiter { claim, surely_until_ns: 0, expects: None };
-        let joined = waiter.join(surely_until_ns, answer);
+        let mut waiter = Waiter { claim, valid_until_ns: 0, expects: None };
+        let joined = waiter.join(valid_until_ns, answer);
         self.queue.push(waiter);
         joined
     }
@@ -138,13 +140,13 @@ impl State {
         &mut self,
         claim: usize,
         answer: Option<(bool, Option<Token>)>,
-        calls: &Calls,
+        calls: &ResourceCalls,
     ) -> bool {
         let is_lease = self.holder.as_ref().is_some_and(|holder| holder.claim == claim);
         let fits = match answer {
             None => true,
             Some((was_live, None)) => !is_lease && was_live == self.is_live(claim),
-            Some((was_live, Some(token))) => was_live && is_lease && self.reveal(token),
+            Some((was_live, Some(token))) => was_live && is_lease && self.match_token(token),
         };
         if !fits {
             return false;
@@ -162,9 +164,9 @@ impl State {
     }
 
     /// Grants the free resource. If the token is known, it must be larger than all earlier ones.
-    fn grant(&mut self, claim: usize, surely_until_ns: u64, calls: &Calls) -> bool {
+    fn grant(&mut self, claim: usize, valid_until_ns: u64, calls: &ResourceCalls) -> bool {
         let token = calls.token_of[claim];
-        self.holder = Some(Holder { claim, token, surely_until_ns });
+        self.holder = Some(Holder { claim, token, valid_until_ns });
         token.is_none_or(|token| self.issue(token))
     }
 
@@ -174,7 +176,7 @@ impl State {
         grows
     }
 
-    fn end_lease(&mut self, calls: &Calls) -> bool {
+    fn end_lease(&mut self, calls: &ResourceCalls) -> bool {
         let Some(holder) = self.holder.take() else { return false };
         self.over |= 1 << holder.claim;
         if self.queue.is_empty() {
@@ -182,7 +184,7 @@ impl State {
         }
         let first = self.queue.remove(0);
         first.expects != Some(Expectation::Over)
-            && self.grant(first.claim, first.surely_until_ns, calls)
+            && self.grant(first.claim, first.valid_until_ns, calls)
     }
 
     fn end_waiter(&mut self, at: usize) -> bool {
@@ -191,23 +193,23 @@ impl State {
         waiter.expects != Some(Expectation::Granted)
     }
 
-    fn prolong_lease(&mut self, token: Token, surely_until_ns: u64) -> bool {
-        if !self.reveal(token) {
+    fn prolong_lease(&mut self, token: Token, valid_until_ns: u64) -> bool {
+        if !self.match_token(token) {
             return false;
         }
         if let Some(holder) = &mut self.holder {
-            holder.surely_until_ns = holder.surely_until_ns.max(surely_until_ns);
+            holder.valid_until_ns = holder.valid_until_ns.max(valid_until_ns);
         }
         true
     }
 
     /// A renewal does not change how long a claim waits.
-    fn prolong_waiter(&mut self, claim: usize, _surely_until_ns: u64) -> bool {
+    fn prolong_waiter(&mut self, claim: usize, _valid_until_ns: u64) -> bool {
         self.waiter(claim).is_some()
     }
 
     /// Whether the lease has this token. If its token is not known yet, it becomes this one.
-    fn reveal(&mut self, token: Token) -> bool {
+    fn match_token(&mut self, token: Token) -> bool {
         let Some(holder) = &mut self.holder else { return false };
         if holder.token.is_none() {
             holder.token = Some(token);
@@ -232,13 +234,13 @@ impl State {
 
 impl Waiter {
     /// Adds a call to a waiting claim. Two calls with contradicting results cannot both be right.
-    fn join(&mut self, surely_until_ns: u64, answer: Acquired) -> bool {
-        if let Acquired::Held(_) = answer {
+    fn join(&mut self, valid_until_ns: u64, answer: AcquireResult) -> bool {
+        if let AcquireResult::Held(_) = answer {
             return false;
         }
         // The call waited until the grant, so its promised validity is that of the lease.
-        if let Acquired::Token(_) = answer {
-            self.surely_until_ns = self.surely_until_ns.max(surely_until_ns);
+        if let AcquireResult::Token(_) = answer {
+            self.valid_until_ns = self.valid_until_ns.max(valid_until_ns);
         }
         let Some(expected) = expectation(answer) else { return true };
         let fits = self.expects.is_none_or(|other| other == expected);
@@ -247,11 +249,11 @@ impl Waiter {
     }
 }
 
-/// What must happen to the claim before a call with this answer ends.
-fn expectation(answer: Acquired) -> Option<Expectation> {
+/// What must happen to the claim before a call with this response ends.
+fn expectation(answer: AcquireResult) -> Option<Expectation> {
     match answer {
-        Acquired::Token(_) => Some(Expectation::Granted),
-        Acquired::WaitOver | Acquired::Ended => Some(Expectation::Over),
-        Acquired::Place | Acquired::Held(_) | Acquired::Unknown => None,
+        AcquireResult::Token(_) => Some(Expectation::Granted),
+        AcquireResult::WaitOver | AcquireResult::Ended => Some(Expectation::Over),
+        AcquireResult::Queued | AcquireResult::Held(_) | AcquireResult::Unknown => None,
     }
 }

@@ -7,7 +7,7 @@ use leasehold_history::Recorder;
 use leasehold_history::record::Record;
 use tempfile::TempDir;
 
-use super::generator::{Shape, good};
+use super::generator::{HistorySize, valid_history};
 use super::mutations;
 
 fn check(arguments: &[&str], file: &Path) -> (Option<i32>, String) {
@@ -18,8 +18,8 @@ fn check(arguments: &[&str], file: &Path) -> (Option<i32>, String) {
     (status.code(), String::from_utf8(text).expect("text"))
 }
 
-fn recorded(records: &[Record]) -> (TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a folder");
+fn history_file(records: &[Record]) -> (TempDir, PathBuf) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("history.jsonl");
     let recorder = Recorder::create(&path).expect("a new file");
     for record in records {
@@ -30,7 +30,7 @@ fn recorded(records: &[Record]) -> (TempDir, PathBuf) {
 
 #[test]
 fn a_good_history_is_counted_and_exits_with_0() {
-    let (_folder, path) = recorded(&good(1, Shape::LARGE));
+    let (_folder, path) = history_file(&valid_history(1, HistorySize::LARGE));
     let (code, text) = check(&["--search", "--at-least", "grants=5,events=20"], &path);
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("no violation of 11 properties"), "{text}");
@@ -39,28 +39,28 @@ fn a_good_history_is_counted_and_exits_with_0() {
 }
 
 #[test]
-fn a_bad_history_is_told_with_its_lines_and_exits_with_1() {
-    let mut records = good(1, Shape::LARGE);
+fn a_violation_is_reported_with_its_lines_and_exits_with_1() {
+    let mut records = valid_history(1, HistorySize::LARGE);
     let mutation = &mutations::all()[0];
     assert!((mutation.apply)(&mut records, &mut fastrand::Rng::with_seed(1)));
-    let (_folder, path) = recorded(&records);
+    let (_folder, path) = history_file(&records);
     let (code, text) = check(&[], &path);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.contains("VIOLATED S1 uniqueness, lines "), "{text}");
 }
 
 #[test]
-fn a_history_in_which_too_little_happened_exits_with_1() {
-    let (_folder, path) = recorded(&[]);
+fn a_count_below_its_minimum_exits_with_1() {
+    let (_folder, path) = history_file(&[]);
     let (code, text) = check(&["--at-least", "grants=1"], &path);
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("TOO LITTLE grants: 0, at least 1"), "{text}");
+    assert!(text.contains("BELOW MINIMUM grants: 0, at least 1"), "{text}");
     assert_eq!(check(&[], &path).0, Some(0));
 }
 
 #[test]
-fn a_file_that_is_no_history_exits_with_2_and_names_the_line() {
-    let (_folder, path) = recorded(&good(1, Shape::SMALL)[..3]);
+fn a_malformed_file_exits_with_2_and_names_the_line() {
+    let (_folder, path) = history_file(&valid_history(1, HistorySize::SMALL)[..3]);
     let mut text = std::fs::read_to_string(&path).expect("written");
     text.push_str("{\"kind\":\"acquire\"}\n");
     std::fs::write(&path, text).expect("room on the disk");
@@ -74,10 +74,10 @@ fn a_file_that_is_no_history_exits_with_2_and_names_the_line() {
 
 #[test]
 fn a_count_that_does_not_exist_exits_with_2_and_names_those_that_do() {
-    let (_folder, path) = recorded(&[]);
+    let (_folder, path) = history_file(&[]);
     let (code, text) = check(&["--at-least", "grant=1"], &path);
     assert_eq!(code, Some(2), "{text}");
-    assert!(text.contains("there is no count \"grant\"; there are lines, calls"), "{text}");
+    assert!(text.contains("unknown count \"grant\"; expected one of lines, calls"), "{text}");
 }
 
 #[test]

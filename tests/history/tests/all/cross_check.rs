@@ -1,6 +1,6 @@
 //! Compares the fast checks with the full search, which does not use revisions.
 //!
-//! `CROSS_CHECK_TIMES=5` runs 10,000 good and 37,500 bad histories.
+//! `CROSS_CHECK_TIMES=5` runs 10,000 valid and 37,500 mutated histories.
 
 use std::cell::Cell;
 
@@ -10,12 +10,12 @@ use leasehold_history::{History, check};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::generator::{Shape, good};
+use super::generator::{HistorySize, valid_history};
 use super::mutations;
-use super::wild::disturb;
+use super::perturb::perturb;
 
 /// The worst verdict of all resources.
-fn searched(history: &History) -> Verdict {
+fn worst_verdict(history: &History) -> Verdict {
     let verdicts: Vec<Verdict> = search(history).into_values().collect();
     let any = |wanted| verdicts.contains(&wanted);
     if any(Verdict::NotLinearizable) {
@@ -28,7 +28,7 @@ fn searched(history: &History) -> Verdict {
 }
 
 /// The calls of the lease cluster, for a failure message. Changed lines come first.
-fn told(records: &[Record], before: &[Record]) -> String {
+fn dump(records: &[Record], before: &[Record]) -> String {
     let one = |record: &Record| serde_json::to_string(record).expect("a line");
     let is_call =
         |record: &&Record| !matches!(record, Record::Write(_) | Record::Read(_) | Record::Event(_));
@@ -40,8 +40,8 @@ fn told(records: &[Record], before: &[Record]) -> String {
     was.chain(is).chain(all).collect::<Vec<_>>().join("\n")
 }
 
-/// The factor for the number of cases.
-fn times() -> u32 {
+/// The multiplier for the number of test cases.
+fn case_multiplier() -> u32 {
     let times = std::env::var("CROSS_CHECK_TIMES").unwrap_or_else(|_| "1".to_owned());
     times.parse().expect("CROSS_CHECK_TIMES is a number")
 }
@@ -59,19 +59,19 @@ fn for_seeds(cases: u32, test: impl Fn(u64) -> Result<(), TestCaseError>) {
 }
 
 #[test]
-fn both_accept_good_histories() {
-    let cases = 2_000 * times();
+fn the_fast_checks_and_the_search_accept_valid_histories() {
+    let cases = 2_000 * case_multiplier();
     let gave_up = Cell::new(0);
     for_seeds(cases, |seed| {
-        let records = good(seed, Shape::SMALL);
+        let records = valid_history(seed, HistorySize::SMALL);
         let history = History::from_records(records.clone());
         let report = check(&history);
-        prop_assert!(report.is_clean(), "{report}\n{}", told(&records, &[]));
-        match searched(&history) {
+        prop_assert!(report.is_clean(), "{report}\n{}", dump(&records, &[]));
+        match worst_verdict(&history) {
             Verdict::Linearizable => {}
             Verdict::GaveUp => gave_up.set(gave_up.get() + 1),
             Verdict::NotLinearizable => {
-                return Err(TestCaseError::fail(format!("rejected\n{}", told(&records, &[]))));
+                return Err(TestCaseError::fail(format!("rejected\n{}", dump(&records, &[]))));
             }
         }
         Ok(())
@@ -93,24 +93,24 @@ fn without_bare_refusals(records: &[Record]) -> History {
 
 /// Checks that the fast checks reject every changed history that the search rejects.
 fn compare(cases: u32, least_rejected: u32, change: impl Fn(&mut Vec<Record>, u64) -> bool) {
-    let (cases, least_rejected) = (cases * times(), least_rejected * times());
+    let (cases, least_rejected) = (cases * case_multiplier(), least_rejected * case_multiplier());
     let (changed, rejected, gave_up) = (Cell::new(0), Cell::new(0), Cell::new(0));
     for_seeds(cases, |seed| {
-        let before = good(seed, Shape::SMALL);
+        let before = valid_history(seed, HistorySize::SMALL);
         let mut records = before.clone();
         if !change(&mut records, seed) {
             return Ok(());
         }
         changed.set(changed.get() + 1);
-        match searched(&without_bare_refusals(&records)) {
+        match worst_verdict(&without_bare_refusals(&records)) {
             Verdict::Linearizable => {}
             Verdict::GaveUp => gave_up.set(gave_up.get() + 1),
             Verdict::NotLinearizable => {
                 let history = History::from_records(records.clone());
                 rejected.set(rejected.get() + 1);
                 let report = check(&history);
-                let told = told(&records, &before);
-                prop_assert!(!report.is_clean(), "only the search rejects\n{told}");
+                let dump = dump(&records, &before);
+                prop_assert!(!report.is_clean(), "only the search rejects\n{dump}");
             }
         }
         Ok(())
@@ -131,6 +131,6 @@ fn the_fast_checks_reject_whatever_mutation_the_search_rejects() {
 }
 
 #[test]
-fn the_fast_checks_reject_whatever_disturbance_the_search_rejects() {
-    compare(5_000, 1_400, |records, seed| disturb(records, &mut fastrand::Rng::with_seed(seed)));
+fn the_fast_checks_reject_every_perturbation_that_the_search_rejects() {
+    compare(5_000, 1_400, |records, seed| perturb(records, &mut fastrand::Rng::with_seed(seed)));
 }

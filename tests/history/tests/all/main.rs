@@ -1,11 +1,11 @@
-//! Tests the checks of histories: with good histories, with the same histories made bad, and
-//! against a full search.
+//! Tests the history checker: with valid histories, with mutated ones, and against a full
+//! linearizability search.
 #![allow(unreachable_pub, reason = "one test program of several files")]
 #![allow(clippy::ptr_arg, reason = "all mutations have one type")]
 
 mod command;
 mod cross_check;
+mod detection;
 mod generator;
 mod mutations;
-mod table;
-mod wild;
+mod perturb;

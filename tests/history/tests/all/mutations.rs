@@ -1,4 +1,5 @@
-//! Mutations: each makes a good history bad in one way, and names the property that must detect it.
+//! Mutations of histories. Each injects one kind of violation, and names the property that must
+//! detect it.
 
 mod claims;
 mod order;
@@ -7,10 +8,10 @@ mod store;
 use leasehold_history::Property;
 use leasehold_history::record::{Record, Token};
 
-/// A way to make a good history bad. `apply` returns false if the history has no place for it.
+/// Injects a violation into a valid history. `apply` returns false if no line is suitable.
 pub struct Mutation {
     pub name: &'static str,
-    pub noticed_by: Property,
+    pub detected_by: Property,
     pub apply: fn(&mut Vec<Record>, &mut fastrand::Rng) -> bool,
 }
 

@@ -1,17 +1,17 @@
-//! A state of the model of kinds, its steps, and the checks of each step.
+//! The state, steps and checks of the lease-kinds model.
 
 use leasehold_core::{Acquire, Answer, Command, Event, EventKind, LeaseState, Renew, Settings};
 use leasehold_fence::Mark;
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Refusal, RequestId,
-    ResourceName, SlotCount, Terms, WaitLimit,
+    Caller, ClaimOptions, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Refusal,
+    RequestId, ResourceName, SlotCount, WaitLimit,
 };
 use stateright::Property;
 
 use super::{Config, F3, I2, I6, I7, I8, L1, S5};
 use crate::config::TICK_MS;
-use crate::happening::{Happening, Happenings};
-use crate::model::{ProtocolModel, Searchable};
+use crate::coverage::{CoveragePoint, CoverageSet};
+use crate::model::{ModelState, ProtocolModel};
 use crate::mutant::Mutant;
 
 /// The length of a ttl and of a lock-delay.
@@ -36,7 +36,7 @@ pub(crate) enum Action {
     Tick,
 }
 
-/// What the events say about a claim.
+/// The expected state of a claim, derived from the events.
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     request: u8,
@@ -67,13 +67,13 @@ pub(crate) struct Resource {
     snapshot: Vec<u8>,
     requests: u8,
     last_token: Option<FencingToken>,
-    /// In order of arrival.
+    /// The claims, in order of arrival.
     claims: Vec<Claim>,
     /// The marks of the resource and of its slots.
     marks: [Mark; 4],
     late: Option<LateWrite>,
     broken: Vec<&'static str>,
-    happened: Happenings,
+    coverage: CoverageSet,
 }
 
 fn slots(count: u32) -> LeaseKind {
@@ -93,8 +93,9 @@ fn cancel(claim: &Claim, work_stopped: bool) -> Command {
     }
 }
 
-/// The slot that a claim of this kind must get beside `others`. `None` if it does not fit.
-fn room(kind: LeaseKind, others: &[Claim]) -> Option<Option<u32>> {
+/// The slot that a claim of this kind must get, given the `others`. `None` if it conflicts with
+/// them.
+fn placement(kind: LeaseKind, others: &[Claim]) -> Option<Option<u32>> {
     match kind {
         LeaseKind::Exclusive => others.is_empty().then_some(None),
         LeaseKind::Shared => others.iter().all(|other| other.kind == kind).then_some(None),
@@ -108,7 +109,7 @@ fn room(kind: LeaseKind, others: &[Claim]) -> Option<Option<u32>> {
 }
 
 impl Resource {
-    fn demand(&mut self, property: &'static str, holds: bool) {
+    fn require(&mut self, property: &'static str, holds: bool) {
         if !holds {
             self.broken.push(property);
         }
@@ -146,7 +147,11 @@ impl Resource {
             request: id(request),
             ttl: LeaseTtl::from_ms(TICKS * TICK_MS).expect("a ttl"),
             wait: WaitLimit::MAX,
-            terms: Terms { kind, lock_delay: lock_delay.expect("short"), ..Terms::default() },
+            terms: ClaimOptions {
+                kind,
+                lock_delay: lock_delay.expect("short"),
+                ..ClaimOptions::default()
+            },
             caller: Caller::NODE,
             principal: Default::default(),
             connection: Default::default(),
@@ -174,7 +179,7 @@ impl Resource {
         let before = self.last_token;
         self.apply(config, TICK_MS, &[Command::Pulse]);
         if is_closed && self.last_token != before {
-            self.happened.note(Happening::LockDelayOpened);
+            self.coverage.insert(CoveragePoint::LockDelayOpened);
         }
     }
 
@@ -185,14 +190,14 @@ impl Resource {
         self.snapshot = state.snapshot();
         let answer = &applied.outcomes[commands.len() - 1].answer;
         if let Answer::Refused(Refusal::KindMismatch { .. }) = answer {
-            self.happened.note(Happening::KindRefused);
+            self.coverage.insert(CoveragePoint::KindRefused);
             let is_slot = self.claims.pop().is_some_and(|refused| refused.kind.is_slot());
-            self.demand(L1, self.claims.iter().any(|claim| claim.kind.is_slot() != is_slot));
+            self.require(L1, self.claims.iter().any(|claim| claim.kind.is_slot() != is_slot));
         }
         applied.events.iter().for_each(|event| self.check_grant(config, event));
         let first = self.claims.iter().find(|claim| claim.phase == Phase::Waiting);
         let taken = self.claims_in(|phase| phase != Phase::Waiting);
-        self.demand(L1, first.is_none_or(|first| room(first.kind, &taken).is_none()));
+        self.require(L1, first.is_none_or(|first| placement(first.kind, &taken).is_none()));
     }
 
     fn check_grant(&mut self, config: &Config, event: &Event) {
@@ -200,20 +205,24 @@ impl Resource {
         let first = self.claims.iter().position(|claim| claim.phase == Phase::Waiting);
         let Some(index) = first.filter(|first| id(self.claims[*first].request) == event.request)
         else {
-            return self.demand(I7, false);
+            return self.require(I7, false);
         };
         let kind = self.claims[index].kind;
         let held = self.claims_in(|phase| matches!(phase, Phase::Held(_)));
         let taken = self.claims_in(|phase| phase != Phase::Waiting);
         let property = if held.len() == taken.len() { I6 } else { I8 };
-        self.demand(property, room(kind, &taken) == Some(event.slot));
+        self.require(property, placement(kind, &taken) == Some(event.slot));
         let joins = kind == LeaseKind::Shared && !held.is_empty();
-        self.demand(
+        self.require(
             I2,
             if joins { Some(token) == self.last_token } else { Some(token) > self.last_token },
         );
         if !held.is_empty() {
-            self.happened.note(if joins { Happening::ReaderJoined } else { Happening::SecondSlot });
+            self.coverage.insert(if joins {
+                CoveragePoint::ReaderJoined
+            } else {
+                CoveragePoint::SecondSlot
+            });
         }
         self.last_token = Some(token);
         if config.mutant == Mutant::TokenForEachReader {
@@ -243,12 +252,12 @@ impl Resource {
             || self.claims[index].kind != LeaseKind::Shared
         {
             let is_accepted = self.fence(config, token, slot);
-            self.demand(F3, is_accepted);
+            self.require(F3, is_accepted);
         }
     }
 }
 
-impl Searchable for Resource {
+impl ModelState for Resource {
     type Config = Config;
     type Action = Action;
 
@@ -261,7 +270,7 @@ impl Searchable for Resource {
             marks: [Mark::NONE; 4],
             late: None,
             broken: Vec::new(),
-            happened: Happenings::default(),
+            coverage: CoverageSet::default(),
         }]
     }
 
@@ -291,7 +300,7 @@ impl Searchable for Resource {
     }
 
     fn after(&self, config: &Config, action: Action) -> Self {
-        let mut next = Self { happened: Happenings::default(), ..self.clone() };
+        let mut next = Self { coverage: CoverageSet::default(), ..self.clone() };
         match action {
             Action::Acquire { kind, has_lock_delay } => next.acquire(config, kind, has_lock_delay),
             Action::Renew(claim) => {
@@ -315,20 +324,20 @@ impl Searchable for Resource {
                 next.late = Some(LateWrite { token, slot, is_overtaken: false });
             }
             Action::DeliverWrite => {
-                let late = next.late.take().expect("a write is under way");
+                let late = next.late.take().expect("a write is in flight");
                 let is_accepted = next.fence(config, late.token, late.slot);
-                next.demand(S5, !(is_accepted && late.is_overtaken));
+                next.require(S5, !(is_accepted && late.is_overtaken));
             }
             Action::Tick => next.tick(config),
         }
         next
     }
 
-    fn happened(&self) -> Happenings {
-        self.happened
+    fn coverage(&self) -> CoverageSet {
+        self.coverage
     }
 
-    /// Leaves out request ids and absolute times. Tokens and marks count only by their order to the
+    /// Omits request ids and absolute times. Tokens and marks are replaced by their rank among the
     /// tokens in use.
     fn key(&self, _: &Config) -> Box<[u8]> {
         let token_of =

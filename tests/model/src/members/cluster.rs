@@ -4,22 +4,22 @@ use std::sync::LazyLock;
 
 use stateright::Property;
 
-use crate::happening::Happenings;
+use crate::coverage::CoverageSet;
 use crate::members::config::Config;
 use crate::members::disks::{Disk, DiskCopy};
-use crate::model::{Keyed, ProtocolModel, Searchable};
+use crate::model::{KeyedState, ModelState, ProtocolModel};
 
 /// The largest number of nodes in a configuration.
 pub(crate) const NODES: usize = 5;
 
 /// A set of nodes: one bit for each node id.
-pub(crate) type Nodes = u8;
+pub(crate) type NodeSet = u8;
 
-/// The voters that the log lists. `old` and `new` differ only within a joint change.
+/// The voters that the log lists. `old` and `new` differ only during joint consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Voters {
-    pub(crate) old: Nodes,
-    pub(crate) new: Nodes,
+    pub(crate) old: NodeSet,
+    pub(crate) new: NodeSet,
 }
 
 /// A log entry. Entries with the same term and index are the same entry.
@@ -43,7 +43,7 @@ pub(crate) struct Node {
 
 /// A violation of a property.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Flaw {
+pub(crate) enum Violation {
     TwoLeaders = 1,
     CommittedLost = 2,
     NoMajority = 4,
@@ -55,43 +55,43 @@ pub(crate) enum Flaw {
 pub(crate) struct Cluster {
     /// The index is the node id.
     pub(crate) nodes: Vec<Node>,
-    /// The nodes whose disks were emptied.
-    pub(crate) emptied: Nodes,
+    /// The nodes whose disks were wiped.
+    pub(crate) emptied: NodeSet,
     pub(crate) copy: Option<DiskCopy>,
-    /// Every entry that was ever committed. No node can read this.
+    /// Every entry that was ever committed. This is ghost state, which no node can read.
     pub(crate) committed: Vec<Entry>,
     /// One bit for each term that had a leader.
     pub(crate) led: u8,
-    pub(crate) flaws: u8,
+    pub(crate) violations: u8,
     /// The events of the step that led to this state. Not part of the state.
-    pub(crate) happened: Happenings,
+    pub(crate) coverage: CoverageSet,
 }
 
 /// A step. Nodes are named by their ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The voters elect the candidate. Without voters, it asks all nodes in vain.
-    Elect { candidate: usize, voters: Nodes },
-    /// The leader sends the first entry that the follower lacks, and gets an answer.
+    /// The voters elect the candidate. If `voters` is empty, the election fails.
+    Elect { candidate: usize, voters: NodeSet },
+    /// The leader sends the first entry that the follower lacks, and gets a response.
     Append { leader: usize, follower: usize },
-    /// The leader proposes the next membership on the way to these voters.
-    Change { leader: usize, voters: Nodes },
-    /// The node of the copied disk restarts.
+    /// The leader proposes the next step of a membership change towards these voters.
+    Change { leader: usize, voters: NodeSet },
+    /// The node whose disk was copied restarts.
     Restart { node: usize },
     /// A disk is copied while its node runs.
     Copy { node: usize },
-    /// The copy takes the place of the disk that it was made from.
-    PutBack { node: usize },
-    /// A disk loses everything.
+    /// The disk is restored from its copy.
+    Restore { node: usize },
+    /// A disk is wiped.
     Empty { node: usize },
 }
 
-impl Searchable for Cluster {
+impl ModelState for Cluster {
     type Config = Config;
     type Action = Action;
 
     fn initial(config: &Config) -> Vec<Self> {
-        let initial_members: Nodes = (1 << config.initial_members) - 1;
+        let initial_members: NodeSet = (1 << config.initial_members) - 1;
         let voters = Some(Voters { old: initial_members, new: initial_members });
         let committed = vec![Entry { term: 0, voters }];
         let node = |id: usize| {
@@ -104,8 +104,8 @@ impl Searchable for Cluster {
             copy: None,
             committed,
             led: 0,
-            flaws: 0,
-            happened: Happenings::default(),
+            violations: 0,
+            coverage: CoverageSet::default(),
         }]
     }
 
@@ -121,25 +121,25 @@ impl Searchable for Cluster {
     }
 
     fn after(&self, config: &Config, action: Action) -> Self {
-        let mut next = Self { happened: Happenings::default(), ..self.clone() };
+        let mut next = Self { coverage: CoverageSet::default(), ..self.clone() };
         match action {
-            Action::Elect { candidate, voters: 0 } => next.note_refusals(config, candidate),
+            Action::Elect { candidate, voters: 0 } => next.record_refusals(config, candidate),
             Action::Elect { candidate, voters } => next.elect(config, candidate, voters),
             Action::Append { leader, follower } => next.append(config, leader, follower),
             Action::Change { leader, voters } => next.change(config, leader, voters),
             Action::Restart { node } => next.restart(node),
             Action::Copy { node } => next.copy(node),
-            Action::PutBack { node } => next.put_back(node),
+            Action::Restore { node } => next.restore(node),
             Action::Empty { node } => next.empty(node),
         }
         next
     }
 
-    fn happened(&self) -> Happenings {
-        self.happened
+    fn coverage(&self) -> CoverageSet {
+        self.coverage
     }
 
-    /// Nodes differ only in their state, so a permutation of the node ids gives the same key.
+    /// Symmetry reduction: permuting the node ids gives the same key.
     fn key(&self, _: &Config) -> Box<[u8]> {
         let ranks: Vec<_> = self.nodes.iter().map(Node::rank).collect();
         let orders = ORDERS[self.nodes.len()].iter();
@@ -149,21 +149,23 @@ impl Searchable for Cluster {
     }
 
     fn properties() -> Vec<Property<ProtocolModel<Self>>> {
-        fn lacks(cluster: &Keyed<Cluster>, flaw: Flaw) -> bool {
-            cluster.flaws & flaw as u8 == 0
+        fn lacks(cluster: &KeyedState<Cluster>, violation: Violation) -> bool {
+            cluster.violations & violation as u8 == 0
         }
         vec![
-            Property::always("R1 one leader in each term", |_, c| lacks(c, Flaw::TwoLeaders)),
-            Property::always("R2 committed entries stay", |_, c| lacks(c, Flaw::CommittedLost)),
-            Property::always("R3 majorities decide", |_, c| lacks(c, Flaw::NoMajority)),
+            Property::always("R1 one leader in each term", |_, c| lacks(c, Violation::TwoLeaders)),
+            Property::always("R2 committed entries are never lost", |_, c| {
+                lacks(c, Violation::CommittedLost)
+            }),
+            Property::always("R3 majorities decide", |_, c| lacks(c, Violation::NoMajority)),
             Property::always("R4 only old copies are refused", |_, c| {
-                lacks(c, Flaw::OriginalRefused)
+                lacks(c, Violation::OriginalRefused)
             }),
         ]
     }
 
     fn describe_action(&self, action: Action) -> String {
-        self.action_in_words(action)
+        self.format_action(action)
     }
 
     fn describe(&self) -> String {
@@ -171,7 +173,7 @@ impl Searchable for Cluster {
     }
 }
 
-/// All orders of the ids of this many nodes.
+/// All permutations of the node ids, indexed by cluster size.
 static ORDERS: LazyLock<[Vec<Vec<usize>>; NODES + 1]> = LazyLock::new(|| {
     std::array::from_fn(|nodes| {
         let mut orders = vec![Vec::new()];
@@ -186,7 +188,7 @@ static ORDERS: LazyLock<[Vec<Vec<usize>>; NODES + 1]> = LazyLock::new(|| {
 });
 
 impl Node {
-    /// Orders most nodes without their ids, so that the key need not try all orders.
+    /// A sort key that does not depend on the node id. It cuts the number of permutations to try.
     fn rank(&self) -> (u8, usize, u8, bool) {
         let Disk { term, log, .. } = &self.disk;
         (*term, log.len(), log.last().map_or(0, |entry| entry.term), self.leads)
@@ -195,7 +197,7 @@ impl Node {
 
 impl Cluster {
     fn key_in_order(&self, order: &[usize]) -> Vec<u8> {
-        let renamed = |nodes: Nodes| {
+        let renamed = |nodes: NodeSet| {
             let places = order.iter().enumerate();
             places.fold(0, |renamed, (place, id)| renamed | (nodes >> id & 1) << place)
         };
@@ -212,25 +214,25 @@ impl Cluster {
             key.extend([disk.term, u8::from(*leads)]);
             write_log(&mut key, &disk.log);
             if *leads {
-                // Acknowledgements of committed entries decide nothing any more.
-                let committed = common(&disk.log, &self.committed);
+                // Acknowledgements of committed entries no longer matter.
+                let committed = common_prefix_len(&disk.log, &self.committed);
                 key.extend(order.iter().map(|id| acks[*id].max(committed)));
             }
-            key.push(u8::from(disk.heard.is_some()));
-            disk.heard.iter().for_each(|heard| heard.write(&mut key));
+            key.push(u8::from(disk.last_report.is_some()));
+            disk.last_report.iter().for_each(|last_report| last_report.write(&mut key));
         }
         write_log(&mut key, &self.committed);
-        if let Some(DiskCopy { node, disk, report, is_back }) = &self.copy {
-            key.extend([renamed(1 << node), u8::from(*is_back), disk.term]);
+        if let Some(DiskCopy { node, disk, report, is_restored }) = &self.copy {
+            key.extend([renamed(1 << node), u8::from(*is_restored), disk.term]);
             write_log(&mut key, &disk.log);
             report.write(&mut key);
         }
-        key.extend([renamed(self.emptied), self.led, self.flaws]);
+        key.extend([renamed(self.emptied), self.led, self.violations]);
         key
     }
 }
 
 /// The number of entries before the first difference.
-pub(crate) fn common(one: &[Entry], other: &[Entry]) -> u8 {
+pub(crate) fn common_prefix_len(one: &[Entry], other: &[Entry]) -> u8 {
     one.iter().zip(other).take_while(|(one, other)| one == other).count() as u8
 }

@@ -2,39 +2,39 @@
 
 use crate::mutant::Mutant;
 
-/// One configuration of the members' model.
+/// One configuration of the membership model.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The name in reports.
     pub name: &'static str,
-    /// The purpose, in one line.
-    pub about: &'static str,
+    /// A one-line description.
+    pub description: &'static str,
     /// The change to the protocol, if any.
     pub mutant: Mutant,
     /// Number of nodes.
     pub nodes: usize,
-    /// How many of them are the first voters. The others have empty disks.
+    /// Number of initial voters. The other nodes have empty disks.
     pub initial_members: usize,
-    /// The smallest set of voters that a change may aim at.
+    /// Minimum number of voters after a membership change.
     pub voters_min: usize,
     /// The largest term.
     pub terms: u8,
     /// Maximum number of entries in a log.
     pub entries: usize,
-    /// Maximum number of changes in a log. A complete change of members needs two.
+    /// Maximum number of membership entries in a log. A complete change needs two.
     pub changes: usize,
-    /// If not 0, a disk can be copied and put back, and started up to this many times.
+    /// If not 0, a disk can be copied and restored, and started up to this many times.
     pub starts: u64,
-    /// Maximum number of disks that are emptied.
+    /// Maximum number of disks that are wiped.
     pub emptied: usize,
 }
 
 impl Config {
     /// Three members that only elect leaders.
-    pub(crate) fn new(name: &'static str, about: &'static str) -> Self {
+    pub(crate) fn new(name: &'static str, description: &'static str) -> Self {
         Self {
             name,
-            about,
+            description,
             mutant: Mutant::None,
             nodes: 3,
             initial_members: 3,
@@ -51,54 +51,66 @@ impl Config {
 /// The configurations of `check`.
 pub(crate) fn configurations() -> Vec<Config> {
     vec![
-        with("members", "three members, a new node, and two changes of the voters", |config| {
-            changing(config);
-            (config.terms, config.entries, config.changes) = (3, 6, 4);
-        }),
-        with("members-grow", "a cluster that grows from one member", |config| {
+        build_config(
+            "members",
+            "three members, a new node, and two changes of the voters",
+            |config| {
+                changing(config);
+                (config.terms, config.entries, config.changes) = (3, 6, 4);
+            },
+        ),
+        build_config("members-grow", "a cluster that grows from one member", |config| {
             changing(config);
             (config.initial_members, config.voters_min) = (1, 1);
             (config.terms, config.entries, config.changes) = (3, 6, 4);
         }),
-        with("members-shrink", "a cluster that shrinks from four members", |config| {
+        build_config("members-shrink", "a cluster that shrinks from four members", |config| {
             changing(config);
             config.initial_members = 4;
             (config.terms, config.entries, config.changes) = (3, 6, 4);
         }),
-        with("members-emptied", "a member that loses its disk, and a new node", |config| {
+        build_config("members-emptied", "a member that loses its disk, and a new node", |config| {
             changing(config);
             config.emptied = 1;
         }),
-        with("members-copies", "a disk that is copied, and put back later", |config| {
+        build_config("members-copies", "a disk that is copied, and restored later", |config| {
             (config.terms, config.entries, config.starts) = (3, 5, 3);
         }),
-        with("members-copies-change", "the same within a change of the voters", |config| {
-            changing(config);
-            (config.entries, config.starts) = (4, 1);
-        }),
+        build_config(
+            "members-copies-change",
+            "a stale disk copy during a membership change",
+            |config| {
+                changing(config);
+                (config.entries, config.starts) = (4, 1);
+            },
+        ),
     ]
 }
 
-/// The configurations of every test run. Together they show every expected event.
+/// The configurations that every test run searches. Together they hit every coverage point.
 pub(crate) fn small_configurations() -> Vec<Config> {
     vec![
-        with("members-emptied", "a member that loses its disk, and a new node", |config| {
+        build_config("members-emptied", "a member that loses its disk, and a new node", |config| {
             changing(config);
             config.emptied = 1;
         }),
-        with("members-copies", "a disk that is copied, and put back later", |config| {
+        build_config("members-copies", "a disk that is copied, and restored later", |config| {
             config.starts = 2;
         }),
     ]
 }
 
-fn with(name: &'static str, about: &'static str, change: impl FnOnce(&mut Config)) -> Config {
-    let mut config = Config::new(name, about);
+fn build_config(
+    name: &'static str,
+    description: &'static str,
+    change: impl FnOnce(&mut Config),
+) -> Config {
+    let mut config = Config::new(name, description);
     change(&mut config);
     config
 }
 
-/// Three members and a new node, and one complete change.
+/// Configures three members, one new node, and one complete membership change.
 fn changing(config: &mut Config) {
     config.nodes = 4;
     (config.entries, config.changes) = (5, 2);

@@ -1,34 +1,34 @@
-//! Disks that are copied or emptied, and what the nodes remember of the copied one.
+//! Copied and wiped disks, and what the peers remember about a copied disk.
 //!
 //! [`leasehold_disk::check_start`] decides which copies are refused, as in a running node.
 
 use std::sync::Arc;
 
-use leasehold_disk::{BootId, Past, Start, check_start};
+use leasehold_disk::{BootId, Start, StartHistory, check_start};
 use leasehold_types::NodeId;
 
-use crate::happening::Happening;
-use crate::members::cluster::{Action, Cluster, Entry, Flaw};
+use crate::coverage::CoveragePoint;
+use crate::members::cluster::{Action, Cluster, Entry, Violation};
 use crate::members::config::Config;
 use crate::mutant::Mutant;
 
-/// What a node keeps when its process ends.
+/// A node's durable state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     /// The term of the last vote.
     pub(crate) term: u8,
     pub(crate) log: Vec<Entry>,
-    /// What this node has heard of the copied disk since the copy was made. Older reports make no
-    /// difference, because the copy has everything that they tell.
-    pub(crate) heard: Option<Report>,
+    /// The latest report that this node has received about the copied disk. Reports from before the
+    /// copy are omitted, because they cannot reveal it.
+    pub(crate) last_report: Option<DiskReport>,
 }
 
-/// What a node says of its own disk: its latest start and its newest synced group.
+/// What a node reports about its own disk: its latest start and its last synced record group.
 ///
-/// Both count from the moment of the copy. All writes after it are one group, because only their
-/// existence matters.
+/// Both values are relative to the moment of the copy. All later writes count as one group, because
+/// only their existence matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Report {
+pub(crate) struct DiskReport {
     start: Arc<Start>,
     group: u64,
 }
@@ -38,33 +38,33 @@ pub(crate) struct Report {
 pub(crate) struct DiskCopy {
     pub(crate) node: usize,
     pub(crate) disk: Disk,
-    /// What the node says of its disk now.
-    pub(crate) report: Report,
+    /// The node's current report about its disk.
+    pub(crate) report: DiskReport,
     /// Whether the copy has taken the place of the original disk.
-    pub(crate) is_back: bool,
+    pub(crate) is_restored: bool,
 }
 
-/// The decision of a node about another one.
+/// Whether a node accepts a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    Believed,
-    /// The node is on an old copy of its disk.
+    Accepted,
+    /// The peer runs on a stale copy of its disk, and is detected.
     Refused,
-    /// The node is on an old copy of its disk, and the other one has heard of nothing that the copy
-    /// lacks. So it accepts the copy. `crates/disk/src/peers.rs` explains why nodes cannot prevent
-    /// this. The model assumes that it does not happen.
-    NeverHeard,
+    /// The peer runs on a stale copy of its disk, but the node has seen nothing newer and accepts
+    /// it. `crates/disk/src/peers.rs` explains why nodes cannot prevent this. The model assumes
+    /// that it does not happen.
+    Undetected,
 }
 
-impl Report {
-    /// The report of the run in which the copy is made.
+impl DiskReport {
+    /// The report at the moment of the copy.
     fn first() -> Self {
         let boot_id = BootId([0; 16]);
-        let start = Start { incarnation: 1, boot_id, recovered: 0, past: Past::default() };
+        let start = Start { incarnation: 1, boot_id, recovered: 0, past: StartHistory::default() };
         Self { start: Arc::new(start), group: 0 }
     }
 
-    fn started_again(&self, is_copy: bool) -> Self {
+    fn restarted(&self, is_copy: bool) -> Self {
         let Start { incarnation, boot_id, recovered, past } = (*self.start).clone();
         let start = Start {
             incarnation: incarnation + 1,
@@ -80,17 +80,17 @@ impl Report {
         key.extend(self.start.past.bytes());
     }
 
-    /// Whether a node that has heard this accepts a start of the same disk.
+    /// Whether a node that has received this report accepts the `presented` start of the same disk.
     fn accepts(&self, config: &Config, presented: &Start) -> bool {
         let check = |group, presented: &Start| {
             self.start.as_ref() == presented
                 || check_start(NodeId(0), &self.start, group, presented).is_ok()
         };
         match config.mutant {
-            Mutant::CopiesBelieved => true,
-            Mutant::GroupsIgnored => check(0, presented),
-            Mutant::PastIgnored => {
-                check(self.group, &Start { past: Past::default(), ..presented.clone() })
+            Mutant::StaleCopyAccepted => true,
+            Mutant::SyncPositionIgnored => check(0, presented),
+            Mutant::StartHistoryIgnored => {
+                check(self.group, &Start { past: StartHistory::default(), ..presented.clone() })
             }
             _ => check(self.group, presented),
         }
@@ -98,47 +98,52 @@ impl Report {
 }
 
 impl Cluster {
-    pub(crate) fn judge(&self, config: &Config, node: usize, peer: usize) -> Verdict {
+    pub(crate) fn peer_verdict(&self, config: &Config, node: usize, peer: usize) -> Verdict {
         match &self.copy {
-            Some(copy) if copy.is_back && copy.node == peer => match &self.nodes[node].disk.heard {
-                None => Verdict::NeverHeard,
-                Some(heard) if heard.accepts(config, &copy.report.start) => Verdict::Believed,
-                Some(_) => Verdict::Refused,
-            },
-            _ => Verdict::Believed,
+            Some(copy) if copy.is_restored && copy.node == peer => {
+                match &self.nodes[node].disk.last_report {
+                    None => Verdict::Undetected,
+                    Some(last_report) if last_report.accepts(config, &copy.report.start) => {
+                        Verdict::Accepted
+                    }
+                    Some(_) => Verdict::Refused,
+                }
+            }
+            _ => Verdict::Accepted,
         }
     }
 
-    /// Whether each of two nodes believes that the other one is not on an old copy of its disk.
-    pub(crate) fn can_meet(&self, config: &Config, one: usize, other: usize) -> bool {
+    /// Whether both nodes pass each other's check for stale disk copies.
+    pub(crate) fn can_communicate(&self, config: &Config, one: usize, other: usize) -> bool {
         [(one, other), (other, one)].into_iter().all(|(node, peer)| {
-            match self.judge(config, node, peer) {
-                Verdict::Believed => true,
+            match self.peer_verdict(config, node, peer) {
+                Verdict::Accepted => true,
                 Verdict::Refused => false,
-                Verdict::NeverHeard => config.mutant == Mutant::CopyBeforeNews,
+                Verdict::Undetected => config.mutant == Mutant::UndetectedStaleCopy,
             }
         })
     }
 
-    /// A node hears of the copied disk from its node, or from a leader.
-    pub(crate) fn hear(&mut self, config: &Config, from: usize, node: usize) {
+    /// Delivers a report about the copied disk, from its owner or relayed by a leader.
+    pub(crate) fn receive_report(&mut self, config: &Config, from: usize, node: usize) {
         let Some(copy) = &self.copy else { return };
         let report = match copy.node == from {
-            true => Some(copy.report.clone()).filter(|report| *report != Report::first()),
-            false => self.nodes[from].disk.heard.clone(),
+            true => Some(copy.report.clone()).filter(|report| *report != DiskReport::first()),
+            false => self.nodes[from].disk.last_report.clone(),
         };
         let (Some(report), false) = (report, copy.node == node) else { return };
-        let heard = &mut self.nodes[node].disk.heard;
-        let group = heard.as_ref().map_or(0, |heard| heard.group);
-        if heard.as_ref().is_none_or(|heard| heard.accepts(config, &report.start)) {
-            *heard = Some(Report { group: group.max(report.group), ..report });
-        } else if !copy.is_back && copy.node == from {
-            self.flaws |= Flaw::OriginalRefused as u8;
+        let last_report = &mut self.nodes[node].disk.last_report;
+        let group = last_report.as_ref().map_or(0, |last_report| last_report.group);
+        if last_report.as_ref().is_none_or(|last_report| last_report.accepts(config, &report.start))
+        {
+            *last_report = Some(DiskReport { group: group.max(report.group), ..report });
+        } else if !copy.is_restored && copy.node == from {
+            self.violations |= Violation::OriginalRefused as u8;
         }
     }
 
     /// The node has written to its disk.
-    pub(crate) fn wrote(&mut self, node: usize) {
+    pub(crate) fn record_write(&mut self, node: usize) {
         if let Some(copy) = self.copy.as_mut().filter(|copy| copy.node == node) {
             copy.report.group = 1;
         }
@@ -154,9 +159,9 @@ impl Cluster {
                 if copy.report.start.incarnation < config.starts {
                     actions.push(Action::Restart { node });
                 }
-                // Without a write, the copy lacks nothing.
-                if !copy.is_back && copy.report.group > 0 {
-                    actions.push(Action::PutBack { node });
+                // The copy becomes stale only after a write.
+                if !copy.is_restored && copy.report.group > 0 {
+                    actions.push(Action::Restore { node });
                 }
             }
             _ => {}
@@ -165,34 +170,34 @@ impl Cluster {
 
     pub(crate) fn copy(&mut self, node: usize) {
         let disk = self.nodes[node].disk.clone();
-        self.copy = Some(DiskCopy { node, disk, report: Report::first(), is_back: false });
+        self.copy = Some(DiskCopy { node, disk, report: DiskReport::first(), is_restored: false });
     }
 
-    /// Restarts the node of the copied disk. The restart of another node makes no difference,
-    /// because a leader that is silent for ever is a node without leadership.
+    /// Restarts the node whose disk was copied. Other restarts are not modelled, because they are
+    /// equivalent to a leader that stays silent.
     pub(crate) fn restart(&mut self, node: usize) {
         let copy = self.copy.as_mut().expect("there is a copy");
-        copy.report = copy.report.started_again(copy.is_back);
-        self.nodes[node].resign();
+        copy.report = copy.report.restarted(copy.is_restored);
+        self.nodes[node].step_down();
     }
 
-    pub(crate) fn put_back(&mut self, node: usize) {
+    pub(crate) fn restore(&mut self, node: usize) {
         let copy = self.copy.as_mut().expect("there is a copy");
         self.nodes[node].disk = std::mem::take(&mut copy.disk);
-        (copy.report, copy.is_back) = (Report::first(), true);
+        (copy.report, copy.is_restored) = (DiskReport::first(), true);
         self.restart(node);
-        // A node that everybody refuses still writes its votes for itself.
-        self.wrote(node);
+        // Even a node that all peers refuse persists its votes for itself.
+        self.record_write(node);
     }
 
     pub(crate) fn empty(&mut self, node: usize) {
-        self.happened.note(Happening::DiskEmptied);
+        self.coverage.insert(CoveragePoint::DiskEmptied);
         self.emptied |= 1 << node;
         self.nodes[node].disk = Disk::default();
-        self.nodes[node].resign();
+        self.nodes[node].step_down();
     }
 
-    /// An emptied disk gets another node id, so no node has the old id any more.
+    /// Whether the node id is retired, because a wiped disk gets a new id.
     pub(crate) fn is_gone(&self, config: &Config, node: usize) -> bool {
         self.emptied >> node & 1 == 1 && config.mutant != Mutant::EmptiedKeepsId
     }

@@ -1,29 +1,29 @@
 //! The second model: the members of a Raft cluster, and their disks.
 //!
 //! Three to five nodes elect leaders, replicate a short log, and change their members. One disk can
-//! be copied at any moment and put back later, and disks can be emptied.
+//! be copied at any moment and restored later, and disks can be wiped.
 //! [`leasehold_disk::check_start`] decides which copies are refused. The rules of the consensus
 //! library are modelled: votes, majorities, and the steps of a joint change.
 //!
-//! Two nodes meet in one step, so there are no messages on the way. An election is one step, too.
-//! An election without a winner takes none, because it only raises terms, and a node with a higher
-//! term can do less. For the same reason, a node that is down is a node that does nothing.
+//! An RPC between two nodes is one atomic step, so no messages are in flight. An election is one
+//! step, too. Failed elections are omitted, because they only raise terms, which enables no new
+//! behaviour. A node that is down is modelled as one that takes no steps.
 //!
-//! The terms, the length of the logs and the number of changes are limited, so the search ends.
-//! Node ids are exchangeable.
+//! The terms, the length of the logs and the number of changes are limited, so the search
+//! terminates. Node ids are exchangeable.
 //!
-//! Reading order: `config` (the limits), `cluster` (a state, its steps and its key), `raft`
-//! (elections, replication and changes), `disks` (copied and emptied disks), `trials` (the
-//! mutants).
+//! Reading order: `config` (the bounds), `cluster` (a state, its steps and its key), `raft`
+//! (elections, replication and membership changes), `disks` (copied and wiped disks),
+//! `mutant_cases`.
 
 mod cluster;
 mod config;
 mod disks;
+mod mutant_cases;
 mod raft;
-mod story;
-mod trials;
+mod trace;
 
 pub(crate) use cluster::Cluster;
 pub use config::Config;
 pub(crate) use config::{configurations, small_configurations};
-pub(crate) use trials::trials;
+pub(crate) use mutant_cases::mutant_cases;

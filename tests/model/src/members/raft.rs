@@ -1,13 +1,15 @@
-//! Elections, replication and changes of the members, by the rules of the consensus library.
+//! Elections, replication and membership changes, by the rules of the consensus library.
 
-use crate::happening::Happening;
-use crate::members::cluster::{Action, Cluster, Entry, Flaw, NODES, Node, Nodes, Voters, common};
+use crate::coverage::CoveragePoint;
+use crate::members::cluster::{
+    Action, Cluster, Entry, NODES, Node, NodeSet, Violation, Voters, common_prefix_len,
+};
 use crate::members::config::Config;
 use crate::members::disks::Verdict;
 use crate::mutant::Mutant;
 
 impl Voters {
-    fn all(self) -> Nodes {
+    fn all(self) -> NodeSet {
         self.old | self.new
     }
 
@@ -16,28 +18,28 @@ impl Voters {
     }
 
     /// Whether the nodes are a majority of each set.
-    fn have_majority(self, nodes: Nodes) -> bool {
+    fn have_majority(self, nodes: NodeSet) -> bool {
         is_majority(self.old, nodes) && is_majority(self.new, nodes)
     }
 
-    /// The next step on the way to the voters `goal`.
-    fn next(self, goal: Nodes) -> Self {
+    /// The next membership in a change towards the voters `goal`.
+    fn next(self, goal: NodeSet) -> Self {
         let is_last_step = goal == self.old || goal == self.new;
         Self { old: if is_last_step { goal } else { self.new }, new: goal }
     }
 }
 
-fn is_majority(set: Nodes, nodes: Nodes) -> bool {
+fn is_majority(set: NodeSet, nodes: NodeSet) -> bool {
     2 * (set & nodes).count_ones() > set.count_ones()
 }
 
-/// Whether the protocol counts this as a majority.
-fn decides(config: &Config, voters: Voters, nodes: Nodes) -> bool {
+/// Whether the protocol counts these nodes as a quorum.
+fn is_quorum(config: &Config, voters: Voters, nodes: NodeSet) -> bool {
     match config.mutant {
         Mutant::NewMajorityOnly => is_majority(voters.new, nodes),
         Mutant::OldMajorityOnly => is_majority(voters.old, nodes),
         Mutant::MajorityOfUnion => is_majority(voters.all(), nodes),
-        Mutant::RemovedCount => 2 * nodes.count_ones() > voters.new.count_ones(),
+        Mutant::RemovedVotersCount => 2 * nodes.count_ones() > voters.new.count_ones(),
         _ => voters.have_majority(nodes),
     }
 }
@@ -53,20 +55,20 @@ impl Node {
         self.members().map_or(Voters { old: 0, new: 0 }, |(_, voters)| voters)
     }
 
-    pub(crate) fn resign(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         self.leads = false;
         self.acks = [0; NODES];
     }
 
-    /// Orders logs: a node votes only for a candidate with at least its own value.
+    /// How up to date the log is. A node votes only for a candidate that is at least as up to date.
     fn progress(&self) -> (u8, usize) {
         (self.disk.log.last().map_or(0, |entry| entry.term), self.disk.log.len())
     }
 }
 
 impl Cluster {
-    /// An election that fails takes no step of its own. It would only raise terms, and a node with
-    /// a higher term can do less.
+    /// Collects the possible elections. A failed election changes no state, because higher terms
+    /// alone enable no new behaviour.
     pub(crate) fn elections(&self, config: &Config, candidate: usize, actions: &mut Vec<Action>) {
         let node = &self.nodes[candidate];
         let voters = node.voters();
@@ -77,12 +79,12 @@ impl Cluster {
             *voter == candidate
                 || self.nodes[*voter].progress() <= node.progress()
                     && !self.is_gone(config, *voter)
-                    && self.can_meet(config, candidate, *voter)
+                    && self.can_communicate(config, candidate, *voter)
         });
-        let willing: Nodes = willing.fold(0, |willing, voter| willing | 1 << voter);
-        // A vote that is not needed only raises a term, so the smallest sets of voters are enough.
-        let wins = |nodes: Nodes| decides(config, voters, nodes);
-        let is_smallest = |nodes: &Nodes| {
+        let willing: NodeSet = willing.fold(0, |willing, voter| willing | 1 << voter);
+        // Minimal quorums suffice, because a surplus vote only raises a term.
+        let wins = |nodes: NodeSet| is_quorum(config, voters, nodes);
+        let is_smallest = |nodes: &NodeSet| {
             let others = (0..NODES).filter(|id| *id != candidate && nodes >> id & 1 == 1);
             wins(*nodes) && others.into_iter().all(|id| !wins(nodes & !(1 << id)))
         };
@@ -97,41 +99,41 @@ impl Cluster {
         }
     }
 
-    fn next_term(&self, voters: Nodes) -> u8 {
+    fn next_term(&self, voters: NodeSet) -> u8 {
         let voters = self.nodes.iter().enumerate().filter(|(id, _)| voters >> id & 1 == 1);
         voters.map(|(_, node)| node.disk.term + 1).max().unwrap_or(0)
     }
 
-    pub(crate) fn elect(&mut self, config: &Config, candidate: usize, voters: Nodes) {
+    pub(crate) fn elect(&mut self, config: &Config, candidate: usize, voters: NodeSet) {
         let term = self.next_term(voters);
         let all = || (0..NODES).filter(|id| voters >> id & 1 == 1);
         for voter in all() {
             let known = self.nodes[voter].voters().all();
             if known != 0 && known >> candidate & 1 == 0 {
-                self.happened.note(Happening::UnknownElected);
+                self.coverage.insert(CoveragePoint::UnknownElected);
             }
             self.nodes[voter].disk.term = term;
-            self.nodes[voter].resign();
-            self.wrote(voter);
+            self.nodes[voter].step_down();
+            self.record_write(voter);
         }
         for voter in all().filter(|voter| *voter != candidate) {
-            self.hear(config, candidate, voter);
-            self.hear(config, voter, candidate);
+            self.receive_report(config, candidate, voter);
+            self.receive_report(config, voter, candidate);
         }
         if self.led >> term & 1 == 1 {
-            self.flaws |= Flaw::TwoLeaders as u8;
+            self.violations |= Violation::TwoLeaders as u8;
         }
         self.led |= 1 << term;
         let members = self.nodes[candidate].voters();
         if !members.have_majority(voters) {
-            self.flaws |= Flaw::NoMajority as u8;
+            self.violations |= Violation::NoMajority as u8;
         }
         if members.is_joint() {
-            self.happened.note(Happening::JointInherited);
+            self.coverage.insert(CoveragePoint::JointInherited);
         }
         let leader = &mut self.nodes[candidate];
-        if common(&leader.disk.log, &self.committed) < self.committed.len() as u8 {
-            self.flaws |= Flaw::CommittedLost as u8;
+        if common_prefix_len(&leader.disk.log, &self.committed) < self.committed.len() as u8 {
+            self.violations |= Violation::CommittedLost as u8;
         }
         leader.leads = true;
         leader.disk.log.push(Entry { term, voters: None });
@@ -141,17 +143,17 @@ impl Cluster {
         self.commit(config, candidate);
     }
 
-    /// Notes why a candidate without a majority was refused.
-    pub(crate) fn note_refusals(&mut self, config: &Config, candidate: usize) {
+    /// Records why a candidate without a majority was refused.
+    pub(crate) fn record_refusals(&mut self, config: &Config, candidate: usize) {
         let members = self.committed.iter().rev().find_map(|entry| entry.voters);
         if members.is_some_and(|members| members.all() >> candidate & 1 == 0) {
-            self.happened.note(Happening::RemovedRefused);
+            self.coverage.insert(CoveragePoint::RemovedRefused);
         }
         for voter in (0..self.nodes.len()).filter(|voter| *voter != candidate) {
-            match self.judge(config, voter, candidate) {
-                Verdict::Refused => self.happened.note(Happening::CopyRefused),
-                Verdict::NeverHeard => self.happened.note(Happening::CopyNeverHeard),
-                Verdict::Believed => {}
+            match self.peer_verdict(config, voter, candidate) {
+                Verdict::Refused => self.coverage.insert(CoveragePoint::CopyRefused),
+                Verdict::Undetected => self.coverage.insert(CoveragePoint::StaleCopyUndetected),
+                Verdict::Accepted => {}
             }
         }
     }
@@ -161,9 +163,11 @@ impl Cluster {
         let Node { disk, .. } = &self.nodes[leader];
         for follower in (0..self.nodes.len()).filter(|follower| *follower != leader) {
             let other = &self.nodes[follower].disk;
-            let lacks = (common(&disk.log, &other.log) as usize) < disk.log.len();
+            let lacks = (common_prefix_len(&disk.log, &other.log) as usize) < disk.log.len();
             let follows = other.term < disk.term || other.term == disk.term && lacks;
-            if follows && !self.is_gone(config, follower) && self.can_meet(config, leader, follower)
+            if follows
+                && !self.is_gone(config, follower)
+                && self.can_communicate(config, leader, follower)
             {
                 actions.push(Action::Append { leader, follower });
             }
@@ -172,30 +176,31 @@ impl Cluster {
 
     pub(crate) fn append(&mut self, config: &Config, leader: usize, follower: usize) {
         let Node { disk, .. } = &self.nodes[leader];
-        let (term, same) = (disk.term, common(&disk.log, &self.nodes[follower].disk.log) as usize);
+        let (term, same) =
+            (disk.term, common_prefix_len(&disk.log, &self.nodes[follower].disk.log) as usize);
         let next = disk.log.get(same).copied();
         let other = &mut self.nodes[follower];
         if other.disk.term < term {
-            other.resign();
+            other.step_down();
         }
         other.disk.term = term;
         if let Some(next) = next {
             if other.disk.log[same..].iter().any(|entry| entry.voters.is_some()) {
-                self.happened.note(Happening::ChangeLost);
+                self.coverage.insert(CoveragePoint::ChangeLost);
             }
             other.disk.log.truncate(same);
             other.disk.log.push(next);
         }
-        self.wrote(follower);
-        self.hear(config, leader, follower);
-        self.hear(config, follower, leader);
+        self.record_write(follower);
+        self.receive_report(config, leader, follower);
+        self.receive_report(config, follower, leader);
         self.acknowledge(leader, follower);
         self.commit(config, leader);
     }
 
     /// The leader learns which of its entries the follower has.
     fn acknowledge(&mut self, leader: usize, follower: usize) {
-        let same = common(&self.nodes[leader].disk.log, &self.nodes[follower].disk.log);
+        let same = common_prefix_len(&self.nodes[leader].disk.log, &self.nodes[follower].disk.log);
         self.nodes[leader].acks[follower] = same;
     }
 
@@ -210,16 +215,16 @@ impl Cluster {
             if disk.log[length - 1].term != disk.term {
                 return;
             }
-            if !decides(config, members, have) {
+            if !is_quorum(config, members, have) {
                 continue;
             }
             let committed = &disk.log[..length];
-            let same = common(committed, &self.committed) as usize;
+            let same = common_prefix_len(committed, &self.committed) as usize;
             if same < length.min(self.committed.len()) {
-                self.flaws |= Flaw::CommittedLost as u8;
+                self.violations |= Violation::CommittedLost as u8;
             }
             if !members.have_majority(have) {
-                self.flaws |= Flaw::NoMajority as u8;
+                self.violations |= Violation::NoMajority as u8;
             }
             if length > self.committed.len() {
                 self.committed = committed.to_vec();
@@ -239,21 +244,21 @@ impl Cluster {
         {
             return;
         }
-        let all: Nodes = (1 << self.nodes.len()) - 1;
+        let all: NodeSet = (1 << self.nodes.len()) - 1;
         let goals = (1..=all).filter(|goal| {
             goal >> leader & 1 == 1
                 && goal.count_ones() as usize >= config.voters_min
                 && members != Voters { old: *goal, new: *goal }
                 && (!members.is_joint()
                     || *goal == members.new
-                    || config.mutant == Mutant::JointTakenBack)
+                    || config.mutant == Mutant::JointRolledBack)
                 && (config.mutant != Mutant::OneMemberAtOnce
                     || (goal ^ members.new).count_ones() == 1)
         });
         actions.extend(goals.map(|voters| Action::Change { leader, voters }));
     }
 
-    pub(crate) fn change(&mut self, config: &Config, leader: usize, goal: Nodes) {
+    pub(crate) fn change(&mut self, config: &Config, leader: usize, goal: NodeSet) {
         let node = &mut self.nodes[leader];
         let members = node.voters();
         let next = match config.mutant {
@@ -262,13 +267,13 @@ impl Cluster {
         };
         if members.is_joint() {
             let begun = node.members().map(|(index, _)| node.disk.log[index].term);
-            self.happened.note(match begun < Some(node.disk.term) {
-                true => Happening::JointCompleted,
-                false => Happening::MembersChanged,
+            self.coverage.insert(match begun < Some(node.disk.term) {
+                true => CoveragePoint::JointCompleted,
+                false => CoveragePoint::MembersChanged,
             });
         }
         node.disk.log.push(Entry { term: node.disk.term, voters: Some(next) });
-        self.wrote(leader);
+        self.record_write(leader);
         self.commit(config, leader);
     }
 }

@@ -1,7 +1,6 @@
-//! All integration tests of this crate. They are one program, because every further program must be
-//! linked.
+//! All integration tests of this crate, in one binary to save link time.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod mutants;
 mod scenarios;

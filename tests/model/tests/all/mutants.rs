@@ -1,36 +1,36 @@
-//! The table of trials. `leasehold-model mutants` runs all of them.
+//! Tests the table of mutant cases. `leasehold-model mutants` runs all of them.
 
-use leasehold_model::{Configuration, Mutant, Trial, trials};
+use leasehold_model::{Configuration, Mutant, MutantCase, mutant_cases};
 
 #[test]
-fn without_its_mutant_no_trial_breaks_anything() {
-    // The configuration of a trial breaks nothing in the unchanged protocol. Uses the two trials
-    // with the shortest counter-examples, and searches further than these need.
+fn mutant_cases_pass_with_the_unchanged_protocol() {
+    // Uses the two cases with the shortest counter-examples, and searches deeper than they need.
     for mutant in [Mutant::CancelOfUnknownForgotten, Mutant::NodeCancelsBrokenCall] {
-        let trial = trials().into_iter().find(|trial| trial.mutant == mutant);
-        let config = trial.expect("every mutant has a trial").config.without_mutant();
-        let limits = leasehold_model::Limits { threads: 1, states: 20_000 };
+        let case = mutant_cases().into_iter().find(|case| case.mutant == mutant);
+        let config = case.expect("every mutant has a case").config.without_mutant();
+        let limits = leasehold_model::SearchLimits { threads: 1, states: 20_000 };
         assert!(leasehold_model::search(config, &limits).broken.is_empty());
     }
 }
 
 #[test]
-fn at_least_forty_mutants_are_caught_and_each_has_one_trial() {
-    let trials = trials();
-    assert!(trials.iter().filter(|trial| trial.breaks.is_some()).count() >= 40);
-    for (index, trial) in trials.iter().enumerate() {
-        assert!(trials[..index].iter().all(|earlier| earlier.mutant != trial.mutant));
+fn at_least_forty_mutants_are_caught_and_each_has_one_case() {
+    let mutant_cases = mutant_cases();
+    assert!(mutant_cases.iter().filter(|case| case.breaks.is_some()).count() >= 40);
+    for (index, case) in mutant_cases.iter().enumerate() {
+        assert!(mutant_cases[..index].iter().all(|earlier| earlier.mutant != case.mutant));
     }
 }
 
 #[test]
-fn every_quick_mutant_of_the_members_and_kinds_breaks_its_property() {
-    let is_small =
-        |trial: &Trial| matches!(trial.config, Configuration::Members(_) | Configuration::Kinds(_));
-    for trial in trials().into_iter().filter(is_small) {
-        // This one needs a second or more.
-        if trial.mutant != Mutant::JointTakenBack {
-            assert!(trial.is_good(&trial.run()), "{:?}", trial.mutant);
+fn fast_membership_and_kind_mutants_violate_their_properties() {
+    let is_small = |case: &MutantCase| {
+        matches!(case.config, Configuration::Members(_) | Configuration::Kinds(_))
+    };
+    for case in mutant_cases().into_iter().filter(is_small) {
+        // This mutant is skipped because it takes a second or more.
+        if case.mutant != Mutant::JointRolledBack {
+            assert!(case.passed(&case.run()), "{:?}", case.mutant);
         }
     }
 }

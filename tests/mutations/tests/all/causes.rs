@@ -18,7 +18,7 @@ fn quoting(source: &str) -> Vec<&str> {
 }
 
 #[test]
-fn no_error_tells_its_cause_twice() {
+fn no_error_message_repeats_its_source() {
     let found = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates"));
     assert!(found.len() > 100, "this test sees the sources");
     for path in found {

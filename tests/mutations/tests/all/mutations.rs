@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use leasehold_mutations::{Mutation, Target};
+use leasehold_mutations::{Mutation, TestTarget};
 
 /// Minimum number of planted bugs in the sources, the model and the simulator together.
 const AT_LEAST: usize = 60;
@@ -33,7 +33,7 @@ fn variants(source: &str, of: &str) -> BTreeSet<String> {
 
 fn changed_protocols() -> BTreeSet<String> {
     let mut names = variants(&read("tests/model/src/mutant.rs"), "Mutant");
-    assert!(names.remove("None"), "the protocol as it is");
+    assert!(names.remove("None"), "the unmodified protocol");
     names
 }
 
@@ -45,12 +45,12 @@ fn simulated() -> BTreeSet<String> {
 fn every_mutation_can_be_planted() {
     for mutation in mutations() {
         let source = read(&mutation.file);
-        let planted = mutation.planted_in(&source).unwrap_or_else(|why| panic!("{why}"));
+        let planted = mutation.apply_to(&source).unwrap_or_else(|why| panic!("{why}"));
         assert_ne!(planted, source, "{}", mutation.name);
         assert_eq!(
             Some(mutation.area()),
             mutation.name.split('-').next(),
-            "it begins with its crate"
+            "a mutation's name starts with its crate"
         );
         let in_production = !mutation.file.components().any(|part| part.as_os_str() == "tests");
         assert!(in_production, "{}: a bug in a test shows nothing", mutation.name);
@@ -60,7 +60,7 @@ fn every_mutation_can_be_planted() {
 #[test]
 fn every_test_that_kills_a_mutation_is_there() {
     for mutation in mutations() {
-        let target = Target::of(&root(), &mutation.killed_by);
+        let target = TestTarget::of(&root(), &mutation.killed_by);
         assert!(target.has(&mutation.killed_by), "{}: {:?}", mutation.name, mutation.killed_by);
     }
 }
@@ -94,19 +94,19 @@ fn every_mutation_breaks_a_rule_that_has_a_name() {
 }
 
 #[test]
-fn there_are_enough_of_them() {
+fn there_are_enough_mutations() {
     let all = [mutations().len(), changed_protocols().len(), simulated().len()];
     assert!(all.iter().all(|kind| *kind > 0) && all.iter().sum::<usize>() >= AT_LEAST, "{all:?}");
 }
 
 #[test]
-fn a_mutation_whose_text_has_moved_on_or_which_changes_nothing_is_refused() {
+fn a_stale_or_empty_mutation_is_rejected() {
     let mut mutation = mutations().pop().expect("there are mutations");
-    assert!(mutation.planted_in("").is_err());
+    assert!(mutation.apply_to("").is_err());
     let twice = format!("{0}\n{0}", mutation.find);
-    assert!(mutation.planted_in(&twice).is_err());
+    assert!(mutation.apply_to(&twice).is_err());
     mutation.replace = mutation.find.clone();
-    assert!(mutation.planted_in(&mutation.find).is_err());
+    assert!(mutation.apply_to(&mutation.find).is_err());
     mutation.replace = "\n".repeat(40);
-    assert!(mutation.planted_in(&mutation.find).is_err());
+    assert!(mutation.apply_to(&mutation.find).is_err());
 }

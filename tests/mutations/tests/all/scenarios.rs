@@ -118,7 +118,7 @@ fn a_row_without_a_test_says_why() {
 }
 
 #[test]
-fn levels_stand_before_tests() {
+fn each_group_of_tests_starts_with_its_level() {
     for (number, cell) in rows() {
         for part in cell.split("; ").filter(|part| part.contains('`')) {
             let level = part.split_once(" `").map(|(level, _)| level);

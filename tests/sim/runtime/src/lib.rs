@@ -31,7 +31,7 @@ pub struct SimRuntime {
 }
 
 impl SimRuntime {
-    /// The same seed gives the same run.
+    /// Creates a runtime. The same seed gives the same run.
     pub fn with_seed(seed: u64) -> Self {
         Self { seed }
     }
@@ -60,10 +60,10 @@ impl AsyncRuntime for SimRuntime {
         time::reset();
         RANDOM.set(SmallRng::seed_from_u64(self.seed));
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        // Tokio's fairness counts polls, and an unbiased `select!` makes their number random. So the
+        // Tokio's fairness counts polls, and an unbiased `select!` makes that count random. So the
         // event interval and the budgets of tasks are switched off.
         builder.event_interval(u32::MAX).on_thread_park(time::advance);
-        builder.build().expect("it opens no files").block_on(unconstrained(future))
+        builder.build().expect("a runtime without drivers builds").block_on(unconstrained(future))
     }
 
     fn spawn<T>(future: T) -> JoinHandle<T::Output>

@@ -1,6 +1,6 @@
 //! Virtual time: when all tasks wait, the clock jumps to the next timer.
 //!
-//! Tokio's paused clock does the same, but rounds each timer up to a millisecond. Simulated messages
+//! Tokio's paused clock does this too, but rounds timers up to a millisecond. Simulated messages
 //! and fsyncs take microseconds, so their races would disappear.
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-/// A run begins after a year, so that code can subtract durations from its first instants.
+/// The clock starts at one year, so that subtracting a duration from an early instant cannot
+/// underflow.
 const START: SimInstant = SimInstant(Duration::from_secs(365 * 24 * 3600));
 
 thread_local! {
@@ -39,7 +40,7 @@ pub(crate) fn advance() {
     let ((deadline, _), task) = next.expect("deadlock: all tasks wait, and no timer is set");
     NOW.set(deadline);
     task.wake();
-    // The timer's task may have ended. Then the runtime would park for ever without another task.
+    // Keeps the runtime from parking forever if the timer's task has already finished.
     tokio::spawn(async {});
 }
 
@@ -125,7 +126,7 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        // Fails only at the end of the thread, when the timers are gone already.
+        // Fails only at thread exit, when the timers have already been dropped.
         let _ = TIMERS.try_with(|timers| timers.borrow_mut().remove(&(self.deadline, self.id)));
     }
 }

@@ -1,6 +1,6 @@
 //! `leasehold-sim damage`: damages every durable file, and cuts the power at every step.
 
-use super::{figures, print_log};
+use super::{print_log, stats};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -11,24 +11,24 @@ use tracing_subscriber::filter::Targets;
 
 use leasehold_sim::damage::{self, Depth, Mutation, Options};
 
-/// Damages every durable file of nodes and stores; each damage must be detected or harmless
+/// Damages every durable file of nodes and stores; each case must be detected or harmless
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit codes:
   0  every case was detected or harmless, there were enough of each kind, and every planted bug
-     was noticed
-  1  one of these is not true
+     was detected
+  1  otherwise
 
 Examples:
   leasehold-sim damage --seed 7
   leasehold-sim damage --seed 7 --case 1234
   leasehold-sim damage --mutation sealed-tail-cut")]
 pub(crate) struct DamageArgs {
-    /// Seed of the histories and of the sampling in large files
+    /// Seed for the scripted workloads and for sampling large files
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// Write the figures to this file as JSON
+    /// Write the statistics to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
     let report = match damage::run(&options, &|line| println!("{line}")) {
         Ok(report) => report,
         Err(why) => {
-            println!("NOTHING WAS TRIED: {why}");
+            println!("SETUP FAILED: {why}");
             return ExitCode::from(1);
         }
     };
@@ -86,26 +86,27 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
         args.seed
     );
     let is_whole = args.depth != Depth::Few && args.case.is_none() && args.mutation.is_none();
-    let lacks = match is_whole {
-        true => report.lacks(args.corruptions, args.power_cuts),
+    let coverage_gaps = match is_whole {
+        true => report.coverage_gaps(args.corruptions, args.power_cuts),
         false => Vec::new(),
     };
-    lacks.iter().for_each(|what| println!("TOO LITTLE: {what}"));
+    coverage_gaps.iter().for_each(|what| println!("COVERAGE GAP: {what}"));
     let mutations = if is_whole { Mutation::value_variants() } else { &[] };
-    let noticed = mutations.iter().filter(|mutation| is_noticed(**mutation)).count();
+    let noticed = mutations.iter().filter(|mutation| is_detected(**mutation)).count();
     let mut found = report.to_json(args.seed);
     found["planted_bugs_noticed"] = json!(noticed);
-    let is_written = figures::write(args.json.as_deref(), &found);
-    let is_good = report.violations.is_empty() && lacks.is_empty() && noticed == mutations.len();
+    let is_written = stats::write(args.json.as_deref(), &found);
+    let is_good =
+        report.violations.is_empty() && coverage_gaps.is_empty() && noticed == mutations.len();
     if is_good && is_written { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
-/// Whether a few cases notice a known bug.
-fn is_noticed(mutation: Mutation) -> bool {
+/// Whether a quick run detects a planted bug.
+fn is_detected(mutation: Mutation) -> bool {
     let options =
         Options { seed: 3, depth: Depth::Few, threads: 2, case: None, mutation: Some(mutation) };
-    let is_noticed =
+    let is_detected =
         damage::run(&options, &|_| {}).is_ok_and(|report| !report.violations.is_empty());
-    println!("planted {mutation}: {}", if is_noticed { "noticed" } else { "NOT NOTICED" });
-    is_noticed
+    println!("planted {mutation}: {}", if is_detected { "detected" } else { "NOT DETECTED" });
+    is_detected
 }

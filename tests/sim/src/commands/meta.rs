@@ -6,20 +6,20 @@ use std::process::{Command, ExitCode};
 
 use serde_json::json;
 
-use super::{figures, seeds};
+use super::{seeds, stats};
 
 /// Runs each seed in two processes and compares the results
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit codes:
-  0  every seed told the same story twice
-  1  one did not
-  2  the arguments are wrong, or the figures cannot be written
+  0  every seed produced the same trace twice
+  1  a seed produced two different traces
+  2  invalid arguments, or the JSON file cannot be written
 
 Example:
   leasehold-sim meta --seeds 0..200")]
 pub(crate) struct MetaArgs {
-    /// Range of seeds, without the last one
+    /// Range of seeds; the end is exclusive
     #[arg(long, value_name = "FROM..TO", value_parser = seeds::parse)]
     seeds: Range<u64>,
 
@@ -27,7 +27,7 @@ pub(crate) struct MetaArgs {
     #[arg(long, default_value_t = seeds::all_cores())]
     threads: usize,
 
-    /// Write the figures to this file as JSON
+    /// Write the statistics to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -35,16 +35,16 @@ pub(crate) struct MetaArgs {
 pub(crate) fn run(args: &MetaArgs) -> ExitCode {
     let (mut same, mut all) = (0, 0);
     let twice = |seed| (hash(seed), hash(seed));
-    seeds::each(&args.seeds, args.threads, twice, |seed, (first, second)| {
+    seeds::for_each_seed(&args.seeds, args.threads, twice, |seed, (first, second)| {
         all += 1;
         match first.is_some() && first == second {
             true => same += 1,
-            false => println!("seed {seed} told two stories: {first:?} and {second:?}"),
+            false => println!("seed {seed} is not deterministic: {first:?} and {second:?}"),
         }
         true
     });
-    println!("{same} of {all} seeds told the same story twice");
-    if !figures::write(args.json.as_deref(), &json!({ "replayed_seeds": same })) {
+    println!("{same} of {all} seeds produced the same trace twice");
+    if !stats::write(args.json.as_deref(), &json!({ "replayed_seeds": same })) {
         return ExitCode::from(2);
     }
     if same == all { ExitCode::SUCCESS } else { ExitCode::from(1) }

@@ -2,12 +2,12 @@
 
 pub(crate) mod crowd;
 pub(crate) mod damage;
-mod figures;
 pub(crate) mod meta;
 pub(crate) mod mutations;
 pub(crate) mod run;
 pub(crate) mod scale;
 mod seeds;
+mod stats;
 pub(crate) mod sweep;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};

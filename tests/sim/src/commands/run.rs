@@ -4,21 +4,21 @@ use super::print_log;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 
-use leasehold_sim::simulation::{self, Ended, FaultClass, Mutation, Options, SlowWorld};
+use leasehold_sim::simulation::{self, FaultClass, Mutation, Options, RunResult, SlowScenario};
 
 /// Runs the simulated cluster with one seed
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit codes:
   0  every property held
-  1  a property did not hold; it is named, with the end of the story
+  1  a property was violated; its name and the last events are printed
 
 Examples:
   leasehold-sim run --seed 81
   leasehold-sim run --seed 81 --trace
   leasehold-sim run --seed 1 --mutation store-forgets-marks")]
 pub(crate) struct RunArgs {
-    /// Seed that decides everything in the run
+    /// Seed that determines the whole run
     #[arg(long)]
     seed: u64,
 
@@ -34,12 +34,12 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     mutation: Option<Mutation>,
 
-    /// Run a slow world, which checks that the cluster serves during slowness
-    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random")]
+    /// Run a slow scenario, which checks that the cluster stays available under high latency
+    #[arg(long, value_name = "SCENARIO", num_args = 0..=1, default_missing_value = "random")]
     #[arg(conflicts_with = "mutation")]
-    slow: Option<SlowWorld>,
+    slow: Option<SlowScenario>,
 
-    /// Classes of faults to leave out
+    /// Fault classes to leave out
     #[arg(long, value_delimiter = ',')]
     without: Vec<FaultClass>,
 
@@ -47,7 +47,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "FILTER")]
     log: Option<Targets>,
 
-    /// After a failure, find out which classes of faults are necessary for it
+    /// After a failure, find out which fault classes are necessary for it
     #[arg(long)]
     blame: bool,
 }
@@ -61,33 +61,33 @@ pub(crate) fn run(args: &RunArgs) -> ExitCode {
         without: args.without.iter().copied().collect(),
         trace: args.trace,
     };
-    let ended = simulation::run(&options);
+    let result = simulation::run(&options);
     if args.hash {
-        println!("{:016x}", ended.hash);
+        println!("{:016x}", result.hash);
     } else {
-        tell(&options, &ended, args.blame);
+        print_result(&options, &result, args.blame);
     }
-    match ended.violation {
+    match result.violation {
         None => ExitCode::SUCCESS,
         Some(_) => ExitCode::from(1),
     }
 }
 
-/// Prints the figures of the run, or the violation and the events before it.
-pub(super) fn tell(options: &Options, ended: &Ended, blame: bool) {
-    let Some(violation) = &ended.violation else {
-        println!("seed {} held, hash {:016x}\n{}", options.seed, ended.hash, ended.figures);
+/// Prints the statistics of the run, or the violation and the events before it.
+pub(super) fn print_result(options: &Options, result: &RunResult, blame: bool) {
+    let Some(violation) = &result.violation else {
+        println!("seed {} passed, hash {:016x}\n{}", options.seed, result.hash, result.stats);
         return;
     };
-    println!("faults that were on: {}", ended.classes.join(", "));
-    ended.story.iter().for_each(|line| println!("{line}"));
+    println!("enabled faults: {}", result.classes.join(", "));
+    result.trace_log.iter().for_each(|line| println!("{line}"));
     println!("VIOLATED {} at {:?}: {}", violation.oracle, violation.at, violation.what);
     if blame {
         let needed = simulation::blame(options, violation);
         let needed: Vec<_> = needed.iter().map(FaultClass::to_string).collect();
-        println!("faults it takes: {}", needed.join(", "));
+        println!("required faults: {}", needed.join(", "));
     }
-    println!("again: {}", command(options));
+    println!("reproduce: {}", command(options));
 }
 
 fn command(options: &Options) -> String {

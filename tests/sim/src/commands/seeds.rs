@@ -6,15 +6,15 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The interval between two progress messages.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Parses `FROM..TO`.
 pub(super) fn parse(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("write FROM..TO, such as 0..100")?;
+    let (from, to) = text.split_once("..").ok_or("expected FROM..TO, such as 0..100")?;
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     let range = number(from)?..number(to)?;
     match range.is_empty() {
-        true => Err("there is no seed in it".to_owned()),
+        true => Err("the range is empty".to_owned()),
         false => Ok(range),
     }
 }
@@ -24,9 +24,9 @@ pub(super) fn all_cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get)
 }
 
-/// Calls `work` for every seed, on several threads. Passes each result to `take` on this thread, in
+/// Calls `work` for each seed, on several threads. Passes each result to `take` on this thread, in
 /// any order. Stops early if `take` returns false.
-pub(super) fn each<T: Send>(
+pub(super) fn for_each_seed<T: Send>(
     seeds: &Range<u64>,
     threads: usize,
     work: impl Fn(u64) -> T + Sync,
@@ -51,7 +51,7 @@ pub(super) fn each<T: Send>(
         }
         drop(results);
         for (seed, result) in done {
-            progress.one_more();
+            progress.advance();
             if !take(seed, result) {
                 end.store(0, Ordering::Relaxed);
             }
@@ -63,19 +63,19 @@ struct Progress {
     all: u64,
     done: u64,
     started: Instant,
-    told: Instant,
+    last_report: Instant,
 }
 
 impl Progress {
     fn new(all: u64) -> Self {
         let now = Instant::now();
-        Self { all, done: 0, started: now, told: now }
+        Self { all, done: 0, started: now, last_report: now }
     }
 
-    fn one_more(&mut self) {
+    fn advance(&mut self) {
         self.done += 1;
-        if self.told.elapsed() >= TELL_EVERY && self.done < self.all {
-            self.told = Instant::now();
+        if self.last_report.elapsed() >= PROGRESS_INTERVAL && self.done < self.all {
+            self.last_report = Instant::now();
             let took = self.started.elapsed().as_secs_f64();
             let left = took / self.done as f64 * (self.all - self.done) as f64;
             let (done, all) = (self.done, self.all);

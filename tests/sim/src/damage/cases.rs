@@ -2,125 +2,124 @@
 
 use std::collections::BTreeMap;
 
-use super::harm::Harm;
-use super::history::History;
-use super::image::{FileKind, Image};
+use super::fixture::ClusterFixture;
+use super::image::{DiskImage, FileKind};
+use super::kinds::Damage;
 use super::mutation::Mutation;
-use super::trial::Trial;
+use super::recovery_test::RecoveryTest;
 use crate::simulation::random;
 
 /// How many cases to sample, where there are too many to test all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sampling {
-    /// In small files, one of this many bits is flipped.
+pub(crate) struct SamplingRates {
+    /// In small files, every n-th bit is flipped.
     pub(crate) small_every: usize,
     /// The number of flipped bits in each larger file.
     pub(crate) flips: usize,
-    /// The number of lengths to which each larger file is cut, in addition to those in its last
+    /// The number of random truncations of each larger file, in addition to those in its last
     /// records.
     pub(crate) cuts: usize,
-    /// Within the last records of the log, one of this many lengths is tested.
+    /// Within the last records of the log, every n-th truncation length is tested.
     pub(crate) tail_every: usize,
-    /// One of this many power cuts is tested.
-    pub(crate) photographs_every: usize,
+    /// Every n-th power cut is tested.
+    pub(crate) power_cuts_every: usize,
 }
 
-/// The history of the cluster with three nodes, or of that with one.
+/// Selects the three-node or the single-node fixture. The variant names seed random streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Which {
+pub(crate) enum ClusterSize {
     Three,
     One,
 }
 
-/// One damage to one disk.
+/// A test case that damages one disk in one way.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
     pub(crate) number: usize,
-    pub(crate) which: Which,
+    pub(crate) size: ClusterSize,
     pub(crate) node: u64,
-    pub(crate) harm: Harm,
+    pub(crate) damage: Damage,
 }
 
 /// In files up to this size, every bit is a candidate.
 const SMALL_BYTES: usize = 512;
 
-/// All cases for one history.
+/// All cases for one fixture.
 pub(crate) fn cases(
-    history: &History,
-    which: Which,
+    fixture: &ClusterFixture,
+    size: ClusterSize,
     seed: u64,
-    sampling: Sampling,
-) -> Vec<(u64, Harm)> {
+    sampling: SamplingRates,
+) -> Vec<(u64, Damage)> {
     let mut cases = Vec::new();
-    let mut nodes = vec![history.leader];
-    if history.follower != history.leader {
-        nodes.push(history.follower);
+    let mut nodes = vec![fixture.leader];
+    if fixture.follower != fixture.leader {
+        nodes.push(fixture.follower);
     }
     for node in nodes {
-        let mut chance = random::stream(seed, &format!("damage {which:?} {node}"));
-        let mut harms = Vec::new();
-        let image = &history.today[&node];
+        let mut rng = random::stream(seed, &format!("damage {size:?} {node}"));
+        let mut damages = Vec::new();
+        let image = &fixture.latest[&node];
         for name in image.names() {
             let bytes = image.get(name).unwrap_or_default();
-            flips(name, bytes, sampling, &mut chance, &mut harms);
-            cuts(image, name, bytes, sampling, &mut chance, &mut harms);
-            zeros(name, bytes, &mut harms);
-            harms.push(Harm::Missing { file: name.to_owned() });
-            harms.push(Harm::Stale { file: name.to_owned() });
-            let others = history.today.keys().filter(|other| **other != node);
-            harms.extend(others.map(|from| Harm::Foreign { file: name.to_owned(), from: *from }));
+            bit_flips(name, bytes, sampling, &mut rng, &mut damages);
+            cuts(image, name, bytes, sampling, &mut rng, &mut damages);
+            zeroed_ranges(name, bytes, &mut damages);
+            damages.push(Damage::Missing { file: name.to_owned() });
+            damages.push(Damage::Stale { file: name.to_owned() });
+            let others = fixture.latest.keys().filter(|other| **other != node);
+            damages
+                .extend(others.map(|from| Damage::Foreign { file: name.to_owned(), from: *from }));
         }
-        swaps(image, &mut harms);
-        // Only other nodes can detect these.
-        if history.today.len() > 1 {
-            harms.extend([Harm::OldDisk, Harm::LiveCopy, Harm::WipedDisk]);
+        swaps(image, &mut damages);
+        // Only peers can detect that a whole disk was replaced.
+        if fixture.latest.len() > 1 {
+            damages.extend([Damage::OldDisk, Damage::LiveCopy, Damage::WipedDisk]);
         }
-        cases.extend(harms.into_iter().map(|harm| (node, harm)));
+        cases.extend(damages.into_iter().map(|damage| (node, damage)));
     }
-    for (photograph, taken) in history.film.iter().enumerate().step_by(sampling.photographs_every) {
-        let kinds = if history.today.len() > 1 { &[false, true][..] } else { &[true][..] };
+    for (snapshot, taken) in fixture.snapshots.iter().enumerate().step_by(sampling.power_cuts_every)
+    {
+        let kinds = if fixture.latest.len() > 1 { &[false, true][..] } else { &[true][..] };
         cases
-            .extend(kinds.iter().map(|all| (taken.node, Harm::PowerCut { photograph, all: *all })));
+            .extend(kinds.iter().map(|all| (taken.node, Damage::PowerCut { snapshot, all: *all })));
     }
     cases
 }
 
-fn flips(
+fn bit_flips(
     name: &str,
     bytes: &[u8],
-    sampling: Sampling,
-    chance: &mut fastrand::Rng,
-    harms: &mut Vec<Harm>,
+    sampling: SamplingRates,
+    rng: &mut fastrand::Rng,
+    damages: &mut Vec<Damage>,
 ) {
     let file = || name.to_owned();
     if bytes.len() <= SMALL_BYTES {
-        let from = chance.usize(0..sampling.small_every);
+        let from = rng.usize(0..sampling.small_every);
         let bits = (from..bytes.len() * 8).step_by(sampling.small_every);
-        return harms.extend(bits.map(|bit| Harm::Flip { file: file(), bit }));
+        return damages.extend(bits.map(|bit| Damage::Flip { file: file(), bit }));
     }
     // Most of a segment is padding. So three of four flips are limited to bytes that are not zero.
     let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     for n in 0..sampling.flips {
-        let byte = if n % 4 == 0 {
-            chance.usize(0..bytes.len())
-        } else {
-            used[chance.usize(0..used.len())]
-        };
-        harms.push(Harm::Flip { file: file(), bit: byte * 8 + chance.usize(0..8) });
+        let byte =
+            if n % 4 == 0 { rng.usize(0..bytes.len()) } else { used[rng.usize(0..used.len())] };
+        damages.push(Damage::Flip { file: file(), bit: byte * 8 + rng.usize(0..8) });
     }
 }
 
-/// Cuts a file short. The last records of the log are in the last two used pages of the newest
-/// segment, so most cuts are there.
+/// Generates truncations of a file. Most fall in the last two used pages of the newest segment,
+/// which hold the log's last records.
 fn cuts(
-    image: &Image,
+    image: &DiskImage,
     name: &str,
     bytes: &[u8],
-    sampling: Sampling,
-    chance: &mut fastrand::Rng,
-    harms: &mut Vec<Harm>,
+    sampling: SamplingRates,
+    rng: &mut fastrand::Rng,
+    damages: &mut Vec<Damage>,
 ) {
-    let mut cut = |len| harms.push(Harm::Truncate { file: name.to_owned(), len });
+    let mut cut = |len| damages.push(Damage::Truncate { file: name.to_owned(), len });
     if bytes.len() <= SMALL_BYTES {
         return (0..bytes.len()).for_each(cut);
     }
@@ -132,26 +131,26 @@ fn cuts(
             let page = page * 4096;
             let within = &bytes[page..bytes.len().min(page + 4096)];
             let used = within.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 2);
-            let from = chance.usize(0..sampling.tail_every);
+            let from = rng.usize(0..sampling.tail_every);
             (page + from..page + used).step_by(sampling.tail_every).for_each(&mut cut);
         }
     }
-    (0..sampling.cuts).for_each(|_| cut(chance.usize(0..bytes.len())));
+    (0..sampling.cuts).for_each(|_| cut(rng.usize(0..bytes.len())));
 }
 
-fn zeros(name: &str, bytes: &[u8], harms: &mut Vec<Harm>) {
+fn zeroed_ranges(name: &str, bytes: &[u8], damages: &mut Vec<Damage>) {
     for len in [512, 4096] {
         for offset in (0..bytes.len()).step_by(len) {
             if bytes[offset..bytes.len().min(offset + len)].iter().any(|byte| *byte != 0) {
-                harms.push(Harm::Zero { file: name.to_owned(), offset, len });
+                damages.push(Damage::Zero { file: name.to_owned(), offset, len });
             }
         }
     }
 }
 
-fn swaps(image: &Image, harms: &mut Vec<Harm>) {
+fn swaps(image: &DiskImage, damages: &mut Vec<Damage>) {
     let mut swap = |one: &str, other: &str| {
-        harms.push(Harm::Swap { one: one.to_owned(), other: other.to_owned() });
+        damages.push(Damage::Swap { one: one.to_owned(), other: other.to_owned() });
     };
     image.segments().windows(2).for_each(|pair| swap(pair[0], pair[1]));
     for (one, other) in
@@ -161,44 +160,52 @@ fn swaps(image: &Image, harms: &mut Vec<Harm>) {
     }
 }
 
-/// The cases of a planted bug: one on the follower and one on the leader.
-pub(crate) fn planted(history: &History, mutation: Mutation) -> Vec<(u64, Harm)> {
-    [history.follower, history.leader].map(|node| (node, Harm::Planted(mutation))).into()
+/// The test cases for a planted bug: one on the follower and one on the leader.
+pub(crate) fn planted_bug_cases(
+    fixture: &ClusterFixture,
+    mutation: Mutation,
+) -> Vec<(u64, Damage)> {
+    [fixture.follower, fixture.leader].map(|node| (node, Damage::Planted(mutation))).into()
 }
 
 impl Case {
-    /// The trial of this case. `None` if the damage changes nothing.
-    pub(crate) fn trial(&self, history: &History, seed: u64, whole: bool) -> Option<Trial> {
+    /// The recovery test for this case. `None` if the damage changes nothing.
+    pub(crate) fn recovery_test(
+        &self,
+        fixture: &ClusterFixture,
+        seed: u64,
+        checks_peers: bool,
+    ) -> Option<RecoveryTest> {
         let seed = seed ^ ((self.number as u64) << 20);
-        if let Harm::PowerCut { photograph, all } = self.harm {
-            let taken = &history.film[photograph];
+        if let Damage::PowerCut { snapshot, all } = self.damage {
+            let taken = &fixture.snapshots[snapshot];
             let images = if all { &taken.all } else { &taken.one };
-            return Some(Trial {
+            return Some(RecoveryTest {
                 seed,
                 images: images.clone(),
                 damaged: self.node,
                 late: None,
-                notes: taken.notes.clone(),
-                whole,
+                acks: taken.acks.clone(),
+                checks_peers,
             });
         }
-        let mut images: BTreeMap<u64, Image> = history.today.clone();
+        let mut images: BTreeMap<u64, DiskImage> = fixture.latest.clone();
         let image = images.get_mut(&self.node)?;
-        if !self.harm.strike(image, self.node, history) {
+        if !self.damage.apply(image, self.node, fixture) {
             return None;
         }
-        if let Harm::Planted(mutation) = self.harm {
+        if let Damage::Planted(mutation) = self.damage {
             let others = images.iter_mut().filter(|(id, _)| **id != self.node);
-            others.for_each(|(_, image)| mutation.strike_others(image));
+            others.for_each(|(_, image)| mutation.apply_to_peer(image));
         }
-        let knowing = [history.leader, history.follower];
-        Some(Trial {
+        let up_to_date = [fixture.leader, fixture.follower];
+        Some(RecoveryTest {
             seed,
             images,
             damaged: self.node,
-            late: knowing.into_iter().find(|id| *id != self.node),
-            notes: history.notes.clone(),
-            whole,
+            late: up_to_date.into_iter().find(|id| *id != self.node),
+            acks: fixture.acks.clone(),
+            checks_peers,
         })
     }
 }

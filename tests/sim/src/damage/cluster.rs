@@ -1,4 +1,4 @@
-//! A cluster of real nodes on simulated disks, for histories and for trials.
+//! A cluster of real nodes on simulated disks, for fixtures and recovery tests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use leasehold_raft::{
 use leasehold_types::{Fault, LeaseTtl, Source, with_causes};
 use tokio::sync::oneshot;
 
-use super::camera::{Shutter, Watched};
+use super::hooked_disk::{Hook, HookedDisk};
 use crate::simulation::clocks::MachineClocks;
 use crate::simulation::fingerprint::digest;
 use crate::simulation::members;
-use crate::simulation::network::{Network, Place, Weather};
-use crate::simulation::process::{self, Pid, SimProcesses, true_time};
-use crate::simulation::transport::Port;
+use crate::simulation::network::{Host, Network, NetworkConditions};
+use crate::simulation::process::{self, Pid, ProcessRuntime, true_time};
+use crate::simulation::transport::SimTransport;
 
 /// The timeout of every wait, in virtual time. Only a bug takes this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,15 +34,15 @@ pub(crate) fn disk_id(node: u64) -> DiskId {
 
 /// The state of a replica at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Glance {
+pub(crate) struct ReplicaSummary {
     pub(crate) revision: u64,
     pub(crate) next_token: u64,
     pub(crate) digest: u64,
     pub(crate) broken: Vec<&'static str>,
 }
 
-fn glance(state: &LeaseState) -> Glance {
-    Glance {
+fn summary(state: &LeaseState) -> ReplicaSummary {
+    ReplicaSummary {
         revision: state.revision().0,
         next_token: state.next_token().get(),
         digest: digest(&state.snapshot()),
@@ -55,26 +55,26 @@ pub(crate) struct Cluster {
     pub(crate) disks: BTreeMap<u64, FakeDisk>,
     running: BTreeMap<u64, (Pid, Node)>,
     fresh_disk: BTreeMap<u64, DiskId>,
-    shutters: BTreeMap<u64, Shutter>,
+    hooks: BTreeMap<u64, Hook>,
     boots: u64,
 }
 
 impl Cluster {
-    /// Starts no node yet.
+    /// Creates the cluster without starting any node.
     pub(crate) fn new(seed: u64, disks: BTreeMap<u64, FakeDisk>) -> Self {
         Self {
-            network: Network::new(seed, Weather::calm()),
+            network: Network::new(seed, NetworkConditions::ideal()),
             fresh_disk: disks.keys().map(|id| (*id, disk_id(*id))).collect(),
             disks,
             running: BTreeMap::new(),
-            shutters: BTreeMap::new(),
+            hooks: BTreeMap::new(),
             boots: seed << 16,
         }
     }
 
-    /// Calls `shutter` before each change of the node's disk, from its next start on.
-    pub(crate) fn watch(&mut self, node: u64, shutter: Shutter) {
-        self.shutters.insert(node, shutter);
+    /// Calls `hook` before each change to the node's disk, beginning with its next start.
+    pub(crate) fn set_hook(&mut self, node: u64, hook: Hook) {
+        self.hooks.insert(node, hook);
     }
 
     /// The disk id that the node takes if it finds an empty disk.
@@ -87,14 +87,14 @@ impl Cluster {
         self.boots += 1;
         let pid = process::new_process();
         let mount = self.disks[&id].mount();
-        let disk: Arc<dyn Disk> = match self.shutters.get(&id) {
-            Some(shutter) => Arc::new(Watched::new(mount, shutter.clone())),
+        let disk: Arc<dyn Disk> = match self.hooks.get(&id) {
+            Some(hook) => Arc::new(HookedDisk::new(mount, hook.clone())),
             None => mount,
         };
         let config = config(id);
         let boot = BootId((u128::from(id) << 64 | u128::from(self.boots)).to_le_bytes());
         let clocks = MachineClocks::new(Duration::from_secs(1_000 * id), 0, 0, true);
-        let port = Arc::new(Port { network: self.network.clone(), node: id });
+        let port = Arc::new(SimTransport { network: self.network.clone(), node: id });
         let fresh = self.fresh_disk[&id];
         let (tell, told) = oneshot::channel();
         process::spawn_in(pid, async move {
@@ -102,7 +102,7 @@ impl Cluster {
                 let identity = Identity::claim(&*disk, fresh, boot);
                 let identity = identity.map_err(|error| with_causes(&error))?;
                 let node = Node::start(
-                    Runtime::of::<SimProcesses>(),
+                    Runtime::of::<ProcessRuntime>(),
                     config,
                     identity,
                     disk,
@@ -183,10 +183,10 @@ impl Cluster {
     pub(crate) fn isolate(&self, id: u64, cut: bool) {
         for other in self.ids() {
             for (from, to) in [(id, other), (other, id)] {
-                let (from, to) = (Place::Node(from), Place::Node(to));
+                let (from, to) = (Host::Node(from), Host::Node(to));
                 match cut {
                     true => self.network.cut(from, to),
-                    false => self.network.mend(from, to),
+                    false => self.network.heal_link(from, to),
                 }
             }
         }
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Waits for a serving leader that a majority follows. Ignores the node `not`.
     pub(crate) async fn leader(&self, not: Option<u64>) -> Result<u64, String> {
-        let found = patiently(|| {
+        let found = poll_until(|| {
             let statuses: Vec<(u64, NodeStatus)> =
                 self.running.iter().map(|(id, (_, node))| (*id, node.status())).collect();
             let leads = |(id, status): &&(u64, NodeStatus)| {
@@ -208,10 +208,10 @@ impl Cluster {
             });
             (follow.count() * 2 > self.disks.len()).then_some(*id)
         });
-        found.await.ok_or_else(|| format!("nobody leads: {:?}", self.brief()))
+        found.await.ok_or_else(|| format!("no leader: {:?}", self.describe()))
     }
 
-    fn brief(&self) -> Vec<String> {
+    fn describe(&self) -> Vec<String> {
         let tell = |status: NodeStatus| {
             format!(
                 "node {} {:?} term {} log {:?} applied {:?} failed {:?}",
@@ -226,31 +226,31 @@ impl Cluster {
         self.statuses().into_iter().map(tell).collect()
     }
 
-    /// Proposes a command through one node, and repeats it until it is answered.
-    pub(crate) async fn ask(&self, through: u64, command: &Command) -> Result<Outcome, String> {
-        let node = self.node(through).ok_or_else(|| format!("node {through} does not run"))?;
-        ask(&node, command).await
+    /// Proposes a command through one node, and retries it until it is answered.
+    pub(crate) async fn propose(&self, through: u64, command: &Command) -> Result<Outcome, String> {
+        let node = self.node(through).ok_or_else(|| format!("node {through} is not running"))?;
+        propose(&node, command).await
     }
 
     /// Proposes all commands at the same time.
-    pub(crate) async fn ask_all(
+    pub(crate) async fn propose_all(
         &self,
         through: u64,
         commands: &[Command],
     ) -> Result<Vec<Outcome>, String> {
-        let node = self.node(through).ok_or_else(|| format!("node {through} does not run"))?;
-        future::try_join_all(commands.iter().map(|command| ask(&node, command))).await
+        let node = self.node(through).ok_or_else(|| format!("node {through} is not running"))?;
+        future::try_join_all(commands.iter().map(|command| propose(&node, command))).await
     }
 
-    pub(crate) async fn glance(&self, id: u64) -> Option<Glance> {
-        self.node(id)?.query(glance).await.ok()
+    pub(crate) async fn summary(&self, id: u64) -> Option<ReplicaSummary> {
+        self.node(id)?.query(summary).await.ok()
     }
 
     /// Waits until these nodes have the same revision, and returns their states.
-    pub(crate) async fn converge(&self, ids: &[u64]) -> Result<Vec<Glance>, String> {
+    pub(crate) async fn converge(&self, ids: &[u64]) -> Result<Vec<ReplicaSummary>, String> {
         let end = true_time() + TIMEOUT;
         while true_time() < end {
-            let seen = future::join_all(ids.iter().map(|id| self.glance(*id))).await;
+            let seen = future::join_all(ids.iter().map(|id| self.summary(*id))).await;
             if let Some(seen) = seen.into_iter().collect::<Option<Vec<_>>>()
                 && seen.windows(2).all(|pair| pair[0].revision == pair[1].revision)
             {
@@ -258,11 +258,11 @@ impl Cluster {
             }
             process::sleep(Duration::from_millis(7)).await;
         }
-        Err(format!("{ids:?} do not converge: {:?}", self.brief()))
+        Err(format!("{ids:?} do not converge: {:?}", self.describe()))
     }
 
     /// The reason why another node refuses this one, if one does.
-    pub(crate) async fn refused_by_a_peer(&self, id: u64) -> Option<String> {
+    pub(crate) async fn peer_refusal(&self, id: u64) -> Option<String> {
         let facts = self.node(id)?.peer_handler().facts();
         for (_, (_, node)) in self.running.iter().filter(|(other, _)| **other != id) {
             let to_node_id = node.own().node_id().0;
@@ -277,7 +277,7 @@ impl Cluster {
     }
 }
 
-async fn ask(node: &Node, command: &Command) -> Result<Outcome, String> {
+async fn propose(node: &Node, command: &Command) -> Result<Outcome, String> {
     let end = true_time() + TIMEOUT;
     let mut last = String::new();
     while true_time() < end {
@@ -296,13 +296,13 @@ async fn ask(node: &Node, command: &Command) -> Result<Outcome, String> {
 }
 
 /// Calls `look` until it returns a value, or until the timeout.
-pub(crate) async fn patiently<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub(crate) async fn poll_until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let end = true_time() + TIMEOUT;
     while true_time() < end {
         if let Some(found) = look() {
             return Some(found);
         }
-        SimProcesses::sleep(Duration::from_millis(5)).await;
+        ProcessRuntime::sleep(Duration::from_millis(5)).await;
     }
     None
 }
@@ -326,7 +326,7 @@ fn config(id: u64) -> NodeConfig {
         snapshots: SnapshotPolicy { entries: 40, keep: 30, ..SnapshotPolicy::default() },
         execution: Execution::Tasks { sync: Duration::from_micros(200) },
         settings: Settings {
-            ttl_min: LeaseTtl::from_ms(1_000).expect("a second is a ttl"),
+            ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
             ended_memory_ms: 3_600_000,
             ..Settings::default()
         },

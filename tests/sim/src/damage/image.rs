@@ -7,8 +7,7 @@ use std::sync::Arc;
 use leasehold_disk::{DiskId, RecordStream, StreamOptions};
 use leasehold_fake_disk::FakeDisk;
 
-/// The kinds of durable files of a lease node. A file of no kind means that this list is
-/// incomplete.
+/// The kinds of durable files of a node. The test fails if it finds any other file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FileKind {
     /// The owner of the disk, and how many times it was started.
@@ -38,7 +37,7 @@ impl FileKind {
         Self::Snapshot,
     ];
 
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Identity => "identity",
             Self::Peers => "peers",
@@ -51,18 +50,18 @@ impl FileKind {
     }
 }
 
-/// The files of one disk. Images share equal bytes, because a history produces thousands of images.
+/// The files of one disk. File contents are interned, because a fixture has thousands of images.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Image {
+pub(crate) struct DiskImage {
     files: BTreeMap<String, Arc<[u8]>>,
 }
 
-impl Image {
+impl DiskImage {
     /// The files as a process on that disk would read them.
-    pub(crate) fn of(disk: &FakeDisk, shared: &mut Shared) -> Self {
+    pub(crate) fn of(disk: &FakeDisk, interner: &mut Interner) -> Self {
         let read = |name: String| {
             let bytes = disk.contents(&name)?;
-            Some((name, shared.share(bytes)))
+            Some((name, interner.intern(bytes)))
         };
         Self { files: disk.names().into_iter().filter_map(read).collect() }
     }
@@ -140,17 +139,17 @@ impl Image {
     }
 }
 
-/// Stores equal bytes only once.
+/// Deduplicates file contents.
 #[derive(Debug, Default)]
-pub(crate) struct Shared(HashMap<Vec<u8>, Arc<[u8]>>);
+pub(crate) struct Interner(HashMap<Vec<u8>, Arc<[u8]>>);
 
-impl Shared {
-    fn share(&mut self, bytes: Vec<u8>) -> Arc<[u8]> {
+impl Interner {
+    fn intern(&mut self, bytes: Vec<u8>) -> Arc<[u8]> {
         if let Some(known) = self.0.get(&bytes) {
             return known.clone();
         }
-        let shared: Arc<[u8]> = bytes.as_slice().into();
-        self.0.insert(bytes, shared.clone());
-        shared
+        let interner: Arc<[u8]> = bytes.as_slice().into();
+        self.0.insert(bytes, interner.clone());
+        interner
     }
 }

@@ -1,28 +1,28 @@
-//! Damages every durable file, and cuts the power at every step. Every damage must be detected or
+//! Damages every durable file, and cuts the power at every step. Each case must be detected or
 //! harmless.
 //!
-//! A script runs once on a simulated cluster (`history`). Then each case damages one disk in one
-//! way (`harm`, `cases`). Nodes start on copies of the disks, and a trial decides whether they
-//! detect the damage (`trial`). The store is tested in the same way (`store`). `mutation` has
-//! known bugs that the trials must detect.
+//! A script runs once on a simulated cluster (`fixture`). Then each case damages one disk in one
+//! way (`kinds`, `cases`). Nodes start on copies of the disks, and `recovery_test` checks the
+//! outcome. The store is tested in the same way (`store`). `mutation` has planted bugs that these
+//! tests must detect.
 //!
-//! Deliberately absent: two faults at once, except a power cut of all nodes. `tests/sim/damage.md`
-//! says what is assumed of a disk, and which damage looks like a torn write.
+//! Not covered: two faults at once, except a power cut of all nodes. `tests/sim/damage.md` says
+//! what is assumed of a disk, and which damage looks like a torn write.
 
-mod camera;
+mod ack_log;
 mod cases;
 mod cluster;
-mod harm;
-mod history;
+mod fixture;
+mod hooked_disk;
 mod image;
+mod kinds;
 mod mutation;
-mod notes;
+mod recovery_test;
 mod report;
 mod run;
 mod store;
-mod trial;
 
 pub use mutation::Mutation;
+pub use recovery_test::Verdict;
 pub use report::Report;
 pub use run::{Depth, Options, run};
-pub use trial::Verdict;

@@ -1,8 +1,8 @@
-//! Known bugs that the trials must detect.
+//! Planted bugs that the recovery tests must detect.
 //!
-//! Each bug is a missing check. The checks cannot be disabled from here, so the damage is made in a
-//! way that the check does not see. For example, checksums are corrected, or the peers forget what
-//! they know of the node.
+//! Each bug simulates a missing check. The checks cannot be disabled from here, so the damage is
+//! crafted to evade them. For example, checksums are recomputed, or the peers' records of the node
+//! are erased.
 
 use std::fmt;
 
@@ -13,10 +13,10 @@ use leasehold_disk::{
 use leasehold_types::NodeId;
 
 use super::cluster::disk_id;
-use super::harm::replace_all;
-use super::history::{History, LAST_GRANTED};
-use super::image::{Image, Shared};
-use crate::simulation::old_copy;
+use super::fixture::{ClusterFixture, LAST_GRANTED};
+use super::image::{DiskImage, Interner};
+use super::kinds::replace_all;
+use crate::simulation::stale_copy;
 
 /// A known bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -31,9 +31,9 @@ pub enum Mutation {
     WipedKeepsIdentity,
     /// The other nodes forget how many times a node was started.
     PeersForgotten,
-    /// The other nodes forget how far the log of a node had come.
+    /// The other nodes forget how far a node's log was synced.
     ReachForgotten,
-    /// A store accepts an old copy of its database.
+    /// A store accepts a stale copy of its database.
     CommitMarkerForgotten,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Mutation {
 
 impl Mutation {
     /// Damages the disk of `node`. Returns false if that is not possible.
-    pub(crate) fn strike(self, image: &mut Image, node: u64, history: &History) -> bool {
+    pub(crate) fn apply(self, image: &mut DiskImage, node: u64, fixture: &ClusterFixture) -> bool {
         match self {
             Self::SnapshotUnchecked => change_snapshot(image),
             Self::EntryUnchecked => rewrite_log(image, node, |records| {
@@ -67,51 +67,51 @@ impl Mutation {
                 true
             }),
             Self::WipedKeepsIdentity => {
-                keep_identity(image, node, &history.today[&node]);
+                keep_identity(image, node, &fixture.latest[&node]);
                 true
             }
             Self::CommitMarkerForgotten => false,
-            Self::PeersForgotten => replace_all(image, history.yesterday.get(&node)),
-            Self::ReachForgotten => replace_all(image, history.live_copies.get(&node)),
+            Self::PeersForgotten => replace_all(image, fixture.stale.get(&node)),
+            Self::ReachForgotten => replace_all(image, fixture.live_copies.get(&node)),
         }
     }
 
-    /// Removes the knowledge that would reveal the damage from another node's disk.
-    pub(crate) fn strike_others(self, image: &mut Image) {
+    /// Erases the records on a peer's disk that would reveal the damage.
+    pub(crate) fn apply_to_peer(self, image: &mut DiskImage) {
         if !matches!(self, Self::PeersForgotten | Self::ReachForgotten) {
             return;
         }
         let disk = image.disk(0);
         let mount = disk.mount();
-        let open = || PeerMemory::open(mount.clone()).expect("an undamaged memory");
+        let open = || PeerMemory::open(mount.clone()).expect("an undamaged peers file");
         let seen: Vec<(NodeId, Start)> =
             open().seen().map(|(node, start)| (node, start.clone())).collect();
         replace_atomically(&*mount, "peers", &[]).expect("a fake disk works");
         if self == Self::ReachForgotten {
             let mut memory = open();
             for (node, start) in seen {
-                memory.admit(node, start).expect("nobody is known");
+                memory.admit(node, start).expect("the peer list is empty");
             }
         }
-        *image = Image::of(&disk, &mut Shared::default());
+        *image = DiskImage::of(&disk, &mut Interner::default());
     }
 }
 
 /// Wipes a disk, but keeps its identity and the length of its log. Peers know both.
-fn keep_identity(image: &mut Image, node: u64, before: &Image) {
-    let disk = Image::default().disk(0);
+fn keep_identity(image: &mut DiskImage, node: u64, before: &DiskImage) {
+    let disk = DiskImage::default().disk(0);
     let mount = disk.mount();
     // The first start creates all files. Then the old identity replaces the new one.
     Identity::claim(&*mount, DiskId([0; 16]), BootId([0; 16])).expect("an empty fake disk");
-    let groups = old_copy::groups(&before.disk(0), disk_id(node)).expect("an undamaged log");
-    old_copy::grow_to(&disk, disk_id(node), groups);
-    *image = Image::of(&disk, &mut Shared::default());
+    let groups = stale_copy::groups(&before.disk(0), disk_id(node)).expect("an undamaged log");
+    stale_copy::grow_to(&disk, disk_id(node), groups);
+    *image = DiskImage::of(&disk, &mut Interner::default());
     if let Some(identity) = before.get("identity") {
         image.put("identity", identity.to_vec());
     }
 }
 
-fn change_snapshot(image: &mut Image) -> bool {
+fn change_snapshot(image: &mut DiskImage) -> bool {
     let disk = image.disk(0);
     let mount = disk.mount();
     let Ok(Some(mut document)) = read_checked(&*mount, "snapshot") else { return false };
@@ -123,13 +123,13 @@ fn change_snapshot(image: &mut Image) -> bool {
     let checksum = crc32c::crc32c(&document[4..]);
     document[..4].copy_from_slice(&checksum.to_le_bytes());
     replace_atomically(&*mount, "snapshot", &document).expect("a fake disk works");
-    *image = Image::of(&disk, &mut Shared::default());
+    *image = DiskImage::of(&disk, &mut Interner::default());
     true
 }
 
 /// Writes the log again with changed records and correct checksums.
 fn rewrite_log(
-    image: &mut Image,
+    image: &mut DiskImage,
     node: u64,
     change: impl FnOnce(&mut Vec<OwnedRecord>) -> bool,
 ) -> bool {
@@ -160,7 +160,7 @@ fn rewrite_log(
     }
     drop(stream);
     // Restores the length of the log, because peers know it.
-    old_copy::grow_to(&disk, disk_id(node), before);
-    *image = Image::of(&disk, &mut Shared::default());
+    stale_copy::grow_to(&disk, disk_id(node), before);
+    *image = DiskImage::of(&disk, &mut Interner::default());
     true
 }

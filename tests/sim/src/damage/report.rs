@@ -5,15 +5,15 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::harm::HarmKind;
-use super::trial::Verdict;
+use super::kinds::DamageKind;
+use super::recovery_test::Verdict;
 
 /// A row of the table: the cluster, the file and the damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Row {
+pub(crate) struct ReportRow {
     pub(crate) cluster: &'static str,
     pub(crate) file: &'static str,
-    pub(crate) harm: HarmKind,
+    pub(crate) damage: DamageKind,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,8 +26,8 @@ struct Counts {
 /// The result of a run.
 #[derive(Debug, Default)]
 pub struct Report {
-    rows: BTreeMap<Row, Counts>,
-    /// The cases that were neither detected nor harmless, each with the command that repeats it.
+    rows: BTreeMap<ReportRow, Counts>,
+    /// The cases that were neither detected nor harmless, each with the command that reproduces it.
     pub violations: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ struct JsonRow {
 
 /// The report in JSON.
 #[derive(Serialize)]
-struct Json<'a> {
+struct JsonReport<'a> {
     seed: u64,
     corruptions: u64,
     power_cuts: u64,
@@ -56,28 +56,28 @@ struct Json<'a> {
 }
 
 impl Report {
-    pub(crate) fn count(&mut self, row: Row, verdict: &Verdict) {
+    pub(crate) fn count(&mut self, row: ReportRow, verdict: &Verdict) {
         let counts = self.rows.entry(row).or_default();
         counts.cases += 1;
         match verdict {
             Verdict::Detected(_) => counts.detected += 1,
             Verdict::Harmless => counts.harmless += 1,
-            Verdict::Wrong(_) => {}
+            Verdict::Violation(_) => {}
         }
     }
 
-    fn sum(&self, count: impl Fn(&Row, &Counts) -> u64) -> u64 {
+    fn sum(&self, count: impl Fn(&ReportRow, &Counts) -> u64) -> u64 {
         self.rows.iter().map(|(row, counts)| count(row, counts)).sum()
     }
 
     /// The number of cases with damaged files.
     pub fn corruptions(&self) -> u64 {
-        self.sum(|row, counts| if row.harm.is_power_cut() { 0 } else { counts.cases })
+        self.sum(|row, counts| if row.damage.is_power_cut() { 0 } else { counts.cases })
     }
 
     /// The number of cases with a power cut.
     pub fn power_cuts(&self) -> u64 {
-        self.sum(|row, counts| if row.harm.is_power_cut() { counts.cases } else { 0 })
+        self.sum(|row, counts| if row.damage.is_power_cut() { counts.cases } else { 0 })
     }
 
     /// The number of cases in which the damage was detected.
@@ -90,66 +90,67 @@ impl Report {
         self.sum(|_, counts| counts.harmless)
     }
 
-    /// Reasons why the result means nothing: too few cases, missing kinds, or a verdict that never
-    /// occurred.
-    pub fn lacks(&self, corruptions: u64, power_cuts: u64) -> Vec<String> {
-        let mut lacks = Vec::new();
+    /// Lists the coverage gaps: too few cases, missing kinds, or a verdict that never occurred.
+    pub fn coverage_gaps(&self, corruptions: u64, power_cuts: u64) -> Vec<String> {
+        let mut coverage_gaps = Vec::new();
         if self.corruptions() < corruptions {
-            lacks.push(format!("{} corruptions, {corruptions} are asked for", self.corruptions()));
+            coverage_gaps
+                .push(format!("{} corruptions, {corruptions} are required", self.corruptions()));
         }
         if self.power_cuts() < power_cuts {
-            lacks.push(format!("{} power cuts, {power_cuts} are asked for", self.power_cuts()));
+            coverage_gaps
+                .push(format!("{} power cuts, {power_cuts} are required", self.power_cuts()));
         }
         if self.detected() == 0 {
-            lacks.push("nothing was detected".to_owned());
+            coverage_gaps.push("nothing was detected".to_owned());
         }
         if self.harmless() == 0 {
-            lacks.push("nothing was harmless".to_owned());
+            coverage_gaps.push("nothing was harmless".to_owned());
         }
-        lacks.extend(self.missing());
-        lacks
+        coverage_gaps.extend(self.missing());
+        coverage_gaps
     }
 
     /// The kinds of files and damage that were never tested.
     fn missing(&self) -> Vec<String> {
-        use HarmKind::*;
-        let tried = |cluster: &str, file: &str, harm: HarmKind| {
+        use DamageKind::*;
+        let tried = |cluster: &str, file: &str, damage: DamageKind| {
             self.rows
                 .keys()
-                .any(|row| row.cluster == cluster && row.file == file && row.harm == harm)
+                .any(|row| row.cluster == cluster && row.file == file && row.damage == damage)
         };
         let mut missing = Vec::new();
-        let mut want = |cluster: &str, file: &str, harms: &[HarmKind]| {
-            for harm in harms.iter().filter(|harm| !tried(cluster, file, **harm)) {
-                missing.push(format!("never tried: {cluster}, {file}, {}", harm.word()));
+        let mut want = |cluster: &str, file: &str, damages: &[DamageKind]| {
+            for damage in damages.iter().filter(|damage| !tried(cluster, file, **damage)) {
+                missing.push(format!("never tested: {cluster}, {file}, {}", damage.label()));
             }
         };
         for file in super::image::FileKind::AT_REST {
             let every = [Flip, Truncate, ZeroSmall, ZeroLarge, Missing];
-            want("three nodes", file.word(), &every);
-            want("one node", file.word(), &every);
-            want("three nodes", file.word(), &[Foreign]);
+            want("three nodes", file.label(), &every);
+            want("one node", file.label(), &every);
+            want("three nodes", file.label(), &[Foreign]);
         }
         want("three nodes", "segment (older)", &[Swap]);
-        want("three nodes", WHOLE, &[OldDisk, LiveCopy, WipedDisk, PowerCutOne, PowerCutAll]);
-        want("one node", WHOLE, &[PowerCutAll]);
-        for (file, harms) in super::store::MUST {
-            want("store", file, harms);
+        want("three nodes", WHOLE_DISK, &[OldDisk, LiveCopy, WipedDisk, PowerCutOne, PowerCutAll]);
+        want("one node", WHOLE_DISK, &[PowerCutAll]);
+        for (file, damages) in super::store::REQUIRED_CASES {
+            want("store", file, damages);
         }
         missing
     }
 
     /// The report in JSON.
     pub fn to_json(&self, seed: u64) -> serde_json::Value {
-        let row = |(row, counts): (&Row, &Counts)| JsonRow {
+        let row = |(row, counts): (&ReportRow, &Counts)| JsonRow {
             cluster: row.cluster,
             file: row.file,
-            damage: row.harm.word(),
+            damage: row.damage.label(),
             cases: counts.cases,
             detected: counts.detected,
             harmless: counts.harmless,
         };
-        let json = Json {
+        let json = JsonReport {
             seed,
             corruptions: self.corruptions(),
             power_cuts: self.power_cuts(),
@@ -159,20 +160,22 @@ impl Report {
             rows: self.rows.iter().map(row).collect(),
             violations: &self.violations,
         };
-        serde_json::to_value(json).expect("numbers and words are JSON")
+        serde_json::to_value(json).expect("the report is serializable")
     }
 }
 
 /// The name of the row for damage to a whole disk.
-pub(crate) const WHOLE: &str = "the whole disk";
+pub(crate) const WHOLE_DISK: &str = "the whole disk";
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let head = ["of", "file", "damage", "cases", "detected", "harmless"];
         let [of, file, damage, cases, detected, harmless] = head;
         writeln!(f, "{of:12} {file:17} {damage:24} {cases:>7} {detected:>8} {harmless:>8}")?;
-        for (Row { cluster, file, harm }, Counts { cases, detected, harmless }) in &self.rows {
-            let damage = harm.word();
+        for (ReportRow { cluster, file, damage }, Counts { cases, detected, harmless }) in
+            &self.rows
+        {
+            let damage = damage.label();
             writeln!(f, "{cluster:12} {file:17} {damage:24} {cases:7} {detected:8} {harmless:8}")?;
         }
         write!(

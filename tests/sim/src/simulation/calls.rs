@@ -1,4 +1,5 @@
-//! gRPC calls over the simulated network. Both ends are the shipped code; only HTTP/2 is missing.
+//! gRPC calls over the simulated network. Both ends are the production code; only HTTP/2 is
+//! missing.
 //!
 //! A call consists of three pipes: one for the request, one for the response, and one that the
 //! client keeps open as long as it waits. So the server notices a client that cancels the call or
@@ -25,13 +26,13 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
-use super::mutations::Bug;
-use super::network::{Connection, Network, PipeEnd, Place, Session, pipe};
-use super::process::SimProcesses;
-use super::security::Tap;
+use super::mutations::BugInjector;
+use super::network::{Connection, Host, Network, PipeSender, Session, pipe};
+use super::process::ProcessRuntime;
+use super::security::CallInterceptor;
 
 /// A part of a request or a response.
-pub(crate) enum Part {
+pub(crate) enum HttpPart {
     Head(Box<http::response::Parts>),
     Frame(Frame<Bytes>),
     /// The end of the body. If the pipe ends without it, the connection broke.
@@ -40,23 +41,23 @@ pub(crate) enum Part {
 
 /// A call as it arrives at a server.
 pub(crate) struct Call {
-    from: Place,
+    from: Host,
     head: http::request::Parts,
-    body: UnboundedReceiver<Part>,
-    response: PipeEnd<Part>,
+    body: UnboundedReceiver<HttpPart>,
+    response: PipeSender<HttpPart>,
     client_waits: UnboundedReceiver<()>,
-    tap: Option<Arc<Tap>>,
+    interceptor: Option<Arc<CallInterceptor>>,
 }
 
-/// Connects a client's machine to servers. The host name says which: `client-3` is the address of
-/// node 3 for clients.
+/// Connects a client to simulated servers by host name. For example, `client-3` is the client
+/// address of node 3.
 #[derive(Clone, Debug)]
-pub(crate) struct Dialler {
+pub(crate) struct SimConnector {
     pub(crate) network: Network,
-    pub(crate) from: Place,
+    pub(crate) from: Host,
 }
 
-impl Connector for Dialler {
+impl Connector for SimConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
         let wire = self.wire(&endpoint);
         async move {
@@ -76,44 +77,44 @@ impl Connector for Dialler {
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         let (Self { network, from }, endpoint) = (self.clone(), endpoint.clone());
         async move {
-            network.look_up(from, place_of(endpoint.as_str().trim_end_matches(":1"))).await;
+            network.dns_lookup(from, parse_host(endpoint.as_str().trim_end_matches(":1"))).await;
             vec![endpoint]
         }
         .boxed()
     }
 }
 
-impl Dialler {
-    fn wire(&self, endpoint: &Endpoint) -> Wire {
-        let to = place_of(endpoint.uri().host().unwrap_or_default());
+impl SimConnector {
+    fn wire(&self, endpoint: &Endpoint) -> SimChannel {
+        let to = parse_host(endpoint.uri().host().unwrap_or_default());
         let connection = self.network.connection(self.from, to);
-        Wire { network: self.network.clone(), connection, from: self.from, to }
+        SimChannel { network: self.network.clone(), connection, from: self.from, to }
     }
 }
 
-fn place_of(host: &str) -> Place {
+fn parse_host(host: &str) -> Host {
     let node = host.strip_prefix("client-").and_then(|number| number.parse().ok());
-    node.map_or(Place::Store, Place::Node)
+    node.map_or(Host::Store, Host::Node)
 }
 
 fn refused() -> Status {
     Status::unavailable("connection refused")
 }
 
-fn broken() -> Status {
+fn connection_broken() -> Status {
     Status::unavailable("the connection broke")
 }
 
 /// A connection from a client to a server.
 #[derive(Clone, Debug)]
-struct Wire {
+struct SimChannel {
     network: Network,
     connection: Connection,
-    from: Place,
-    to: Place,
+    from: Host,
+    to: Host,
 }
 
-impl Service<http::Request<Body>> for Wire {
+impl Service<http::Request<Body>> for SimChannel {
     type Response = http::Response<Body>;
     type Error = Status;
     type Future = BoxFuture<'static, Result<Self::Response, Status>>;
@@ -131,21 +132,27 @@ impl Service<http::Request<Body>> for Wire {
             let (sending, request_body) = pipe(&network, from, from, to);
             let (response, mut parts) = pipe(&network, from, to, from);
             let (waits, client_waits) = pipe(&network, from, from, to);
-            let tap = network.security().and_then(|it| it.tap(from, to, head.uri.path()));
-            let call = Call { from, head, body: request_body, response, client_waits, tap };
+            let interceptor =
+                network.security().and_then(|it| it.interceptor(from, to, head.uri.path()));
+            let call = Call { from, head, body: request_body, response, client_waits, interceptor };
             if !network.dial(from, to, Box::new(call)).await {
                 return Err(refused());
             }
-            drop(SimProcesses::spawn(send(body, sending, None, None)));
+            drop(ProcessRuntime::spawn(send(body, sending, None, None)));
             match parts.recv().await {
-                Some(Part::Head(head)) => {
+                Some(HttpPart::Head(head)) => {
                     let session = is_session.then(|| network.begin_session(from, to));
                     let open = Some((waits, session));
-                    let body =
-                        Arriving { parts, is_over: false, bug: None, tap: None, _open: open };
+                    let body = IncomingBody {
+                        parts,
+                        is_over: false,
+                        bug: None,
+                        interceptor: None,
+                        _open: open,
+                    };
                     Ok(http::Response::from_parts(*head, Body::new(body)))
                 }
-                _ => Err(broken()),
+                _ => Err(connection_broken()),
             }
         }
         .boxed()
@@ -153,37 +160,42 @@ impl Service<http::Request<Body>> for Wire {
 }
 
 /// Sends a body, frame by frame.
-async fn send(body: Body, mut pipe: PipeEnd<Part>, bug: Option<Bug>, tap: Option<Arc<Tap>>) {
+async fn send(
+    body: Body,
+    mut pipe: PipeSender<HttpPart>,
+    bug: Option<BugInjector>,
+    interceptor: Option<Arc<CallInterceptor>>,
+) {
     let mut body = pin!(body);
     while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
-        // After an error, the pipe ends without `Part::End`.
+        // After an error, the pipe ends without `HttpPart::End`.
         let Ok(frame) = frame else { return };
         let frame = match &bug {
             Some(bug) => frame.map_data(|data| bug.response(data)),
             None => frame,
         };
-        if let Some(tap) = &tap {
-            frame.data_ref().inspect(|data| tap.response(data));
-            frame.trailers_ref().inspect(|trailers| tap.headers(trailers));
+        if let Some(interceptor) = &interceptor {
+            frame.data_ref().inspect(|data| interceptor.response(data));
+            frame.trailers_ref().inspect(|trailers| interceptor.headers(trailers));
         }
-        if !pipe.send(Part::Frame(frame)) {
+        if !pipe.send(HttpPart::Frame(frame)) {
             return;
         }
     }
-    pipe.send(Part::End);
+    pipe.send(HttpPart::End);
 }
 
 /// A body that arrives over a pipe.
-struct Arriving {
-    parts: UnboundedReceiver<Part>,
+struct IncomingBody {
+    parts: UnboundedReceiver<HttpPart>,
     is_over: bool,
-    bug: Option<Bug>,
-    tap: Option<Arc<Tap>>,
-    /// At the client, what shows that it still waits.
-    _open: Option<(PipeEnd<()>, Option<Session>)>,
+    bug: Option<BugInjector>,
+    interceptor: Option<Arc<CallInterceptor>>,
+    /// Client side only: keeps the call open until the body is dropped.
+    _open: Option<(PipeSender<()>, Option<Session>)>,
 }
 
-impl http_body::Body for Arriving {
+impl http_body::Body for IncomingBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -195,9 +207,9 @@ impl http_body::Body for Arriving {
             return Poll::Ready(None);
         }
         let part = ready!(self.parts.poll_recv(context));
-        if let Some(Part::Frame(frame)) = part {
-            let frame = match &self.tap {
-                Some(tap) => frame.map_data(|data| tap.request(data)),
+        if let Some(HttpPart::Frame(frame)) = part {
+            let frame = match &self.interceptor {
+                Some(interceptor) => frame.map_data(|data| interceptor.request(data)),
                 None => frame,
             };
             let frame = match &self.bug {
@@ -208,38 +220,44 @@ impl http_body::Body for Arriving {
         }
         self.is_over = true;
         Poll::Ready(match part {
-            Some(Part::End) => None,
-            _ => Some(Err(broken())),
+            Some(HttpPart::End) => None,
+            _ => Some(Err(connection_broken())),
         })
     }
 }
 
-/// Answers a call with a shipped service, until the response is complete or the client is gone.
-pub(crate) async fn answer<S>(mut service: S, call: Call, connection: u64, bug: Option<Bug>)
+/// Answers a call with a production service, until the response is complete or the client is gone.
+pub(crate) async fn answer<S>(mut service: S, call: Call, connection: u64, bug: Option<BugInjector>)
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
 {
-    let Call { from, head, body: parts, mut response, mut client_waits, tap } = call;
+    let Call { from, head, body: parts, mut response, mut client_waits, interceptor } = call;
     if let Some(bug) = &bug {
-        bug.called(head.uri.path());
+        bug.on_call(head.uri.path());
     }
-    let body = Arriving { parts, is_over: false, bug: bug.clone(), tap: tap.clone(), _open: None };
+    let body = IncomingBody {
+        parts,
+        is_over: false,
+        bug: bug.clone(),
+        interceptor: interceptor.clone(),
+        _open: None,
+    };
     let mut request = http::Request::from_parts(head, Body::new(body));
     let caller = match from {
-        Place::Client(id) => Caller::from_number(id),
-        Place::Node(_) | Place::Store => Caller::NODE,
+        Host::Client(id) => Caller::from_number(id),
+        Host::Node(_) | Host::Store => Caller::NODE,
     };
     let source = Source { caller, connection };
-    request.extensions_mut().insert(match &tap {
-        Some(tap) => tap.call_info(source),
+    request.extensions_mut().insert(match &interceptor {
+        Some(interceptor) => interceptor.call_info(source),
         None => CallInfo::without_port(Principal::ANONYMOUS, None, source),
     });
     let answering = async {
         let Ok(answer) = service.call(request).await;
         let (head, body) = answer.into_parts();
-        tap.as_ref().inspect(|tap| tap.headers(&head.headers));
-        response.send(Part::Head(Box::new(head)));
-        send(body, response, bug.clone(), tap).await;
+        interceptor.as_ref().inspect(|interceptor| interceptor.headers(&head.headers));
+        response.send(HttpPart::Head(Box::new(head)));
+        send(body, response, bug.clone(), interceptor).await;
     };
     tokio::select! {
         biased;

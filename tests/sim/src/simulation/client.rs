@@ -1,4 +1,4 @@
-//! A client's process: the shipped client library, and applications that use it.
+//! A client's process: the production client library, and applications that use it.
 
 use std::io;
 use std::sync::Arc;
@@ -14,99 +14,102 @@ use leasehold_raft::AsyncRuntime;
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 
-use super::calls::Dialler;
+use super::calls::SimConnector;
 use super::clocks::MachineClocks;
-use super::network::{Network, Place};
-use super::process::{self, Pid, SimProcesses, WORLD, true_time};
-use super::seen::{Reporter, Seen};
+use super::event::{EventSender, SimEvent};
+use super::network::{Host, Network};
+use super::process::{self, Pid, ProcessRuntime, WORLD, true_time};
 use leasehold_history::record::Record;
-use leasehold_testkit::clients::{self, Habits, Journal, Notes, Outcome, Prober, Worker};
+use leasehold_testkit::clients::{
+    self, ClientEnv, Journal, Outcome, Prober, Worker, WorkloadConfig,
+};
 
-/// What a client's process is started with.
-pub(crate) struct Boot {
+/// The configuration of a client process.
+pub(crate) struct ProcessConfig {
     pub(crate) pid: Pid,
     pub(crate) client: u64,
     /// Number of times that this client was started.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) nodes: u64,
     pub(crate) clocks: MachineClocks,
     pub(crate) network: Network,
-    pub(crate) reporter: Reporter,
+    pub(crate) reporter: EventSender,
     pub(crate) ids: Arc<dyn Random>,
-    pub(crate) chance: fastrand::Rng,
-    pub(crate) habits: Habits,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) workload: WorkloadConfig,
     pub(crate) workers: u64,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<RunPhase>,
 }
 
-/// The progress of a run. The world sets it, and the applications read it.
+/// The phase of a run. The simulator sets it, and the applications read it.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
-    /// From now on, neither the world nor an application causes a fault.
+pub(crate) struct RunPhase {
+    /// Once set, neither the simulator nor an application injects faults.
     pub(crate) faults_are_over: AtomicBool,
-    /// Each application ends after its current turn.
+    /// Once set, each application exits after its current iteration.
     pub(crate) is_ending: Arc<AtomicBool>,
 }
 
 /// Runs the applications of a client.
-pub(crate) async fn run(boot: Boot) {
-    let name = format!("client-{}x{}", boot.client, boot.life);
-    let dialler = Dialler { network: boot.network.clone(), from: Place::Client(boot.client) };
-    let leases = lease_client(&name, boot.nodes, &dialler, &boot.clocks, &boot.ids);
-    let store = store_client(&dialler, &boot.ids);
-    let mut chance = boot.chance;
+pub(crate) async fn run(boot: ProcessConfig) {
+    let name = format!("client-{}x{}", boot.client, boot.incarnation);
+    let connector = SimConnector { network: boot.network.clone(), from: Host::Client(boot.client) };
+    let leases = lease_client(&name, boot.nodes, &connector, &boot.clocks, &boot.ids);
+    let store = store_client(&connector, &boot.ids);
+    let mut rng = boot.rng;
     if boot.client == 1 {
-        let admin = Admin::new(lease_config(&name, boot.nodes, &dialler, &boot.clocks, &boot.ids));
+        let admin =
+            Admin::new(lease_config(&name, boot.nodes, &connector, &boot.clocks, &boot.ids));
         let (reporter, ending) = (boot.reporter.clone(), boot.progress.is_ending.clone());
-        drop(SimProcesses::spawn(prune(admin, store.clone(), chance.fork(), reporter, ending)));
+        drop(ProcessRuntime::spawn(prune(admin, store.clone(), rng.fork(), reporter, ending)));
     }
-    let notes = SimNotes {
+    let notes = SimClientEnv {
         pid: boot.pid,
-        journal: boot.client << 32 | boot.life,
+        journal: boot.client << 32 | boot.incarnation,
         reporter: boot.reporter,
-        chance: Mutex::new(chance.fork()),
+        rng: Mutex::new(rng.fork()),
         progress: boot.progress.clone(),
     };
-    let journal = Journal::new(Arc::new(notes), Arc::new(SimProcesses), &name);
+    let journal = Journal::new(Arc::new(notes), Arc::new(ProcessRuntime), &name);
     let ending = boot.progress.is_ending.clone();
     for number in 0..=boot.workers {
         let name = format!("{name}n{number}");
         let (leases, stores, journal) = (leases.clone(), vec![store.clone()], journal.clone());
-        let habits = boot.habits.clone();
-        let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
+        let workload = boot.workload.clone();
+        let worker = Worker::new(workload, name, leases, stores, journal, rng.fork());
         let ending = ending.clone();
         let work = match number < boot.workers {
             true => worker.work(ending).boxed(),
             false => worker.mix_kinds(ending).boxed(),
         };
-        drop(SimProcesses::spawn(work.map(finish)));
+        drop(ProcessRuntime::spawn(work.map(finish)));
     }
     if boot.client <= 2 {
         let (name, stores) = (format!("{name}o"), vec![store.clone()]);
-        let (habits, leases, journal) = (boot.habits.clone(), leases.clone(), journal.clone());
-        let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
-        drop(SimProcesses::spawn(worker.process_orders(ending.clone()).map(finish)));
+        let (workload, leases, journal) = (boot.workload.clone(), leases.clone(), journal.clone());
+        let worker = Worker::new(workload, name, leases, stores, journal, rng.fork());
+        drop(ProcessRuntime::spawn(worker.process_orders(ending.clone()).map(finish)));
     }
     if boot.client == 2 {
         let (name, stores) = (format!("{name}r"), vec![store]);
-        let (habits, leases, journal) = (boot.habits.clone(), leases.clone(), journal.clone());
-        let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
-        drop(SimProcesses::spawn(worker.race_tokens(ending.clone()).map(finish)));
+        let (workload, leases, journal) = (boot.workload.clone(), leases.clone(), journal.clone());
+        let worker = Worker::new(workload, name, leases, stores, journal, rng.fork());
+        drop(ProcessRuntime::spawn(worker.race_tokens(ending.clone()).map(finish)));
     }
-    // One client also watches all events, and another one sends single requests.
+    // Client 1 also watches all events, and client 2 sends unary requests.
     match boot.client {
-        1 => drop(SimProcesses::spawn(async move {
+        1 => drop(ProcessRuntime::spawn(async move {
             finish(clients::watch(&leases, &journal, &ending).await);
         })),
         2 => {
             let channel = |node| {
                 let address = format!("http://client-{node}:1");
-                dialler.connect_lazily(Endpoint::from_shared(address).expect("a valid address"))
+                connector.connect_lazily(Endpoint::from_shared(address).expect("a valid address"))
             };
             let nodes: Vec<_> = (1..=boot.nodes).map(channel).collect();
-            let (ttl, pause) = (boot.habits.ttl.0, boot.habits.pause * 2);
-            let prober = Prober::new(nodes, journal, chance.u64(..), ttl, pause);
-            drop(SimProcesses::spawn(async move { finish(prober.probe(&ending).await) }));
+            let (ttl, pause) = (boot.workload.ttl.0, boot.workload.pause * 2);
+            let prober = Prober::new(nodes, journal, rng.u64(..), ttl, pause);
+            drop(ProcessRuntime::spawn(async move { finish(prober.probe(&ending).await) }));
         }
         _ => {}
     }
@@ -116,41 +119,41 @@ pub(crate) async fn run(boot: Boot) {
 async fn prune(
     admin: Admin,
     store: StoreClient,
-    mut chance: fastrand::Rng,
-    reporter: Reporter,
+    mut rng: fastrand::Rng,
+    reporter: EventSender,
     ending: Arc<AtomicBool>,
 ) {
     const PREFIXES: [&str; 6] = ["", "raced/", "raced/", "raced/file", "raced/pool", "counter/"];
     while !ending.load(Ordering::Relaxed) {
-        process::sleep(Duration::from_millis(chance.u64(..2_000))).await;
+        process::sleep(Duration::from_millis(rng.u64(..2_000))).await;
         // A prune that fails may have raised its floor, or may still do so.
-        if let Ok(pruned) = admin.prune(&store, PREFIXES[chance.usize(..PREFIXES.len())]).await {
+        if let Ok(pruned) = admin.prune(&store, PREFIXES[rng.usize(..PREFIXES.len())]).await {
             let (deleted, is_held_back) = (pruned.deleted, pruned.oldest_lease.is_some());
-            reporter.say(Seen::Pruned { deleted, is_held_back });
+            reporter.emit(SimEvent::Pruned { deleted, is_held_back });
         }
     }
 }
 
-/// Panics if an application has got an answer that does not fit its request.
+/// Panics if an application has received a response that does not match its request.
 fn finish(outcome: Outcome<()>) {
-    outcome.expect("every answer fits its request");
+    outcome.expect("every response matches its request");
 }
 
 /// A client of the simulated lease cluster.
 pub(crate) fn lease_client(
     name: &str,
     nodes: u64,
-    dialler: &Dialler,
+    connector: &SimConnector,
     clocks: &MachineClocks,
     ids: &Arc<dyn Random>,
 ) -> Client {
-    Client::new(lease_config(name, nodes, dialler, clocks, ids)).expect("a valid config")
+    Client::new(lease_config(name, nodes, connector, clocks, ids)).expect("a valid config")
 }
 
 fn lease_config(
     name: &str,
     nodes: u64,
-    dialler: &Dialler,
+    connector: &SimConnector,
     clocks: &MachineClocks,
     ids: &Arc<dyn Random>,
 ) -> ClientConfig {
@@ -162,60 +165,60 @@ fn lease_config(
         connect_timeout: Duration::from_secs(1),
         clock: Arc::new(clocks.clone()),
         random: ids.clone(),
-        connector: Arc::new(dialler.clone()),
-        runtime: Arc::new(SimProcesses),
+        connector: Arc::new(connector.clone()),
+        runtime: Arc::new(ProcessRuntime),
     }
 }
 
 /// A client of the simulated store.
-pub(crate) fn store_client(dialler: &Dialler, ids: &Arc<dyn Random>) -> StoreClient {
+pub(crate) fn store_client(connector: &SimConnector, ids: &Arc<dyn Random>) -> StoreClient {
     let config = StoreConfig {
         endpoints: vec!["store:1".to_owned()],
         request_timeout: Duration::from_secs(4),
         random: ids.clone(),
-        connector: Arc::new(dialler.clone()),
-        runtime: Arc::new(SimProcesses),
+        connector: Arc::new(connector.clone()),
+        runtime: Arc::new(ProcessRuntime),
         ..StoreConfig::default()
     };
-    StoreClient::with(config).expect("a valid config")
+    StoreClient::with_config(config).expect("a valid config")
 }
 
-/// Reports what a client records to the world.
+/// Forwards a client's history records to the simulator.
 #[derive(Debug)]
-struct SimNotes {
+struct SimClientEnv {
     pid: Pid,
     journal: u64,
-    reporter: Reporter,
-    chance: Mutex<fastrand::Rng>,
-    progress: Arc<Progress>,
+    reporter: EventSender,
+    rng: Mutex<fastrand::Rng>,
+    progress: Arc<RunPhase>,
 }
 
-impl Notes for SimNotes {
+impl ClientEnv for SimClientEnv {
     fn now_ns(&self) -> u64 {
         u64::try_from(true_time().as_nanos()).expect("a simulation is shorter than 584 years")
     }
 
     fn write(&self, record: &Record) -> io::Result<()> {
-        self.reporter.say(Seen::Recorded { journal: self.journal, record: record.clone() });
+        self.reporter.emit(SimEvent::Recorded { journal: self.journal, record: record.clone() });
         Ok(())
     }
 
     fn granted(&self, lease: &Arc<LeaseGuard>) {
-        self.reporter.say(Seen::Leased { lease: Arc::downgrade(lease) });
+        self.reporter.emit(SimEvent::Leased { lease: Arc::downgrade(lease) });
     }
 
     fn stop(&self) -> BoxFuture<'_, io::Result<()>> {
         if self.progress.faults_are_over.load(Ordering::Relaxed) {
             return async { Ok(()) }.boxed();
         }
-        let ms = self.chance.lock().u64(100..6_000);
+        let ms = self.rng.lock().u64(100..6_000);
         let pid = self.pid;
         process::spawn_in(WORLD, async move {
             process::sleep(Duration::from_millis(ms)).await;
-            process::go_on(pid);
+            process::resume(pid);
         });
         process::stop(pid);
-        // The process stops when this task waits.
+        // Yield, so that the pause takes effect.
         async {
             process::sleep(Duration::from_nanos(1)).await;
             Ok(())

@@ -1,8 +1,8 @@
-//! The simulated clocks of one machine, with the errors that real clocks can have.
+//! The simulated clocks of one machine, with drift, slew and suspension.
 //!
 //! `MONOTONIC` and `RAW` each run at their own rate. While a machine is suspended, both stand
 //! still, and only `BOOTTIME` continues. While a virtual machine is frozen from outside, all three
-//! stand still. A time service slews `MONOTONIC` by up to 8 %.
+//! stand still. NTP slews `MONOTONIC` by up to 8 %.
 
 use std::sync::Arc;
 use std::time::Duration;

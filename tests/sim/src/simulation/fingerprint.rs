@@ -1,68 +1,68 @@
 //! A hash of all events of a run. The same events in the same order give the same hash.
 //!
-//! Most events are hashed number by number, because formatting each of them would take longer than
-//! simulating it.
+//! Most events are hashed field by field, because formatting them would take longer than simulating
+//! them.
 
 use std::time::Duration;
 
 use leasehold_raft::{AppliedBatch, Change};
 use leasehold_types::{Event, EventKind, FencingToken, RequestId};
 
-use super::log_on_disk::Kept;
-use super::seen::{Seen, StateSeen};
+use super::event::{SimEvent, StateSummary};
+use super::log_on_disk::DurableEntry;
 
-/// The hash of the events so far. It detects differences, but is not safe against an attacker.
+/// A non-cryptographic hash of the events so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fingerprint(u64);
+pub(crate) struct TraceHasher(u64);
 
 /// Hashes these bytes. The result is the same on every machine.
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
-    let mut fingerprint = Fingerprint::default();
+    let mut fingerprint = TraceHasher::default();
     fingerprint.bytes(bytes);
     fingerprint.number()
 }
 
-impl Fingerprint {
+impl TraceHasher {
     pub(crate) fn number(self) -> u64 {
         self.0
     }
 
     /// Adds an event to the hash.
-    pub(crate) fn see(&mut self, at: Duration, seen: &Seen) {
+    pub(crate) fn observe(&mut self, at: Duration, sim_event: &SimEvent) {
         self.time(at);
-        match seen {
-            Seen::Fault(what) => self.text(1, what),
-            Seen::Booted { node, outcome: Ok(_) } => self.all([2, *node]),
-            Seen::Booted { node, outcome: Err(why) } => self.node(3, *node).text(3, why),
-            Seen::Failed { node, why } => self.node(4, *node).text(4, why),
-            Seen::DiskHurt { node } => self.all([5, *node]),
-            Seen::NewDisk { node } => self.all([27, *node]),
-            Seen::Leaves { node } => self.all([28, *node]),
-            Seen::ChangeAnswered { change, done, answer } => {
+        match sim_event {
+            SimEvent::Fault(what) => self.text(1, what),
+            SimEvent::Booted { node, outcome: Ok(_) } => self.all([2, *node]),
+            SimEvent::Booted { node, outcome: Err(why) } => self.node(3, *node).text(3, why),
+            SimEvent::Failed { node, why } => self.node(4, *node).text(4, why),
+            SimEvent::DiskFaultInjected { node } => self.all([5, *node]),
+            SimEvent::NewDisk { node } => self.all([27, *node]),
+            SimEvent::RemovalStarted { node } => self.all([28, *node]),
+            SimEvent::ChangeAnswered { change, done, answer } => {
                 self.all([29, *change, u64::from(*done)]);
                 self.text(29, answer);
             }
-            Seen::LeftInOrder { node } => self.all([6, *node]),
-            Seen::Applied { node, change } => self.node(7, *node).change(change),
-            Seen::State { node, state } => self.node(8, *node).state(state),
-            Seen::FellBehind { node } => self.all([26, *node]),
-            Seen::Stands { node, term, role, applied, serves } => {
+            SimEvent::ShutDown { node } => self.all([6, *node]),
+            SimEvent::Applied { node, change } => self.node(7, *node).change(change),
+            SimEvent::State { node, state } => self.node(8, *node).state(state),
+            SimEvent::FellBehind { node } => self.all([26, *node]),
+            SimEvent::RoleChanged { node, term, role, applied, serves } => {
                 let applied = applied.map_or(0, |applied| applied + 1);
                 self.all([9, *node, *term, *role as u64, applied, u64::from(*serves)]);
             }
-            Seen::Leased { .. } => self.mix(10),
-            Seen::Recorded { journal, record } => {
+            SimEvent::Leased { .. } => self.mix(10),
+            SimEvent::Recorded { journal, record } => {
                 self.node(11, *journal).text(11, &format!("{record:?}"));
             }
-            Seen::Calm { is_calm } => self.all([30, u64::from(*is_calm)]),
-            Seen::Pruned { deleted, is_held_back } => {
+            SimEvent::FaultFree { is_fault_free } => self.all([30, u64::from(*is_fault_free)]),
+            SimEvent::Pruned { deleted, is_held_back } => {
                 self.all([31, *deleted, u64::from(*is_held_back)])
             }
-            Seen::StoreFailed { why } => self.text(22, why),
-            Seen::LogsOnDisk { index, logs } => {
+            SimEvent::StoreFailed { why } => self.text(22, why),
+            SimEvent::LogsOnDisk { index, logs } => {
                 self.all([25, *index]);
                 for (node, kept) in logs.iter().flatten() {
-                    self.node(25, *node).kept(*kept);
+                    self.node(25, *node).durable_entry(*kept);
                 }
             }
         }
@@ -104,12 +104,12 @@ impl Fingerprint {
         self.bytes(request.as_bytes());
     }
 
-    fn kept(&mut self, kept: Kept) {
+    fn durable_entry(&mut self, kept: DurableEntry) {
         match kept {
-            Kept::Entry(term) => self.all([0, term]),
-            Kept::Purged => self.mix(1),
-            Kept::Nothing => self.mix(2),
-            Kept::Unasked => self.mix(3),
+            DurableEntry::Entry(term) => self.all([0, term]),
+            DurableEntry::Purged => self.mix(1),
+            DurableEntry::Nothing => self.mix(2),
+            DurableEntry::Unchecked => self.mix(3),
         }
     }
 
@@ -147,9 +147,10 @@ impl Fingerprint {
         }
     }
 
-    fn state(&mut self, state: &StateSeen) {
+    fn state(&mut self, state: &StateSummary) {
         // The digest covers `ends_left`.
-        let StateSeen { revision, digest, broken, claims, ended, next_token, ends_left: _ } = state;
+        let StateSummary { revision, digest, broken, claims, ended, next_token, ends_left: _ } =
+            state;
         self.all([revision.0, *digest, *claims as u64, *ended as u64, next_token.get()]);
         broken.iter().for_each(|what| self.text(0, what));
     }

@@ -1,6 +1,6 @@
-//! Reads from a node's disk which log entries would survive a power failure. The shipped code reads
-//! the records, but this file replays them itself, so that it does not repeat a mistake of the log
-//! store.
+//! Reads from a node's disk which log entries would survive a power failure. The production code
+//! reads the records, but this file replays them itself, so that it does not repeat a mistake of
+//! the log store.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +9,27 @@ use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::pb;
 use prost::Message;
 
-use super::old_copy::options;
+use super::stale_copy::options;
 
-/// What a disk durably has at one log index.
+/// The durable content of a disk at one log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum DurableEntry {
     /// An entry of this term.
     Entry(u64),
-    /// No entry any more, because a snapshot covers it.
+    /// The entry was compacted into a snapshot.
     Purged,
     /// No entry.
     Nothing,
     /// Not checked, because the node has lost data or may have.
-    Unasked,
+    Unchecked,
 }
 
 /// What the disk would have at `index` if the power failed now and no unsynced write survived.
-pub(crate) fn kept(disk: &FakeDisk, disk_id: DiskId, index: u64) -> Result<Kept, OpenError> {
+pub(crate) fn durable_entry(
+    disk: &FakeDisk,
+    disk_id: DiskId,
+    index: u64,
+) -> Result<DurableEntry, OpenError> {
     let image = disk.image();
     image.crash_keeping(|_| false);
     image.set_capacity(None);
@@ -41,7 +45,7 @@ fn read<M: Message + Default>(payload: &bytes::Bytes) -> M {
     M::decode(payload.clone()).expect("a node wrote it")
 }
 
-fn find(records: &[Record], index: u64) -> Kept {
+fn find(records: &[Record], index: u64) -> DurableEntry {
     let (mut terms, mut purged) = (BTreeMap::new(), None);
     for Record { kind, payload, .. } in records {
         match *kind {
@@ -55,9 +59,9 @@ fn find(records: &[Record], index: u64) -> Kept {
         }
     }
     match terms.get(&index) {
-        _ if purged >= Some(index) => Kept::Purged,
-        Some(term) => Kept::Entry(*term),
-        None => Kept::Nothing,
+        _ if purged >= Some(index) => DurableEntry::Purged,
+        Some(term) => DurableEntry::Entry(*term),
+        None => DurableEntry::Nothing,
     }
 }
 
@@ -76,27 +80,33 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_synced_and_not_taken_back_is_kept() {
+    fn only_synced_and_untruncated_entries_are_durable() {
         let (disk, disk_id) = (FakeDisk::new(1), DiskId([1; 16]));
         let (mut stream, _, _) =
             RecordStream::open(disk.mount(), options(disk_id)).expect("an empty disk");
         let mut append = |kind: u8, payload: Vec<u8>| {
             let record = RecordRef { kind, payload: &payload };
-            stream.append_group(&[record], Vec::new, false).expect("a disk that is well");
+            stream.append_group(&[record], Vec::new, false).expect("a healthy disk");
         };
-        let kept = |index| kept(&disk, disk_id, index).expect("a disk that is well");
+        let durable_entry = |index| durable_entry(&disk, disk_id, index).expect("a healthy disk");
         for index in 1..=4 {
             append(ENTRY, entry(7, index));
         }
-        assert_eq!([3, 4, 5].map(kept), [Kept::Entry(7), Kept::Entry(7), Kept::Nothing]);
+        assert_eq!(
+            [3, 4, 5].map(durable_entry),
+            [DurableEntry::Entry(7), DurableEntry::Entry(7), DurableEntry::Nothing]
+        );
         append(TRUNCATED_AFTER, pb::Matched { log_id: Some(id(7, 3)) }.encode_to_vec());
         append(ENTRY, entry(8, 4));
-        assert_eq!([3, 4].map(kept), [Kept::Entry(7), Kept::Entry(8)]);
+        assert_eq!([3, 4].map(durable_entry), [DurableEntry::Entry(7), DurableEntry::Entry(8)]);
         append(PURGED, id(7, 3).encode_to_vec());
-        assert_eq!([2, 3, 4].map(kept), [Kept::Purged, Kept::Purged, Kept::Entry(8)]);
+        assert_eq!(
+            [2, 3, 4].map(durable_entry),
+            [DurableEntry::Purged, DurableEntry::Purged, DurableEntry::Entry(8)]
+        );
         disk.fail_sync_at(1);
         let record = RecordRef { kind: ENTRY, payload: &entry(8, 5) };
         stream.append_group(&[record], Vec::new, false).expect_err("the sync fails");
-        assert_eq!([4, 5].map(kept), [Kept::Entry(8), Kept::Nothing]);
+        assert_eq!([4, 5].map(durable_entry), [DurableEntry::Entry(8), DurableEntry::Nothing]);
     }
 }

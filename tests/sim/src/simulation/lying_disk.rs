@@ -1,11 +1,11 @@
-//! A planted bug: a disk that reports syncs that it did not do.
+//! A planted bug: a disk that acknowledges fsyncs without performing them.
 
 use std::io;
 use std::sync::Arc;
 
 use leasehold_disk::{Disk, DiskFile};
 
-/// Forwards all calls to the real disk, but only the first four syncs of each open file.
+/// Wraps a disk, and ignores all but the first four fsyncs of each open file.
 #[derive(Debug)]
 pub(crate) struct LyingDisk(pub(crate) Arc<dyn Disk>);
 

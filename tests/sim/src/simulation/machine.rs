@@ -1,4 +1,4 @@
-//! A node's process: the shipped node on a fake disk, its services for clients, and the tasks that
+//! A node's process: the production node on a fake disk, its client services, and the tasks that
 //! report events.
 
 use std::net::SocketAddr;
@@ -16,85 +16,89 @@ use leasehold_types::{Caller, Renew, RequestId, Source};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
 
-use super::bad_voter::{BadVoter, Wrong};
 use super::calls::{self, Call};
 use super::clocks::MachineClocks;
+use super::event::{EventSender, SimEvent, StateSummary};
+use super::faulty_voter::{FaultyVoter, VoterBug};
 use super::fingerprint::digest;
-use super::mutations::Bug;
-use super::network::{Knock, Network, Place};
+use super::mutations::BugInjector;
+use super::network::{Host, IncomingConnection, Network};
 use super::plan::Mutation;
-use super::process::{self, Pid, SimProcesses, WORLD};
+use super::process::{self, Pid, ProcessRuntime, WORLD};
 use super::security;
-use super::seen::{Reporter, Seen, StateSeen};
-use super::transport::Port;
+use super::transport::SimTransport;
 
-/// How long an operator waits before it repeats the initialisation of a cluster.
-const INIT_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// The delay between two attempts to initialise the cluster.
+const INIT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What a process is started with.
-pub(crate) struct Boot {
+/// The configuration of a node process.
+pub(crate) struct ProcessConfig {
     pub(crate) pid: Pid,
     /// The machine's number.
     pub(crate) machine: u64,
-    /// The members of the cluster that this node initialises, if it does.
+    /// The initial members, if this node initialises the cluster.
     pub(crate) initialises: Option<Vec<Member>>,
     pub(crate) config: NodeConfig,
-    /// The limits of the services for clients.
+    /// The limits of the client services.
     pub(crate) limits: NodeLimits,
-    /// These services lose changes if they are more than this many behind.
-    pub(crate) behind_max: usize,
+    /// Maximum number of changes by which the client services may lag before they miss some.
+    pub(crate) service_lag_max: usize,
     pub(crate) boot: BootId,
     pub(crate) fresh_disk: DiskId,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clocks: MachineClocks,
     pub(crate) network: Network,
-    pub(crate) reporter: Reporter,
+    pub(crate) reporter: EventSender,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) started_before: bool,
     /// Whether the node was not a member when the cluster was initialised.
     pub(crate) is_new: bool,
     /// The process reports its state at every revision that is a multiple of this number.
-    pub(crate) look_every: u64,
+    pub(crate) report_every: u64,
 }
 
 /// Runs a node's process until it is killed.
-pub(crate) async fn run(boot: Boot) {
-    let (id, reporter, look_every) = (boot.machine, boot.reporter.clone(), boot.look_every);
+pub(crate) async fn run(boot: ProcessConfig) {
+    let (id, reporter, report_every) = (boot.machine, boot.reporter.clone(), boot.report_every);
     let initialises = boot.initialises.clone();
     let (network, pid, mutation) = (boot.network.clone(), boot.pid, boot.mutation);
     let (clocks, started_before, is_new) = (boot.clocks.clone(), boot.started_before, boot.is_new);
     let late = boot.config.timing.election_max * 2;
     let (feed, changes) = broadcast::channel(boot.config.limits.feed_lag_max);
-    let for_clients = passed_on(feed.subscribe(), boot.behind_max, &boot);
+    let for_clients = bounded_feed(feed.subscribe(), boot.service_lag_max, &boot);
     record(id, changes, reporter.clone());
     let config = service_config(&boot.config, boot.limits.clone());
     match start(boot, feed).await {
-        Err(why) => reporter.say(Seen::Booted { node: id, outcome: Err(why) }),
+        Err(why) => reporter.emit(SimEvent::Booted { node: id, outcome: Err(why) }),
         Ok(node) => {
             network.attach(id, pid, voter(node.peer_handler(), mutation, started_before, is_new));
-            let knocks = network.listen(Place::Node(id), pid);
+            let listener = network.listen(Host::Node(id), pid);
             let feed = node.applied();
             if let Some(members) = initialises {
                 process::spawn_in(pid, init(node.clone(), members));
             }
-            process::spawn_in(pid, audit(node.clone(), feed, id, reporter.clone(), look_every));
+            process::spawn_in(
+                pid,
+                report_state_summaries(node.clone(), feed, id, reporter.clone(), report_every),
+            );
             process::spawn_in(pid, watch_role(node.clone(), id, reporter.clone()));
             process::spawn_in(pid, watch_failure(node.clone(), id, reporter.clone()));
             if mutation == Some(Mutation::NewLeaderCountsLate) {
-                process::spawn_in(pid, count_late(node.clone(), clocks, late));
+                process::spawn_in(pid, freeze_clocks_on_election(node.clone(), clocks, late));
             }
-            reporter.say(Seen::Booted { node: id, outcome: Ok(node.clone()) });
-            let protection = security::protection(&network, Place::Node(id), pid);
-            serve_clients(node, for_clients, &config, protection, knocks, mutation).await;
+            reporter.emit(SimEvent::Booted { node: id, outcome: Ok(node.clone()) });
+            let protection = security::protection(&network, Host::Node(id), pid);
+            serve_clients(node, for_clients, &config, protection, listener, mutation).await;
         }
     }
 }
 
-/// The same changes in a queue with this many places. It loses the oldest change if it is full.
-fn passed_on(
+/// Forwards the changes through a queue of capacity `places`, which drops the oldest change when
+/// full.
+fn bounded_feed(
     mut changes: broadcast::Receiver<Change>,
     places: usize,
-    boot: &Boot,
+    boot: &ProcessConfig,
 ) -> broadcast::Receiver<Change> {
     if places >= boot.config.limits.feed_lag_max {
         return changes;
@@ -104,7 +108,7 @@ fn passed_on(
     process::spawn_in(boot.pid, async move {
         while let Ok(change) = changes.recv().await {
             if queue.len() >= places {
-                reporter.say(Seen::FellBehind { node });
+                reporter.emit(SimEvent::FellBehind { node });
             }
             // Fails if the services have ended.
             let _ = queue.send(change);
@@ -113,34 +117,35 @@ fn passed_on(
     received
 }
 
-/// Serves clients with the shipped services until the process ends.
+/// Serves clients with the production services until the process exits.
 async fn serve_clients(
     node: Node,
     changes: broadcast::Receiver<Change>,
     config: &Config,
     protection: Protection,
-    mut knocks: mpsc::UnboundedReceiver<Knock>,
+    mut listener: mpsc::UnboundedReceiver<IncomingConnection>,
     mutation: Option<Mutation>,
 ) {
     let (service, tasks) = lease_service(node.clone(), changes, config, protection);
-    tasks.into_iter().for_each(|task| drop(SimProcesses::spawn(task)));
+    tasks.into_iter().for_each(|task| drop(ProcessRuntime::spawn(task)));
     let (memory, mut connection) = (Arc::default(), 0);
-    while let Some(knock) = knocks.recv().await {
-        let Ok(call) = knock.downcast::<Call>() else { continue };
+    while let Some(incoming) = listener.recv().await {
+        let Ok(call) = incoming.downcast::<Call>() else { continue };
         connection += 1;
-        let (bug, service, node) = (Bug::of_node(mutation, &memory), service.clone(), node.clone());
-        drop(SimProcesses::spawn(async move {
+        let (bug, service, node) =
+            (BugInjector::for_node(mutation, &memory), service.clone(), node.clone());
+        drop(ProcessRuntime::spawn(async move {
             calls::answer(service, *call, connection, bug.clone()).await;
             if let Some(bug) = bug {
-                ended(node, bug.claims(), mutation).await;
+                on_call_end(node, bug.claims(), mutation).await;
             }
         }));
     }
 }
 
-/// Only the client ends or renews its claims, also when its connection breaks, unless a bug is
-/// planted.
-async fn ended(node: Node, claims: Vec<RequestId>, mutation: Option<Mutation>) {
+/// Runs the planted bugs that cancel or renew a client's claims when its call ends. A correct node
+/// does neither.
+async fn on_call_end(node: Node, claims: Vec<RequestId>, mutation: Option<Mutation>) {
     match mutation {
         Some(Mutation::NodeCancelsWhenAConnectionBreaks) => {
             for request in claims {
@@ -171,7 +176,7 @@ async fn ended(node: Node, claims: Vec<RequestId>, mutation: Option<Mutation>) {
     }
 }
 
-/// The config of the services for clients. Its addresses are not used.
+/// The config of the client services. Its addresses are not used.
 fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
     let nowhere = SocketAddr::from(([0, 0, 0, 0], 1));
     Config {
@@ -202,12 +207,12 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
     }
 }
 
-async fn start(boot: Boot, feed: broadcast::Sender<Change>) -> Result<Node, String> {
-    let Boot { machine, config, boot, fresh_disk, disk, clocks, network, .. } = boot;
+async fn start(boot: ProcessConfig, feed: broadcast::Sender<Change>) -> Result<Node, String> {
+    let ProcessConfig { machine, config, boot, fresh_disk, disk, clocks, network, .. } = boot;
     let identity = Identity::claim(&*disk, fresh_disk, boot).map_err(|error| error.to_string())?;
-    let port = Arc::new(Port { network, node: machine });
+    let port = Arc::new(SimTransport { network, node: machine });
     let node = Node::start_with_feed(
-        Runtime::of::<SimProcesses>(),
+        Runtime::of::<ProcessRuntime>(),
         feed,
         config,
         identity,
@@ -219,11 +224,11 @@ async fn start(boot: Boot, feed: broadcast::Sender<Change>) -> Result<Node, Stri
     node.map_err(|error| error.to_string())
 }
 
-/// Initialises a cluster as an operator does: repeats the request until the node belongs to a
+/// Initialises a cluster as an operator does: retries the request until the node belongs to a
 /// cluster.
 async fn init(node: Node, members: Vec<Member>) {
     while node.init(members.clone()).await.is_err() && node.cluster_id().is_none() {
-        process::sleep(INIT_AGAIN_AFTER).await;
+        process::sleep(INIT_RETRY_DELAY).await;
     }
 }
 
@@ -234,32 +239,32 @@ fn voter(
     started_before: bool,
     is_new: bool,
 ) -> Arc<dyn PeerHandler> {
-    let wrong = match mutation {
-        Some(Mutation::RestartedNodeGivesNoVotes) if started_before => Wrong::Silent,
-        Some(Mutation::VotesDeposeALeader) => Wrong::Disloyal,
-        Some(Mutation::NewMemberLacksTheLog) if is_new => Wrong::Forgetful,
+    let voter_bug = match mutation {
+        Some(Mutation::RestartedNodeGivesNoVotes) if started_before => VoterBug::Silent,
+        Some(Mutation::VotesDeposeALeader) => VoterBug::IgnoresLeader,
+        Some(Mutation::NewMemberLacksTheLog) if is_new => VoterBug::DropsEntries,
         _ => return node,
     };
-    Arc::new(BadVoter::new(node, wrong))
+    Arc::new(FaultyVoter::new(node, voter_bug))
 }
 
 /// Shuts a node down, as after SIGTERM.
-pub(crate) async fn leave_in_order(node: Node, id: u64, reporter: Reporter) {
+pub(crate) async fn shut_down(node: Node, id: u64, reporter: EventSender) {
     node.hand_over_leadership().await;
     node.shutdown().await;
-    reporter.say(Seen::LeftInOrder { node: id });
+    reporter.emit(SimEvent::ShutDown { node: id });
 }
 
 /// Reports each change that a node applies. This task does not belong to the node's process, so
 /// that it also reports the changes from just before a kill.
-fn record(node: u64, mut feed: broadcast::Receiver<Change>, reporter: Reporter) {
+fn record(node: u64, mut feed: broadcast::Receiver<Change>, reporter: EventSender) {
     process::spawn_in(WORLD, async move {
         loop {
             match feed.recv().await {
-                Ok(change) => reporter.say(Seen::Applied { node, change }),
+                Ok(change) => reporter.emit(SimEvent::Applied { node, change }),
                 Err(RecvError::Closed) => return,
                 // The oracles need every change.
-                Err(RecvError::Lagged(missed)) => panic!("{missed} changes went unheard"),
+                Err(RecvError::Lagged(missed)) => panic!("the recorder missed {missed} changes"),
             }
         }
     });
@@ -267,40 +272,40 @@ fn record(node: u64, mut feed: broadcast::Receiver<Change>, reporter: Reporter) 
 
 /// Reports the state at every n-th revision. All nodes report the same revisions, so that the
 /// oracles can compare the states.
-async fn audit(
+async fn report_state_summaries(
     node: Node,
     mut feed: broadcast::Receiver<Change>,
     id: u64,
-    reporter: Reporter,
-    look_every: u64,
+    reporter: EventSender,
+    report_every: u64,
 ) {
     while let Ok(change) = feed.recv().await {
         let revision = match &change {
             Change::Batch(batch) => batch.revision,
             Change::SnapshotInstalled { revision, .. } => *revision,
         };
-        if revision.0.is_multiple_of(look_every)
-            && let Ok(state) = node.query(look).await
+        if revision.0.is_multiple_of(report_every)
+            && let Ok(state) = node.query(summarize).await
         {
-            reporter.say(Seen::State { node: id, state });
+            reporter.emit(SimEvent::State { node: id, state });
         }
     }
 }
 
-/// Collects what the oracles check of a state.
-pub(crate) fn look(state: &LeaseState) -> StateSeen {
-    StateSeen {
+/// Summarises a state for the oracles.
+pub(crate) fn summarize(state: &LeaseState) -> StateSummary {
+    StateSummary {
         revision: state.revision(),
         digest: digest(&state.snapshot()),
         broken: state.broken_invariants(),
         claims: state.claims_len(),
         ended: state.ended_len(),
         next_token: state.next_token(),
-        ends_left: state.ends_are_left(),
+        ends_left: state.has_overdue_claims(),
     }
 }
 
-async fn watch_role(node: Node, id: u64, reporter: Reporter) {
+async fn watch_role(node: Node, id: u64, reporter: EventSender) {
     let mut statuses = node.watch_status();
     let mut last = None;
     loop {
@@ -312,7 +317,7 @@ async fn watch_role(node: Node, id: u64, reporter: Reporter) {
         let (term, role, serves) = now;
         // The term is 0 until the consensus task has begun.
         if term > 0 && last.replace(now) != Some(now) {
-            reporter.say(Seen::Stands { node: id, term, role, applied, serves });
+            reporter.emit(SimEvent::RoleChanged { node: id, term, role, applied, serves });
         }
         if statuses.changed().await.is_err() {
             return;
@@ -320,9 +325,8 @@ async fn watch_role(node: Node, id: u64, reporter: Reporter) {
     }
 }
 
-/// A planted bug: lease time does not count the beginning of a leadership, because the clocks stand
-/// still.
-async fn count_late(node: Node, clocks: MachineClocks, late: Duration) {
+/// A planted bug: the clocks freeze at the start of a leader's term, so lease time falls behind.
+async fn freeze_clocks_on_election(node: Node, clocks: MachineClocks, late: Duration) {
     let mut statuses = node.watch_status();
     let mut led = None;
     loop {
@@ -341,7 +345,7 @@ async fn count_late(node: Node, clocks: MachineClocks, late: Duration) {
     }
 }
 
-async fn watch_failure(node: Node, id: u64, reporter: Reporter) {
+async fn watch_failure(node: Node, id: u64, reporter: EventSender) {
     let why = node.failed().await.to_string();
-    reporter.say(Seen::Failed { node: id, why });
+    reporter.emit(SimEvent::Failed { node: id, why });
 }

@@ -1,8 +1,7 @@
 //! The members of simulated clusters.
 //!
-//! A machine has a small number, and its addresses contain this number. The node id on its first
-//! disk is the same number, because that makes traces easy to read. Each further disk of the
-//! machine makes another node.
+//! Each machine has a small number, which appears in its addresses. The node id on its first disk
+//! is the same number, to keep traces readable. Each replacement disk gets a new node id.
 
 use leasehold_disk::DiskId;
 use leasehold_raft::Member;
@@ -25,7 +24,7 @@ pub(crate) fn member(machine: u64, disk_id: DiskId) -> Member {
     let address = |kind| Address::new("address", &format!("{kind}-{machine}:1")).expect("a port");
     Member {
         disk_id,
-        name: Name::new("name", &format!("node-{machine}")).expect("a good name"),
+        name: Name::new("name", &format!("node-{machine}")).expect("a valid name"),
         client_address: address("client"),
         peer_address: address("peer"),
     }
@@ -44,5 +43,5 @@ pub(crate) fn machine_of(member: &Member) -> u64 {
 
 /// The name of all simulated clusters.
 pub(crate) fn cluster_name() -> Name {
-    Name::new("cluster_name", "simulated").expect("a good name")
+    Name::new("cluster_name", "simulated").expect("a valid name")
 }

@@ -1,5 +1,5 @@
-//! Planted bugs of the servers. The shipped services have no bugs to switch on, so these change the
-//! messages between client and server.
+//! Planted server bugs. The production code has no bug switches, so these bugs rewrite the messages
+//! between client and server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,37 +14,37 @@ use parking_lot::Mutex;
 
 use super::plan::Mutation;
 
-/// The planted bug of a server, and what it remembers. Clones share the memory.
+/// Injects a planted bug into one call. Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Bug {
+pub(crate) struct BugInjector {
     mutation: Mutation,
-    memory: Arc<Mutex<Memory>>,
-    /// The path of the call and the claims named in it. Each call has its own.
-    call: Arc<Mutex<CallNotes>>,
+    memory: Arc<Mutex<InjectorState>>,
+    /// Per-call state: the method and the claims that it mentions.
+    call: Arc<Mutex<CallState>>,
 }
 
 /// What a server with a planted bug remembers between calls.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
-    /// The mark of each resource, from the store's answers.
+pub(crate) struct InjectorState {
+    /// The mark of each resource, from the store's responses.
     marks: BTreeMap<String, (u64, u64)>,
     /// The marks from before the store was last restarted.
     old_marks: BTreeMap<String, (u64, u64)>,
-    /// The first answer to a Get of each resource.
+    /// The first response to a Get of each resource.
     reads: BTreeMap<String, lease::GetResponse>,
     /// The last request id in a session.
     request_id: Bytes,
 }
 
-impl Memory {
-    /// Is called when the store starts.
+impl InjectorState {
+    /// Called when the store starts.
     pub(crate) fn restarted(&mut self) {
         self.old_marks.clone_from(&self.marks);
     }
 }
 
 #[derive(Debug, Default)]
-struct CallNotes {
+struct CallState {
     path: String,
     resource: String,
     claims: BTreeSet<RequestId>,
@@ -52,23 +52,26 @@ struct CallNotes {
     writes: BTreeMap<u64, String>,
 }
 
-impl Bug {
-    /// The bug for one call to the store, if a bug of the store is planted.
-    pub(crate) fn of_store(
+impl BugInjector {
+    /// The injector for one call to the store, if a store bug is planted.
+    pub(crate) fn for_store(
         mutation: Option<Mutation>,
-        memory: &Arc<Mutex<Memory>>,
+        memory: &Arc<Mutex<InjectorState>>,
     ) -> Option<Self> {
-        let mutation = mutation.filter(|mutation| is_of_store(*mutation))?;
+        let mutation = mutation.filter(|mutation| is_store_bug(*mutation))?;
         Some(Self { mutation, memory: memory.clone(), call: Arc::default() })
     }
 
-    /// The bug for one call to a node, if a bug of another part than the store is planted.
-    pub(crate) fn of_node(mutation: Option<Mutation>, memory: &Arc<Mutex<Memory>>) -> Option<Self> {
-        let mutation = mutation.filter(|mutation| !is_of_store(*mutation))?;
+    /// The injector for one call to a node, if a bug outside the store is planted.
+    pub(crate) fn for_node(
+        mutation: Option<Mutation>,
+        memory: &Arc<Mutex<InjectorState>>,
+    ) -> Option<Self> {
+        let mutation = mutation.filter(|mutation| !is_store_bug(*mutation))?;
         Some(Self { mutation, memory: memory.clone(), call: Arc::default() })
     }
 
-    pub(crate) fn called(&self, path: &str) {
+    pub(crate) fn on_call(&self, path: &str) {
         self.call.lock().path = path.rsplit('/').next().unwrap_or_default().to_owned();
     }
 
@@ -81,10 +84,12 @@ impl Bug {
         self.call.lock().claims.iter().copied().collect()
     }
 
-    /// Changes messages of a request.
+    /// Applies the planted bug to the messages of a request.
     pub(crate) fn request(&self, data: Bytes) -> Bytes {
         match self.path().as_str() {
-            "Session" => rewrite(data, |message: &mut lease::SessionRequest| self.note(message)),
+            "Session" => rewrite(data, |message: &mut lease::SessionRequest| {
+                self.record_request_ids(message)
+            }),
             "WriteStream" => rewrite(data, |message: &mut store::WriteStreamRequest| {
                 let Some(write) = &mut message.write else { return };
                 self.call.lock().writes.insert(message.attempt, write.resource.clone());
@@ -93,7 +98,7 @@ impl Bug {
             "Prune" => rewrite(data, |prune: &mut store::PruneRequest| {
                 prune.floor += u64::from(self.mutation == Mutation::PruneOverlooksALease);
             }),
-            "Get" if is_of_store(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
+            "Get" if is_store_bug(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
                 self.call.lock().resource.clone_from(&get.resource);
                 if self.mutation == Mutation::StoreReadsRaiseNothing {
                     get.token = None;
@@ -106,7 +111,7 @@ impl Bug {
         }
     }
 
-    fn note(&self, request: &lease::SessionRequest) {
+    fn record_request_ids(&self, request: &lease::SessionRequest) {
         let ids = match &request.command {
             Some(Command::Acquire(acquire)) => std::slice::from_ref(&acquire.request_id),
             Some(Command::Renew(renew)) => renew.request_ids.as_slice(),
@@ -117,7 +122,7 @@ impl Bug {
         self.call.lock().claims.extend(ids);
     }
 
-    /// Makes the store accept a write that it would refuse: as a write just above the mark.
+    /// Makes the store accept a stale write, by rewriting it to just above the high-water mark.
     fn write(&self, write: &mut store::WriteRequest) {
         let memory = self.memory.lock();
         let Some((token, sequence)) = memory.marks.get(&write.resource).copied() else { return };
@@ -136,20 +141,24 @@ impl Bug {
         }
     }
 
-    /// Changes messages of a response.
+    /// Applies the planted bug to the messages of a response.
     pub(crate) fn response(&self, data: Bytes) -> Bytes {
         match self.path().as_str() {
-            "Session" => rewrite(data, |message: &mut lease::SessionResponse| self.say(message)),
-            "WriteStream" => rewrite(data, |message| self.answer_write(message)),
-            "Get" if is_of_store(self.mutation) => rewrite(data, |got: &mut store::GetResponse| {
-                let resource = self.call.lock().resource.clone();
-                self.remember(resource, got.mark.as_ref());
-                if let (Mutation::StoreKeepsAnotherToken, Some(entry)) =
-                    (self.mutation, &mut got.entry)
-                {
-                    entry.token += 1;
-                }
+            "Session" => rewrite(data, |message: &mut lease::SessionResponse| {
+                self.rewrite_session_response(message)
             }),
+            "WriteStream" => rewrite(data, |message| self.answer_write(message)),
+            "Get" if is_store_bug(self.mutation) => {
+                rewrite(data, |got: &mut store::GetResponse| {
+                    let resource = self.call.lock().resource.clone();
+                    self.remember(resource, got.mark.as_ref());
+                    if let (Mutation::StoreKeepsAnotherToken, Some(entry)) =
+                        (self.mutation, &mut got.entry)
+                    {
+                        entry.token += 1;
+                    }
+                })
+            }
             "Get" if self.mutation == Mutation::ReadsAskNobody => {
                 rewrite(data, |got: &mut lease::GetResponse| {
                     let resource = self.call.lock().resource.clone();
@@ -178,7 +187,7 @@ impl Bug {
         }
     }
 
-    fn say(&self, response: &mut lease::SessionResponse) {
+    fn rewrite_session_response(&self, response: &mut lease::SessionResponse) {
         let change = |claim: &mut lease::Claim| {
             let Some(lease::claim::Standing::Lease(lease)) = &mut claim.standing else { return };
             match self.mutation {
@@ -223,7 +232,7 @@ impl Bug {
     }
 }
 
-const fn is_of_store(mutation: Mutation) -> bool {
+const fn is_store_bug(mutation: Mutation) -> bool {
     matches!(
         mutation,
         Mutation::StoreForgetsMarks

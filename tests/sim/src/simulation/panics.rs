@@ -8,15 +8,15 @@ use super::oracles::Violation;
 use super::process::true_time;
 
 thread_local! {
-    /// The first panic on this thread since [`watch`].
-    static NOTICED: RefCell<Option<Violation>> = const { RefCell::new(None) };
+    /// The first panic on this thread since [`install_hook`].
+    static FIRST_PANIC: RefCell<Option<Violation>> = const { RefCell::new(None) };
 }
 
 static HOOK: Once = Once::new();
 
-/// Notices the panics of this thread from now on. They are still printed, because the failed
-/// assertion of a test is a panic on this thread, too.
-pub(crate) fn watch() {
+/// Starts recording this thread's panics. They are still printed, because a failed test assertion
+/// is a panic on this thread, too.
+pub(crate) fn install_hook() {
     HOOK.call_once(|| {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
@@ -26,13 +26,13 @@ pub(crate) fn watch() {
                 at: true_time(),
                 what: info.to_string(),
             };
-            NOTICED.with_borrow_mut(|noticed| _ = noticed.get_or_insert(violation));
+            FIRST_PANIC.with_borrow_mut(|noticed| _ = noticed.get_or_insert(violation));
         }));
     });
-    NOTICED.set(None);
+    FIRST_PANIC.set(None);
 }
 
 /// The first panic, if there was one.
-pub(crate) fn noticed() -> Option<Violation> {
-    NOTICED.with_borrow(Clone::clone)
+pub(crate) fn first() -> Option<Violation> {
+    FIRST_PANIC.with_borrow(Clone::clone)
 }

@@ -1,7 +1,7 @@
-//! The plan of a run: which machines, settings and faults a seed gives.
+//! The plan of a run: the machines, settings and faults that are derived from a seed.
 //!
-//! Swarm testing (Groce et al., ISSTA 2012): each seed enables only some classes of faults, because
-//! one class can hide the effects of another.
+//! Swarm testing (Groce et al., ISSTA 2012): each seed enables only some fault classes, because one
+//! class can hide the effects of another.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,21 +12,21 @@ use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
 use leasehold_types::LeaseTtl;
 
-use super::network::Weather;
+use super::network::NetworkConditions;
 use super::operator::SPARES;
 use super::random;
-use super::slow::SlowWorld;
+use super::slow::SlowScenario;
 
 /// A class of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub enum FaultClass {
-    /// A node is killed and started again. Its unsynced writes survive.
+    /// A node is killed and restarted. Its unsynced writes survive.
     Kill,
     /// A node loses power. Its unsynced writes survive, are lost, or survive partly.
     PowerCut,
-    /// A node loses power during a write or a sync.
+    /// A node loses power during a write or an fsync.
     PowerCutInWrite,
-    /// A node is shut down and started again.
+    /// A node is shut down and restarted.
     OrderlyStop,
     /// A node's process is paused. Its clocks continue.
     Pause,
@@ -59,25 +59,25 @@ pub enum FaultClass {
     Delay,
     /// Messages arrive twice.
     Repeat,
-    /// Clocks run fast or slow, with an allowed error.
+    /// Clocks drift within the allowed bound.
     ClockRates,
-    /// Time services slew `MONOTONIC`.
+    /// NTP slews `MONOTONIC`.
     ClockSlew,
-    /// Clocks run far faster or slower than allowed. Then only the promises about time may break.
+    /// Clocks drift far beyond the allowed bound. Only the timing guarantees may then be violated.
     ClockRatesBeyond,
-    /// A sync fails.
+    /// An fsync fails.
     FailedSync,
     /// A write fails.
     FailedWrite,
     /// A disk is full for a while.
     FullDisk,
-    /// Syncs are slow.
+    /// Fsyncs are slow.
     SlowDisk,
     /// A bit flips in a file of one node.
     BitFlip,
-    /// A node is started again with an empty disk.
+    /// A node is restarted with an empty disk.
     WipedDisk,
-    /// A node is started again with an old copy of its disk.
+    /// A node is restarted with a stale copy of its disk.
     OldDisk,
     /// The store loses power.
     StorePowerCut,
@@ -85,9 +85,9 @@ pub enum FaultClass {
     ClientKill,
     /// Clients are paused, also between the check of a lease and a write.
     ClientPause,
-    /// Disks, links, connections and look-ups turn slow for a while.
+    /// Disks, links, connections and DNS lookups become slow for a while.
     Slowness,
-    /// A node can call others but cannot be called, or the other way round.
+    /// A firewall blocks either a node's inbound or its outbound connections.
     Firewall,
 }
 
@@ -99,7 +99,7 @@ impl FaultClass {
 
     /// Whether the faults of this class act during the whole run. Faults of the other classes
     /// happen one at a time.
-    pub(crate) fn is_weather(self) -> bool {
+    pub(crate) fn is_continuous(self) -> bool {
         matches!(
             self,
             Self::Loss
@@ -115,13 +115,13 @@ impl FaultClass {
 /// A bug that can be planted, to test whether the checks detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub enum Mutation {
-    /// The disks of nodes report syncs that they did not do.
+    /// The nodes' disks acknowledge fsyncs without performing them.
     SyncLies,
     /// The clocks of nodes run 50 % too fast, and so does lease time.
     LeaderClockRunsFast,
     /// Clocks do not count the time of a suspension, so a holder relies on its lease for too long.
     HolderForgetsSuspension,
-    /// Answers promise that a lease is valid for its whole ttl, although a part of it has passed.
+    /// Responses promise that a lease is valid for its full ttl, although a part of it has passed.
     AnswersPromiseAWholeTtl,
     /// An application writes without checking its lease.
     ApplicationNeverChecks,
@@ -135,7 +135,7 @@ pub enum Mutation {
     StoreForgetsMarks,
     /// The store accepts writes with old tokens.
     StoreTakesAnyToken,
-    /// The store applies a repeated write again.
+    /// The store applies a retried write again.
     StoreTakesAnySequence,
     /// The store answers before it has synced.
     StoreAnswersBeforeSync,
@@ -143,33 +143,34 @@ pub enum Mutation {
     StoreReadsRaiseNothing,
     /// The store refuses a write, but answers that it was accepted.
     StoreSaysYesToStale,
-    /// The store returns a value with another token than that of its write.
+    /// The store returns a value with a different token than it was written with.
     StoreKeepsAnotherToken,
     /// A prune raises the floor above a held lease.
     PruneOverlooksALease,
-    /// A node answers each read with its first answer, without asking a majority.
+    /// A node serves reads from a stale cache, without contacting a majority.
     ReadsAskNobody,
-    /// Answers contain another token than the granted one.
+    /// Responses contain a different token than the one that was granted.
     AnswersNameAnotherToken,
     /// A restarted node does not answer candidates.
     RestartedNodeGivesNoVotes,
     /// The clocks of nodes run at half speed, and so does lease time.
     LeaderClockRunsSlow,
-    /// A node votes for every candidate of a later term, although it still hears from a leader.
+    /// A node votes for any candidate of a later term, although it still hears from a leader.
     VotesDeposeALeader,
-    /// Lease time does not count the beginning of a leadership.
+    /// Lease time does not advance at the start of a leader's term.
     NewLeaderCountsLate,
-    /// A node goes on renewing a client's claims after their connection broke.
+    /// A node keeps renewing a client's claims after their connection broke.
     NodeRenewsForTheDead,
     /// Ended request ids are remembered for an hour, whatever the setting says.
     EndedIdsStay,
-    /// A client waits forever for an answer.
+    /// A client waits forever for a response.
     ClientNeverEnds,
-    /// A new member confirms log entries that it does not store. So it votes before it has the log.
+    /// A new member acknowledges log entries without storing them, so it votes before it has the
+    /// log.
     NewMemberLacksTheLog,
     /// The events that a node pushes to its clients have a wrong request id.
     EventsNameAnotherClaim,
-    /// A node does not tell its clients who leads.
+    /// A node does not tell its clients which node is the leader.
     LeaderIsNotNamed,
     /// Servers keep the access rules with which they started.
     ServersKeepOldRules,
@@ -183,9 +184,9 @@ impl Mutation {
     /// The first word of the name of the oracle that must detect this bug. `None` if any oracle may
     /// detect it.
     ///
-    /// Bugs that test the checks of the repaired cluster have such an oracle. If another oracle
-    /// detects the bug first, the seed does not test that check.
-    pub fn aims_at(self) -> Option<&'static str> {
+    /// This is set for bugs that test a specific check. If a different oracle fires first, the seed
+    /// has not exercised that check.
+    pub fn expected_oracle(self) -> Option<&'static str> {
         match self {
             Self::RestartedNodeGivesNoVotes => Some("L1"),
             Self::LeaderClockRunsSlow => Some("L2"),
@@ -204,24 +205,24 @@ impl Mutation {
     }
 }
 
-/// A further check of the repaired cluster. Each run makes one of them.
+/// An additional check after recovery. Each run performs one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trial {
+pub(crate) enum RecoveryCheck {
     /// A holder dies (L2).
     DeadHolder,
     /// A holder dies while leadership keeps changing (L4).
     DeadHolderAndElections,
     /// Only one node reaches all others (L3).
-    Hub,
+    StarTopology,
 }
 
-/// What a seed decides about a run.
+/// The parameters of a run, derived from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) classes: BTreeSet<FaultClass>,
     pub(crate) mutation: Option<Mutation>,
-    pub(crate) slow: Option<SlowWorld>,
+    pub(crate) slow: Option<SlowScenario>,
     /// Number of machines for nodes.
     pub(crate) nodes: u64,
     /// Number of machines with which the cluster is initialised. The others are spare.
@@ -242,25 +243,24 @@ pub(crate) struct Plan {
     pub(crate) settings: Settings,
     pub(crate) snapshots: SnapshotPolicy,
     pub(crate) limits: Limits,
-    /// The limits of the services for clients.
+    /// The limits of the client services.
     pub(crate) services: NodeLimits,
-    /// The services of a node lose changes if they are more than this many behind.
-    pub(crate) behind_max: usize,
+    /// Maximum number of changes by which a node's client services may lag before they miss some.
+    pub(crate) service_lag_max: usize,
     /// Maximum number of requests in each queue of the store.
     pub(crate) store_queue_max: usize,
     /// Nodes report their state at every revision that is a multiple of this number.
-    pub(crate) look_every: u64,
-    /// The further check of the repaired cluster.
-    pub(crate) trial: Trial,
+    pub(crate) report_every: u64,
+    /// The additional check after recovery.
+    pub(crate) recovery_check: RecoveryCheck,
     pub(crate) sync: Duration,
-    pub(crate) weather: Weather,
+    pub(crate) conditions: NetworkConditions,
     /// The approximate mean time between two faults.
-    pub(crate) calm: Duration,
-    /// How long nothing happens at the start. In some runs, faults happen while the cluster is
-    /// initialised.
-    pub(crate) calm_before: Duration,
-    /// How long faults happen before everything is repaired.
-    pub(crate) faults_last: Duration,
+    pub(crate) fault_interval: Duration,
+    /// The delay before the first fault. In some runs, faults begin during cluster initialisation.
+    pub(crate) first_fault_delay: Duration,
+    /// Duration of the fault phase.
+    pub(crate) fault_phase: Duration,
 }
 
 impl Plan {
@@ -273,23 +273,23 @@ impl Plan {
         let mut swarm = random::stream(seed, "swarm");
         let mut classes: BTreeSet<FaultClass> =
             FaultClass::all().filter(|_| swarm.bool()).collect();
-        // Rare on purpose, because such clocks leave the promises about time unchecked.
+        // Rare on purpose, because excessive drift disables the checks of the timing guarantees.
         if swarm.u8(0..4) > 0 {
             classes.remove(&FaultClass::ClockRatesBeyond);
         }
         classes.retain(|class| !without.contains(class));
-        let mut chance = random::stream(seed, "world");
-        let ttl_least = chance.u64(1_000..2_000);
+        let mut rng = random::stream(seed, "world");
+        let ttl_least = rng.u64(1_000..2_000);
         let sync = match classes.contains(&FaultClass::SlowDisk) {
-            true => Duration::from_millis(chance.u64(5..25)),
-            false => Duration::from_micros(chance.u64(50..500)),
+            true => Duration::from_millis(rng.u64(5..25)),
+            false => Duration::from_micros(rng.u64(50..500)),
         };
-        let segment_step_bytes = chance.u64(4..=16) << 10;
-        let (few, services, behind_max, store_queue_max) = limits(seed);
-        let initial_members = if chance.u8(0..5) == 0 { 5 } else { 3 };
+        let segment_step_bytes = rng.u64(4..=16) << 10;
+        let (few, services, service_lag_max, store_queue_max) = limits(seed);
+        let initial_members = if rng.u8(0..5) == 0 { 5 } else { 3 };
         let mut operator = random::stream(seed, "changes of members");
         let (replaces, resizes) = (operator.bool(), operator.u8(0..4) == 0 && initial_members == 3);
-        let calm_before = if operator.u8(0..4) == 0 { 5 } else { 2_000 };
+        let first_fault_delay = if operator.u8(0..4) == 0 { 5 } else { 2_000 };
         let replace_emptied = match operator.bool() && replaces {
             true => Duration::from_millis(operator.u64(1_000..8_000)),
             false => Duration::ZERO,
@@ -302,54 +302,54 @@ impl Plan {
             initial_members,
             replaces,
             resizes,
-            clients: chance.u64(2..=4),
-            jobs: chance.u64(1..=3),
-            resources: chance.u64(1..=3),
-            long_names: chance.bool(),
-            ttl_ms: (ttl_least, ttl_least + chance.u64(200..3_000)),
+            clients: rng.u64(2..=4),
+            jobs: rng.u64(1..=3),
+            resources: rng.u64(1..=3),
+            long_names: rng.bool(),
+            ttl_ms: (ttl_least, ttl_least + rng.u64(200..3_000)),
             timing: Timing {
                 replace_emptied,
-                ..if chance.bool() { Timing::quick() } else { steady_timing() }
+                ..if rng.bool() { Timing::quick() } else { steady_timing() }
             },
             settings: Settings {
-                ttl_min: LeaseTtl::from_ms(1_000).expect("a second is a ttl"),
-                ended_memory_ms: chance.u64(8_000..20_000),
-                stamp_interval_ms: chance.u64(50..=250),
+                ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
+                ended_memory_ms: rng.u64(8_000..20_000),
+                stamp_interval_ms: rng.u64(50..=250),
                 ends_per_entry: [1, 1, 2, 1_024][(seed / 3 % 4) as usize],
                 ..Settings::default()
             },
             snapshots: SnapshotPolicy {
-                entries: chance.u64(20..300),
-                keep: chance.u64(0..30),
+                entries: rng.u64(20..300),
+                keep: rng.u64(0..30),
                 ..SnapshotPolicy::default()
             },
             limits: Limits {
                 segment_step_bytes,
-                segment_bytes: segment_step_bytes * chance.u64(1..=24),
+                segment_bytes: segment_step_bytes * rng.u64(1..=24),
                 groups_unsaved_max: 1 + seed % 60,
                 ..few
             },
             services,
-            behind_max,
+            service_lag_max,
             store_queue_max,
-            look_every: chance.u64(1..=8),
-            trial: match chance.u8(0..3) {
-                0 => Trial::DeadHolder,
-                1 => Trial::DeadHolderAndElections,
-                _ => Trial::Hub,
+            report_every: rng.u64(1..=8),
+            recovery_check: match rng.u8(0..3) {
+                0 => RecoveryCheck::DeadHolder,
+                1 => RecoveryCheck::DeadHolderAndElections,
+                _ => RecoveryCheck::StarTopology,
             },
             sync,
-            weather: weather(&classes, &mut chance),
-            calm_before: Duration::from_millis(calm_before),
-            calm: Duration::from_millis(chance.u64(300..4_000)),
-            faults_last: Duration::from_millis(chance.u64(15_000..60_000)),
+            conditions: conditions(&classes, &mut rng),
+            first_fault_delay: Duration::from_millis(first_fault_delay),
+            fault_interval: Duration::from_millis(rng.u64(300..4_000)),
+            fault_phase: Duration::from_millis(rng.u64(15_000..60_000)),
             classes,
         }
     }
 
-    /// The plan of a slow world, which has the default config and brings its own clients and
+    /// The plan of a slow scenario, which has the default config and brings its own clients and
     /// faults.
-    pub(crate) fn slow(seed: u64, world: SlowWorld) -> Self {
+    pub(crate) fn slow(seed: u64, world: SlowScenario) -> Self {
         let plan = Self::new(seed, None, &FaultClass::all().collect());
         let Limits { segment_step_bytes, segment_bytes, .. } = plan.limits;
         Self {
@@ -361,32 +361,33 @@ impl Plan {
             snapshots: SnapshotPolicy::default(),
             limits: Limits { segment_step_bytes, segment_bytes, ..Limits::default() },
             services: NodeLimits::default(),
-            behind_max: Limits::default().feed_lag_max,
+            service_lag_max: Limits::default().feed_lag_max,
             ..plan
         }
     }
 
-    /// Whether a node goes on running after a copy of its disk was made. Otherwise it is killed at
-    /// once.
-    pub(crate) const fn copies_live(&self) -> bool {
+    /// Whether a node keeps running after a copy of its disk was made. Otherwise it is killed
+    /// immediately.
+    pub(crate) const fn copies_disk_while_running(&self) -> bool {
         (self.seed / 7).is_multiple_of(2)
     }
 
     /// Whether the services of the nodes keep all recent events. With small limits, they may lose
     /// some.
     pub(crate) fn keeps_events(&self) -> bool {
-        self.behind_max == self.limits.feed_lag_max
+        self.service_lag_max == self.limits.feed_lag_max
     }
 
-    /// Whether the servers check rights and proofs. They do not beside bugs that change tokens in
-    /// messages, because the proofs would not fit.
+    /// Whether the servers check permissions and proofs. Most planted bugs disable this, because
+    /// rewritten tokens would not match their proofs.
     pub(crate) fn is_protected(&self) -> bool {
         let is_drawn = random::stream(self.seed, "protection").u8(0..5) > 0;
-        let by_bug = |bug: Mutation| bug.aims_at().is_some_and(|oracle| oracle.starts_with('A'));
+        let by_bug =
+            |bug: Mutation| bug.expected_oracle().is_some_and(|oracle| oracle.starts_with('A'));
         self.slow.is_none() && self.mutation.map_or(is_drawn, by_bug)
     }
 
-    /// The end of every resource name.
+    /// The suffix of every resource name.
     pub(crate) fn suffix(&self) -> String {
         if self.long_names { format!("/{}", "x".repeat(240)) } else { String::new() }
     }
@@ -406,8 +407,8 @@ fn limits(seed: u64) -> (Limits, NodeLimits, usize, usize) {
     let mut few = random::stream(seed, "limits");
     let (limits, services) = (Limits::default(), NodeLimits::default());
     if few.u8(0..3) > 0 {
-        let behind_max = limits.feed_lag_max;
-        return (limits, services, behind_max, 4_096);
+        let service_lag_max = limits.feed_lag_max;
+        return (limits, services, service_lag_max, 4_096);
     }
     let configured = NodeLimits {
         batch_commands_max: few.usize(1..=8),
@@ -424,20 +425,20 @@ fn limits(seed: u64) -> (Limits, NodeLimits, usize, usize) {
     (limits, services, 1 << few.u8(0..=3), few.usize(1..=4))
 }
 
-fn weather(classes: &BTreeSet<FaultClass>, chance: &mut fastrand::Rng) -> Weather {
+fn conditions(classes: &BTreeSet<FaultClass>, rng: &mut fastrand::Rng) -> NetworkConditions {
     let has = |class| classes.contains(&class);
-    let mut weather = Weather::calm();
+    let mut conditions = NetworkConditions::ideal();
     if has(FaultClass::Delay) {
-        weather.delay.1 = Duration::from_millis(chance.u64(1..20));
-        weather.slow_per_mille = chance.u32(1..15);
+        conditions.delay.1 = Duration::from_millis(rng.u64(1..20));
+        conditions.slow_per_mille = rng.u32(1..15);
     }
     if has(FaultClass::Loss) {
-        weather.lost_per_mille = chance.u32(1..40);
+        conditions.lost_per_mille = rng.u32(1..40);
     }
     if has(FaultClass::Repeat) {
-        weather.twice_per_mille = chance.u32(1..50);
+        conditions.duplicate_per_mille = rng.u32(1..50);
     }
-    weather
+    conditions
 }
 
 fn word(value: &impl clap::ValueEnum) -> String {
@@ -450,7 +451,7 @@ impl fmt::Display for FaultClass {
     }
 }
 
-impl fmt::Display for SlowWorld {
+impl fmt::Display for SlowScenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&word(self))
     }

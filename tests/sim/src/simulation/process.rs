@@ -1,11 +1,11 @@
-//! Simulated processes, which can be stopped, continued and killed.
+//! Simulated processes, which can be paused, resumed and killed.
 //!
 //! The simulated runtime knows only tasks, and never drops one. Here, every task belongs to a
 //! process. The tasks of a stopped process are not polled until the process continues. The tasks of
 //! a killed process are dropped wherever they wait, because SIGKILL can end a process at any point.
 //!
-//! [`SimProcesses`] is the runtime for the shipped code. A new task belongs to the process of the
-//! task that starts it. Only the simulator starts tasks in other processes, with [`spawn_in`].
+//! [`ProcessRuntime`] is the runtime for the production code. A new task belongs to the process of
+//! the task that starts it. Only the simulator starts tasks in other processes, with [`spawn_in`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,17 +41,17 @@ enum State {
 struct Process {
     state: State,
     tasks: BTreeMap<u64, Waker>,
-    /// The usual duration of a sync, and what it takes longer now.
+    /// The base duration of an fsync, and its current extra delay.
     sync: (Duration, Duration),
 }
 
 #[derive(Default)]
-struct Table {
+struct ProcessTable {
     seed: u64,
-    /// Whether tasks sometimes wait for a processor.
+    /// Whether tasks sometimes wait for a CPU.
     is_busy: bool,
     slow_syncs: u64,
-    /// No sync begins before this time.
+    /// No fsync begins before this time.
     disks_stall_until: Duration,
     last_pid: u64,
     last_task: u64,
@@ -59,23 +59,23 @@ struct Table {
 }
 
 thread_local! {
-    static TABLE: RefCell<Table> = RefCell::default();
+    static TABLE: RefCell<ProcessTable> = RefCell::default();
     static CURRENT: Cell<Pid> = const { Cell::new(WORLD) };
 }
 
-fn with_table<T>(change: impl FnOnce(&mut Table) -> T) -> T {
+fn with_table<T>(change: impl FnOnce(&mut ProcessTable) -> T) -> T {
     TABLE.with(|table| change(&mut table.borrow_mut()))
 }
 
 /// Forgets all processes of an earlier run on this thread.
 pub(crate) fn reset(seed: u64) {
-    with_table(|table| *table = Table { seed, ..Table::default() });
+    with_table(|table| *table = ProcessTable { seed, ..ProcessTable::default() });
     CURRENT.set(WORLD);
 }
 
-/// From now on, tasks sometimes wait for a processor although they could go on. So the tasks of a
-/// process run in other orders, as they do on several threads.
-pub(crate) fn keep_processors_busy() {
+/// Enables random scheduling delays for runnable tasks. They vary the interleaving of a process's
+/// tasks, as several threads would.
+pub(crate) fn enable_cpu_contention() {
     with_table(|table| table.is_busy = true);
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn new_process() -> Pid {
     })
 }
 
-/// A placeholder for the duration of a sync. The shipped code is configured with one fixed
+/// A placeholder for the duration of an fsync. The production code is configured with one fixed
 /// duration, so this runtime replaces a sleep of exactly this length by the current duration, from
 /// [`set_sync`].
 pub(crate) const SYNC: Duration = Duration::new(86_400, 1);
@@ -106,7 +106,7 @@ pub(crate) fn stall_disks(until: Duration) {
     with_table(|table| table.disks_stall_until = until);
 }
 
-/// Number of syncs that took longer than usual.
+/// Number of fsyncs that took longer than usual.
 pub(crate) fn slow_syncs() -> u64 {
     with_table(|table| table.slow_syncs)
 }
@@ -125,7 +125,7 @@ fn replace_sync(duration: Duration) -> Duration {
 }
 
 /// Whether the process has not been killed.
-pub(crate) fn lives(pid: Pid) -> bool {
+pub(crate) fn is_alive(pid: Pid) -> bool {
     pid == WORLD || with_table(|table| table.processes.contains_key(&pid))
 }
 
@@ -143,8 +143,8 @@ pub(crate) fn stop(pid: Pid) {
     });
 }
 
-/// Continues a stopped process, as SIGCONT does.
-pub(crate) fn go_on(pid: Pid) {
+/// Resumes a stopped process, as SIGCONT does.
+pub(crate) fn resume(pid: Pid) {
     change_and_wake(pid, State::Running);
 }
 
@@ -165,28 +165,28 @@ fn change_and_wake(pid: Pid, state: State) {
 
 /// Starts a task in this process. The task never runs if the process is dead.
 pub(crate) fn spawn_in(pid: Pid, task: impl Future<Output = ()> + Send + 'static) {
-    drop(SimRuntime::spawn(Owned::new(pid, task)));
+    drop(SimRuntime::spawn(ProcessTask::new(pid, task)));
 }
 
-/// How many of a thousand times a task that could go on must wait for a processor first. Meanwhile
-/// the other tasks of its process go on.
+/// Probability that a runnable task must wait for a CPU, per mille. The other tasks of its process
+/// keep running.
 const WAITS_PER_MILLE: u32 = 30;
-/// The longest time that a task waits for a processor.
-const PROCESSOR_WAIT_MAX: Duration = Duration::from_millis(1);
+/// The longest time that a task waits for a CPU.
+const CPU_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// A task of a process. It is polled only while the process runs, and returns `None` if the process
 /// was killed.
-struct Owned<F> {
+struct ProcessTask<F> {
     pid: Pid,
     number: u64,
     inner: Option<Pin<Box<F>>>,
-    /// The wait for a processor.
+    /// The current scheduling delay.
     wait: Option<Pin<Box<Sleep>>>,
 }
 
 type Sleep = <SimRuntime as AsyncRuntime>::Sleep;
 
-impl<F: Future> Owned<F> {
+impl<F: Future> ProcessTask<F> {
     fn new(pid: Pid, inner: F) -> Self {
         let number = with_table(|table| {
             table.last_task += 1;
@@ -195,10 +195,10 @@ impl<F: Future> Owned<F> {
         Self { pid, number, inner: Some(Box::pin(inner)), wait: None }
     }
 
-    /// Waits for a processor, now and then.
-    fn poll_processor(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    /// Occasionally delays the task, as if it were waiting for a CPU.
+    fn poll_cpu(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.wait.is_none() && self.pid != WORLD {
-            let time = processor_wait(self.number);
+            let time = cpu_wait(self.number);
             self.wait = time.map(|time| Box::pin(SimRuntime::sleep(time)));
         }
         if let Some(wait) = &mut self.wait {
@@ -234,17 +234,17 @@ impl<F: Future> Owned<F> {
     }
 }
 
-/// How long a task must wait for a processor now. Only the task and the time decide, because a task
-/// can be polled more or less often in another run of the same seed.
-fn processor_wait(task: u64) -> Option<Duration> {
+/// The task's current scheduling delay. It depends only on the seed, the task and the time, because
+/// poll counts can vary between runs.
+fn cpu_wait(task: u64) -> Option<Duration> {
     let now = true_time().as_nanos() as u64;
     let seed = with_table(|table| table.is_busy.then_some(table.seed))?;
     let own = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ task.wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let mut random = fastrand::Rng::with_seed(own ^ now.wrapping_mul(0x94D0_49BB_1331_11EB));
-    (random.u32(0..1_000) < WAITS_PER_MILLE).then(|| PROCESSOR_WAIT_MAX.mul_f64(random.f64()))
+    (random.u32(0..1_000) < WAITS_PER_MILLE).then(|| CPU_WAIT_MAX.mul_f64(random.f64()))
 }
 
-impl<F: Future> Future for Owned<F> {
+impl<F: Future> Future for ProcessTask<F> {
     type Output = Option<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -256,7 +256,7 @@ impl<F: Future> Future for Owned<F> {
             }
             State::Running => {}
         }
-        ready!(self.poll_processor(context));
+        ready!(self.poll_cpu(context));
         let pid = self.pid;
         let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
         let within = CURRENT.replace(pid);
@@ -269,13 +269,13 @@ impl<F: Future> Future for Owned<F> {
     }
 }
 
-/// The simulated runtime with processes. The shipped code runs on it.
+/// The simulated runtime with processes. The production code runs on it.
 #[derive(Debug)]
-pub(crate) struct SimProcesses;
+pub(crate) struct ProcessRuntime;
 
 /// Why a task has no result.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoResult {
+pub(crate) enum TaskError {
     /// The task's process was killed.
     #[error("the process was killed")]
     Killed,
@@ -285,22 +285,22 @@ pub(crate) enum NoResult {
 }
 
 /// Waits for the result of a task.
-pub(crate) struct Joined<T>(tokio::task::JoinHandle<Option<T>>);
+pub(crate) struct TaskHandle<T>(tokio::task::JoinHandle<Option<T>>);
 
-impl<T> Future for Joined<T> {
-    type Output = Result<T, NoResult>;
+impl<T> Future for TaskHandle<T> {
+    type Output = Result<T, TaskError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(context).map(|joined| match joined {
-            Ok(output) => output.ok_or(NoResult::Killed),
-            Err(error) => Err(NoResult::Runtime(error)),
+            Ok(output) => output.ok_or(TaskError::Killed),
+            Err(error) => Err(TaskError::Runtime(error)),
         })
     }
 }
 
-impl AsyncRuntime for SimProcesses {
-    type JoinError = NoResult;
-    type JoinHandle<T: OptionalSend + 'static> = Joined<T>;
+impl AsyncRuntime for ProcessRuntime {
+    type JoinError = TaskError;
+    type JoinHandle<T: OptionalSend + 'static> = TaskHandle<T>;
     type Sleep = <SimRuntime as AsyncRuntime>::Sleep;
     type Instant = SimInstant;
     type TimeoutError = <SimRuntime as AsyncRuntime>::TimeoutError;
@@ -317,7 +317,7 @@ impl AsyncRuntime for SimProcesses {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Joined(SimRuntime::spawn(Owned::new(CURRENT.get(), future)))
+        TaskHandle(SimRuntime::spawn(ProcessTask::new(CURRENT.get(), future)))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -343,7 +343,7 @@ impl AsyncRuntime for SimProcesses {
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
-        matches!(error, NoResult::Runtime(error) if SimRuntime::is_panic(error))
+        matches!(error, TaskError::Runtime(error) if SimRuntime::is_panic(error))
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
@@ -374,31 +374,31 @@ impl AsyncRuntime for SimProcesses {
 /// The shortest timer of a client.
 const TIMER_MIN: Duration = Duration::from_micros(10);
 
-impl Runtime for SimProcesses {
+impl Runtime for ProcessRuntime {
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         drop(<Self as AsyncRuntime>::spawn(task));
     }
 
     fn now(&self) -> Instant {
-        // Only differences count, so any moment can be the start of all simulations.
+        // Only differences matter, so any instant can serve as the epoch.
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         *START + true_time()
     }
 
     fn sleep_until(&self, time: Instant) -> BoxFuture<'static, ()> {
-        // A clock that runs slowly may need a little more time. Without a minimum, the timer would
-        // then end again and again at the same moment.
+        // On a slow clock, the deadline may not have passed when the timer fires. Without a minimum
+        // wait, the caller would spin at one virtual instant.
         let wait = time.saturating_duration_since(Runtime::now(self)).max(TIMER_MIN);
         SimRuntime::sleep(replace_sync(wait)).boxed()
     }
 }
 
-/// Time since the start of the run, without the errors of any machine's clocks.
+/// Virtual time since the start of the run, unaffected by clock faults.
 pub(crate) fn true_time() -> Duration {
     virtual_now()
 }
 
-/// Sleeps in true time, whichever process calls.
+/// Sleeps in virtual time, unaffected by the caller's clock faults.
 pub(crate) async fn sleep(duration: Duration) {
     SimRuntime::sleep(duration).await;
 }

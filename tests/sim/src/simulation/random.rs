@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 
 use super::fingerprint::digest;
 
-/// Creates the random generator for one purpose. Each purpose has its own, so that one more random
-/// number for one purpose does not change the numbers for the others.
+/// Creates the random generator for one purpose. Separate streams keep a change in one component
+/// from shifting the random numbers of the others.
 pub(crate) fn stream(seed: u64, purpose: &str) -> fastrand::Rng {
     fastrand::Rng::with_seed(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ digest(purpose.as_bytes()))
 }
@@ -29,9 +29,9 @@ impl Random for SeededRandom {
 
 /// A planted bug: random numbers repeat several times, and so do request ids.
 #[derive(Debug, Default)]
-pub(crate) struct PoorRandom(Mutex<u32>);
+pub(crate) struct RepeatingRandom(Mutex<u32>);
 
-impl Random for PoorRandom {
+impl Random for RepeatingRandom {
     fn draw(&self) -> [u8; 16] {
         let mut drawn = self.0.lock();
         *drawn += 1;

@@ -1,4 +1,4 @@
-//! Counts what happened in a run, because a run in which little happened proves little.
+//! Coverage statistics, which show whether the runs exercised enough events and faults.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,13 +8,13 @@ use leasehold_history::record::Record;
 use leasehold_raft::{Change, Role};
 use leasehold_types::{EndReason, EventKind, LeaseKind};
 
+use super::event::{SimEvent, is_removal};
 use super::plan::FaultClass;
-use super::seen::{Seen, is_removal};
 use leasehold_history::Counts;
 
 /// Counts of events and faults, for one run or for several together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Stats {
     /// Number of runs.
     pub seeds: u64,
     /// Simulated time.
@@ -27,8 +27,7 @@ pub struct Figures {
     last_index: u64,
 }
 
-/// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove
-/// little.
+/// Minimum counts per thousand seeds, about a third of the typical values.
 const EXPECTED: [(&str, u64); 34] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
@@ -38,53 +37,53 @@ const EXPECTED: [(&str, u64); 34] = [
     ("expiries", 1_000),
     ("releases", 10_000),
     ("cancels", 2_500),
-    ("waits over", 5_000),
-    ("ends left to the next entry", 20),
+    ("waits timed out", 5_000),
+    ("expiries deferred", 20),
     ("writes accepted", 20_000),
     ("writes refused as stale", 60),
-    ("writes answered again", 400),
+    ("duplicate writes", 400),
     ("reads answered", 5_000),
     ("reads that raced with a write", 3_000),
     ("marks pruned", 2_000),
     ("prunes held back by a lease", 2_000),
     ("reads below a floor", 1_000),
     ("leader changes", 2_000),
-    ("looks at all disks", 3_000),
+    ("durability checks", 3_000),
     ("snapshots installed", 1_900),
-    ("torn tails cut", 10),
+    ("torn tails truncated", 10),
     ("log files removed", 20_000),
     ("nodes stopped by their disk", 800),
     ("dead holders", 100),
     ("dead holders through elections", 100),
-    ("hubs", 100),
+    ("star topologies", 100),
     ("changes lost by services", 70_000),
-    ("changes of members", 350),
-    ("changes of members given up", 60),
+    ("membership changes", 350),
+    ("membership changes abandoned", 60),
     ("members added", 250),
     ("members removed", 200),
     ("members replaced", 80),
     ("nodes that noticed their removal", 20),
 ];
-/// The same for access rules and proofs, in ordinary runs only.
+/// Minimum counts for access rules and proofs, in ordinary runs only.
 const EXPECTED_SECURITY: [(&str, u64); 8] = [
     ("rule changes", 30_000),
     ("hostile messages served", 30_000),
     ("denials", 50_000),
     ("denials on open streams", 10_000),
-    ("rights withdrawn under watches", 2_000),
-    ("rights withdrawn under waiting claims", 300),
+    ("permissions revoked during watches", 2_000),
+    ("permissions revoked during waiting claims", 300),
     ("bad proofs refused", 5_000),
     ("tokens of others refused", 4_000),
 ];
-/// The same for slowness and firewalls, in ordinary runs and in slow worlds.
+/// Minimum counts for delays and firewalls, in all runs.
 const EXPECTED_SLOWNESS: [(&str, u64); 5] = [
-    ("slow syncs", 5_000),
+    ("slow fsyncs", 5_000),
     ("messages on slow links", 50_000),
     ("slow connections", 1_000),
-    ("slow look-ups", 100),
+    ("slow DNS lookups", 100),
     ("drops by firewalls", 10_000),
 ];
-/// The same for slow worlds only.
+/// Minimum counts for slow scenarios only.
 const EXPECTED_IN_SLOW_WORLDS: [(&str, u64); 5] = [
     ("requests answered in time", 10_000),
     ("leases kept", 500),
@@ -95,47 +94,47 @@ const EXPECTED_IN_SLOW_WORLDS: [(&str, u64); 5] = [
 /// Minimum number of faults of each class, for a thousand seeds.
 const EXPECTED_OF_EACH_FAULT: u64 = 60;
 
-impl Figures {
-    /// The figures of one run at its start.
+impl Stats {
+    /// The statistics of one run at its start.
     pub(crate) fn of_one_seed() -> Self {
         Self { seeds: 1, ..Self::default() }
     }
 
     /// Counts one event.
-    pub(crate) fn see(&mut self, seen: &Seen) {
+    pub(crate) fn observe(&mut self, sim_event: &SimEvent) {
         self.events += 1;
-        match seen {
-            Seen::Applied { change, .. } => self.see_change(change),
-            Seen::Stands { role: Role::Leader, serves: true, .. } => self.count("leader changes"),
-            Seen::Booted { outcome: Ok(_), .. } => self.count("nodes started"),
-            Seen::Booted { outcome: Err(_), .. } => self.count("nodes that refused to start"),
-            Seen::Failed { why, .. } if is_removal(why) => {
+        match sim_event {
+            SimEvent::Applied { change, .. } => self.observe_change(change),
+            SimEvent::RoleChanged { role: Role::Leader, serves: true, .. } => {
+                self.count("leader changes")
+            }
+            SimEvent::Booted { outcome: Ok(_), .. } => self.count("nodes started"),
+            SimEvent::Booted { outcome: Err(_), .. } => self.count("nodes that refused to start"),
+            SimEvent::Failed { why, .. } if is_removal(why) => {
                 self.count("nodes that noticed their removal");
             }
-            Seen::Failed { .. } => self.count("nodes stopped by their disk"),
-            Seen::Pruned { deleted, is_held_back } => {
+            SimEvent::Failed { .. } => self.count("nodes stopped by their disk"),
+            SimEvent::Pruned { deleted, is_held_back } => {
                 self.count_many("marks pruned", *deleted);
                 self.count_many("prunes held back by a lease", u64::from(*is_held_back));
             }
-            Seen::Recorded { record: Record::Read(read), .. }
+            SimEvent::Recorded { record: Record::Read(read), .. }
                 if read.outcome.refuses("BELOW_FLOOR") =>
             {
                 self.count("reads below a floor");
             }
-            Seen::FellBehind { .. } => self.count("changes lost by services"),
-            Seen::State { state, .. } if state.ends_left => {
-                self.count("ends left to the next entry")
-            }
+            SimEvent::FellBehind { .. } => self.count("changes lost by services"),
+            SimEvent::State { state, .. } if state.ends_left => self.count("expiries deferred"),
             _ => {}
         }
     }
 
     /// Adds the counts from the history of the clients.
-    pub(crate) fn see_history(&mut self, counts: &Counts) {
+    pub(crate) fn observe_history(&mut self, counts: &Counts) {
         for (what, count) in [
             ("writes accepted", counts.writes),
             ("writes refused as stale", counts.stale_refused),
-            ("writes answered again", counts.duplicates_answered),
+            ("duplicate writes", counts.duplicates_answered),
             ("reads answered", counts.reads),
             ("events watched", counts.events),
             ("increments", counts.increments),
@@ -145,7 +144,7 @@ impl Figures {
         }
     }
 
-    fn see_change(&mut self, change: &Change) {
+    fn observe_change(&mut self, change: &Change) {
         let batch = match change {
             Change::SnapshotInstalled { .. } => return self.count("snapshots installed"),
             Change::Batch(batch) if batch.log_index > self.last_index => batch,
@@ -164,7 +163,7 @@ impl Figures {
                 EventKind::Ended { why: EndReason::Expired, .. } => "expiries",
                 EventKind::Ended { why: EndReason::Released | EndReason::Forced, .. } => "releases",
                 EventKind::Ended { why: EndReason::Cancelled, .. } => "cancels",
-                EventKind::Ended { why: EndReason::WaitOver, .. } => "waits over",
+                EventKind::Ended { why: EndReason::WaitOver, .. } => "waits timed out",
             });
         }
     }
@@ -183,7 +182,7 @@ impl Figures {
         }
     }
 
-    /// Adds the figures of other runs.
+    /// Adds the statistics of other runs.
     pub fn add(&mut self, other: &Self) {
         self.seeds += other.seeds;
         self.simulated += other.simulated;
@@ -199,7 +198,7 @@ impl Figures {
     /// Describes each count that is too small for this number of runs.
     pub fn missing(&self) -> Vec<String> {
         let least = |of_a_thousand: u64| (self.seeds * of_a_thousand / 1_000).max(1);
-        let is_slow = self.of("slow worlds") > 0;
+        let is_slow = self.of("slow scenarios") > 0;
         let expected = if is_slow { &EXPECTED_IN_SLOW_WORLDS[..] } else { &EXPECTED };
         let counts = expected.iter().chain(&EXPECTED_SLOWNESS);
         let counts = counts.chain(EXPECTED_SECURITY.iter().filter(|_| !is_slow));
@@ -208,12 +207,12 @@ impl Figures {
             .filter(|_| !is_slow)
             .map(|class| (class.to_string(), least(EXPECTED_OF_EACH_FAULT)));
         let faults = faults.map(|(class, least)| {
-            let struck = self.faults.get(&class).copied().unwrap_or(0);
-            (format!("fault {class}"), struck, least)
+            let injected = self.faults.get(&class).copied().unwrap_or(0);
+            (format!("fault {class}"), injected, least)
         });
         let counts = counts.map(|(what, seen, least)| (what.to_owned(), seen, least));
         let few = counts.chain(faults).filter(|(_, seen, least)| seen < least);
-        few.map(|(what, seen, least)| format!("{what}: {seen}, at least {least} were due"))
+        few.map(|(what, seen, least)| format!("{what}: {seen}, at least {least} expected"))
             .collect()
     }
 
@@ -228,7 +227,7 @@ impl Figures {
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Stats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3_600.0;
         writeln!(f, "{} seeds, {hours:.2} simulated hours, {} events", self.seeds, self.events)?;

@@ -10,9 +10,9 @@ use super::oracles::Violation;
 use super::panics;
 use super::plan::{FaultClass, Mutation, Plan};
 use super::process::{self, true_time};
-use super::report::Figures;
-use super::slow::SlowWorld;
-use super::story::Story;
+use super::report::Stats;
+use super::slow::SlowScenario;
+use super::trace_log::TraceLog;
 use super::world::World;
 
 /// What to run.
@@ -22,9 +22,9 @@ pub struct Options {
     pub seed: u64,
     /// A known bug that the run must detect.
     pub mutation: Option<Mutation>,
-    /// A slow world in place of an ordinary run. It has no mutation and no classes of faults.
-    pub slow: Option<SlowWorld>,
-    /// Classes of faults to leave out.
+    /// A slow scenario in place of an ordinary run. It has no mutation and no fault classes.
+    pub slow: Option<SlowScenario>,
+    /// Fault classes to leave out.
     pub without: BTreeSet<FaultClass>,
     /// Whether to print each event as it happens.
     pub trace: bool,
@@ -41,26 +41,26 @@ impl Options {
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct RunResult {
     /// The first property that did not hold, if any.
     pub violation: Option<Violation>,
     /// Counts of what happened.
-    pub figures: Figures,
+    pub stats: Stats,
     /// The hash of all events. The same events in the same order give the same hash.
     pub hash: u64,
     /// The last events, as text.
-    pub story: Vec<String>,
-    /// The classes of faults that were enabled.
+    pub trace_log: Vec<String>,
+    /// The fault classes that were enabled.
     pub classes: Vec<String>,
 }
 
 /// Runs one seed on this thread.
-pub fn run(options: &Options) -> Ended {
+pub fn run(options: &Options) -> RunResult {
     let plan = options.plan();
     let classes = plan.names();
     process::reset(options.seed);
-    process::keep_processors_busy();
-    panics::watch();
+    process::enable_cpu_contention();
+    panics::install_hook();
     let mut runtime = SimRuntime::with_seed(options.seed);
     let trace = options.trace;
     let ran = catch_unwind(AssertUnwindSafe(|| {
@@ -68,25 +68,25 @@ pub fn run(options: &Options) -> Ended {
             if trace {
                 println!("{plan:?}");
             }
-            let mut world = World::new(plan, Story::new(trace));
+            let mut world = World::new(plan, TraceLog::new(trace));
             let broken = world.run().await.err();
-            // A panic comes first, because it is often the cause of a later violation.
-            let violation = panics::noticed().or(broken);
-            world.figures.simulated = true_time();
-            world.network.forget_everybody();
-            let story = world.story.shortened();
-            (violation, std::mem::take(&mut world.figures), world.story.hash(), story)
+            // A panic takes precedence, because it often causes a later violation.
+            let violation = panics::first().or(broken);
+            world.stats.simulated = true_time();
+            world.network.shut_down();
+            let trace_log = world.trace_log.tail();
+            (violation, std::mem::take(&mut world.stats), world.trace_log.hash(), trace_log)
         })
     }));
-    let (violation, figures, hash, story) = ran.unwrap_or_else(|panic| {
+    let (violation, stats, hash, trace_log) = ran.unwrap_or_else(|panic| {
         drop(panic);
-        (panics::noticed(), Figures::of_one_seed(), 0, Vec::new())
+        (panics::first(), Stats::of_one_seed(), 0, Vec::new())
     });
-    Ended { violation, figures, hash, story, classes }
+    RunResult { violation, stats, hash, trace_log, classes }
 }
 
-/// Finds the classes of faults that the failure needs. Leaves out one class after the other. A
-/// class stays out if the same oracle fails without it.
+/// Minimises the set of fault classes that reproduces a failure. Each class is disabled in turn,
+/// and stays disabled if the same oracle still fails.
 pub fn blame(options: &Options, violation: &Violation) -> Vec<FaultClass> {
     let mut without = options.without.clone();
     let mut needed = Vec::new();

@@ -1,9 +1,8 @@
-//! Measures clusters without faults, for different round trips, members and clients: the figures of
-//! `docs/scale.md`.
+//! Measures clusters without faults, for different round trips, members and clients: the statistics
+//! of `docs/scale.md`.
 //!
-//! In virtual time, instructions take no time. The figures contain only round trips, syncs and
-//! waiting, which a faster processor does not shorten. So the rates are upper limits. Benchmarks
-//! measure what processors can do.
+//! In virtual time, computation is free. The results reflect only round trips, fsyncs and queueing,
+//! so the rates are upper bounds. The benchmarks measure CPU cost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +16,18 @@ use leasehold_sim_runtime::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::calls::Dialler;
-use super::calm::{Calm, clocks};
+use super::calls::SimConnector;
 use super::client::lease_client;
-use super::network::{Network, Place, Weather};
+use super::event::{EventSender, SimEvent};
+use super::fault_free::{FaultFreeCluster, clocks};
+use super::network::{Host, Network, NetworkConditions};
 use super::panics;
 use super::process::{self, WORLD, true_time};
 use super::random::{self, SeededRandom};
-use super::seen::{Reporter, Seen};
 
 /// One cluster and its load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell {
+pub struct BenchConfig {
     /// Number of members.
     pub nodes: u64,
     /// Number of clients. Each acquires and releases one lease after the other.
@@ -38,13 +37,13 @@ pub struct Cell {
     /// Interval between the leader's heartbeats. The election timeouts are 3 and 6 times as long,
     /// as in the default timing.
     pub heartbeat: Duration,
-    /// Duration of a disk sync.
+    /// Duration of an fsync.
     pub sync: Duration,
     /// Measurement duration, in round trips.
     pub round_trips: u32,
 }
 
-impl Cell {
+impl BenchConfig {
     /// The heartbeat that docs/scale.md recommends: the default, or two round trips if that is
     /// longer. A leader counts a heartbeat as unanswered after three quarters of the interval.
     pub fn heartbeat_for(round_trip: Duration) -> Duration {
@@ -56,20 +55,20 @@ impl Cell {
     }
 
     /// Measurement duration.
-    pub fn lasts(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         self.round_trip * self.round_trips
     }
 }
 
 /// The result of a measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Measured {
+pub struct Measurement {
     /// Number of leases granted.
     pub grants: u64,
-    /// Median time from the request to the lease.
-    pub half: Duration,
-    /// 99th percentile of this time.
-    pub nearly_all: Duration,
+    /// Median acquire latency.
+    pub p50: Duration,
+    /// 99th percentile of the acquire latency.
+    pub p99: Duration,
     /// Number of log entries.
     pub entries: u64,
     /// Number of messages between nodes, with heartbeats.
@@ -87,31 +86,34 @@ const WARM_UP: u32 = 20;
 const RESOURCES: u64 = 4;
 
 #[derive(Debug, Default)]
-struct Tally {
+struct Samples {
     took: Vec<Duration>,
     last_index: u64,
 }
 
-type Shared = Arc<Mutex<Tally>>;
+type SharedSamples = Arc<Mutex<Samples>>;
 
-fn tally<T>(shared: &Shared, change: impl FnOnce(&mut Tally) -> T) -> T {
+fn with_samples<T>(shared: &SharedSamples, change: impl FnOnce(&mut Samples) -> T) -> T {
     change(&mut shared.lock())
 }
 
 /// Measures one cluster on this thread. The result is the same each time.
-pub fn measure(cell: Cell) -> Measured {
+pub fn measure(config: BenchConfig) -> Measurement {
     process::reset(0);
-    panics::watch();
+    panics::install_hook();
     SimRuntime::with_seed(0).block_on(async move {
-        let half = cell.round_trip / 2;
-        let network = Network::new(0, Weather { delay: (half, half), ..Weather::calm() });
-        let (reporter, seen) = Reporter::new();
-        let shared = Shared::default();
-        process::spawn_in(WORLD, listen(seen, shared.clone()));
-        let cluster = Calm {
-            nodes: cell.nodes,
-            timing: cell.timing(),
-            sync: cell.sync,
+        let half = config.round_trip / 2;
+        let network = Network::new(
+            0,
+            NetworkConditions { delay: (half, half), ..NetworkConditions::ideal() },
+        );
+        let (reporter, sim_event) = EventSender::new();
+        let shared = SharedSamples::default();
+        process::spawn_in(WORLD, listen(sim_event, shared.clone()));
+        let cluster = FaultFreeCluster {
+            nodes: config.nodes,
+            timing: config.timing(),
+            sync: config.sync,
             limits: NodeLimits::default(),
             settings: Settings::default(),
             snapshots: SnapshotPolicy::default(),
@@ -119,69 +121,74 @@ pub fn measure(cell: Cell) -> Measured {
             reporter,
         };
         let _disks = cluster.start();
-        for id in 1..=cell.clients {
-            start_client(cell, id, &network, &shared);
+        for id in 1..=config.clients {
+            start_client(config, id, &network, &shared);
         }
-        process::sleep_until(START + cell.round_trip * WARM_UP).await;
-        let before = tally(&shared, |tally| {
-            tally.took.clear();
-            tally.last_index
+        process::sleep_until(START + config.round_trip * WARM_UP).await;
+        let before = with_samples(&shared, |samples| {
+            samples.took.clear();
+            samples.last_index
         });
-        let messages = network.did().between_nodes;
-        process::sleep(cell.lasts()).await;
-        let messages = network.did().between_nodes - messages;
-        network.forget_everybody();
-        assert_eq!(panics::noticed(), None, "{cell:?}");
-        tally(&shared, |tally| Measured {
+        let messages = network.stats().between_nodes;
+        process::sleep(config.duration()).await;
+        let messages = network.stats().between_nodes - messages;
+        network.shut_down();
+        assert_eq!(panics::first(), None, "{config:?}");
+        with_samples(&shared, |samples| Measurement {
             messages,
-            entries: tally.last_index - before,
-            ..Measured::of(&mut tally.took)
+            entries: samples.last_index - before,
+            ..Measurement::of(&mut samples.took)
         })
     })
 }
 
-impl Measured {
+impl Measurement {
     fn of(took: &mut [Duration]) -> Self {
         took.sort_unstable();
         let at = |share: usize| took.get(took.len() * share / 100).copied().unwrap_or_default();
-        Self { grants: took.len() as u64, half: at(50), nearly_all: at(99), ..Self::default() }
+        Self { grants: took.len() as u64, p50: at(50), p99: at(99), ..Self::default() }
     }
 }
 
-async fn listen(mut seen: mpsc::UnboundedReceiver<(Duration, Seen)>, shared: Shared) {
-    while let Some((_, seen)) = seen.recv().await {
-        if let Seen::Applied { change, .. } = seen
+async fn listen(
+    mut sim_event: mpsc::UnboundedReceiver<(Duration, SimEvent)>,
+    shared: SharedSamples,
+) {
+    while let Some((_, sim_event)) = sim_event.recv().await {
+        if let SimEvent::Applied { change, .. } = sim_event
             && let Change::Batch(batch) = &change
         {
-            tally(&shared, |tally| tally.last_index = tally.last_index.max(batch.log_index));
+            with_samples(&shared, |samples| {
+                samples.last_index = samples.last_index.max(batch.log_index)
+            });
         }
     }
 }
 
-fn start_client(cell: Cell, id: u64, network: &Network, shared: &Shared) {
-    let dialler = Dialler { network: network.clone(), from: Place::Client(id) };
+fn start_client(config: BenchConfig, id: u64, network: &Network, shared: &SharedSamples) {
+    let connector = SimConnector { network: network.clone(), from: Host::Client(id) };
     let ids: Arc<dyn Random> = Arc::new(SeededRandom::new(random::stream(id, "ids")));
     let pid = process::new_process();
-    // The clients do not start together, but spread over the time that one lease takes.
-    let apart = cell.round_trip * 2 / u32::try_from(cell.clients).unwrap_or(u32::MAX);
+    // Stagger the clients' starts over the duration of one acquire.
+    let apart = config.round_trip * 2 / u32::try_from(config.clients).unwrap_or(u32::MAX);
     let start = START + apart * u32::try_from(id - 1).unwrap_or(u32::MAX);
     let shared = shared.clone();
     process::spawn_in(pid, async move {
         let name = format!("client-{id}");
-        let leases = lease_client(&name, cell.nodes, &dialler, &clocks(), &ids);
+        let leases = lease_client(&name, config.nodes, &connector, &clocks(), &ids);
         acquire_and_release(id, leases, start, shared).await;
     });
 }
 
-async fn acquire_and_release(client: u64, leases: Client, start: Duration, shared: Shared) {
+async fn acquire_and_release(client: u64, leases: Client, start: Duration, shared: SharedSamples) {
     process::sleep_until(CONNECT).await;
-    for wish in 1_u64.. {
+    for round in 1_u64.. {
         let began = true_time();
-        let resource = format!("pair/{client}/{}", wish % RESOURCES);
+        let resource = format!("pair/{client}/{}", round % RESOURCES);
         let acquire = leases.acquire(&resource).ttl(Duration::from_secs(10));
-        // Dropping the lease releases it, without waiting for the answer.
+        // Dropping the lease releases it, without waiting for the response.
         if acquire.wait(Duration::from_secs(10)).await.is_ok() {
-            tally(&shared, |tally| tally.took.push(true_time() - began));
+            with_samples(&shared, |samples| samples.took.push(true_time() - began));
         }
         process::sleep_until(start).await;
     }
@@ -192,57 +199,64 @@ async fn acquire_and_release(client: u64, leases: Client, start: Duration, share
 mod tests {
     use std::time::Duration;
 
-    use super::{Cell, measure};
+    use super::{BenchConfig, measure};
 
     const ROUND_TRIP: Duration = Duration::from_millis(50);
     const SYNC: Duration = Duration::from_micros(100);
 
-    fn cell(nodes: u64, clients: u64) -> Cell {
-        let heartbeat = Cell::heartbeat_for(ROUND_TRIP);
-        Cell { nodes, clients, round_trip: ROUND_TRIP, heartbeat, sync: SYNC, round_trips: 100 }
+    fn config(nodes: u64, clients: u64) -> BenchConfig {
+        let heartbeat = BenchConfig::heartbeat_for(ROUND_TRIP);
+        BenchConfig {
+            nodes,
+            clients,
+            round_trip: ROUND_TRIP,
+            heartbeat,
+            sync: SYNC,
+            round_trips: 100,
+        }
     }
 
     #[test]
     fn a_grant_takes_one_round_trip_to_the_leader_and_one_to_a_majority() {
         for nodes in [3, 5, 7] {
-            let measured = measure(cell(nodes, 1));
+            let measured = measure(config(nodes, 1));
             let least = 2 * ROUND_TRIP;
-            assert!((least..least + 10 * SYNC).contains(&measured.half), "{nodes}: {measured:?}");
+            assert!((least..least + 10 * SYNC).contains(&measured.p50), "{nodes}: {measured:?}");
         }
     }
 
     #[test]
-    fn the_advised_heartbeats_cost_no_round_trip_however_far_apart_the_nodes_are() {
+    fn the_recommended_heartbeat_adds_no_latency_at_any_round_trip_time() {
         for (round_trip, heartbeat) in [(25, 50), (35, 50), (100, 200), (300, 600)] {
             let round_trip = Duration::from_millis(round_trip);
             let heartbeat = Duration::from_millis(heartbeat);
-            let measured = measure(Cell { round_trip, heartbeat, ..cell(3, 1) });
+            let measured = measure(BenchConfig { round_trip, heartbeat, ..config(3, 1) });
             let least = 2 * round_trip;
             assert!(
-                (least..least + 10 * SYNC).contains(&measured.half),
+                (least..least + 10 * SYNC).contains(&measured.p50),
                 "{round_trip:?}: {measured:?}"
             );
         }
     }
 
     #[test]
-    fn a_heartbeat_shorter_than_the_round_trip_costs_no_further_one() {
+    fn a_heartbeat_shorter_than_the_round_trip_adds_no_round_trip() {
         let round_trip = Duration::from_millis(50);
         let heartbeat = round_trip / 2;
-        let measured = measure(Cell { round_trip, heartbeat, ..cell(3, 1) });
-        assert!(measured.half < 3 * round_trip, "{measured:?}");
+        let measured = measure(BenchConfig { round_trip, heartbeat, ..config(3, 1) });
+        assert!(measured.p50 < 3 * round_trip, "{measured:?}");
     }
 
     #[test]
     fn many_clients_share_entries_and_messages() {
-        let (one, many) = (measure(cell(3, 1)), measure(cell(3, 64)));
+        let (one, many) = (measure(config(3, 1)), measure(config(3, 64)));
         assert!(many.grants > 30 * one.grants, "{one:?} {many:?}");
         assert!(many.grants > 4 * many.entries, "{many:?}");
         assert!(many.messages * one.grants < one.messages * many.grants / 4, "{one:?} {many:?}");
     }
 
     #[test]
-    fn it_repeats() {
-        assert_eq!(measure(cell(3, 16)), measure(cell(3, 16)));
+    fn measurements_are_deterministic() {
+        assert_eq!(measure(config(3, 16)), measure(config(3, 16)));
     }
 }

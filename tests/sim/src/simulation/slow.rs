@@ -1,13 +1,13 @@
-//! Slow worlds: a cluster and its clients with the default config must serve *during* slowness.
+//! Slow scenarios: with the default config, a cluster must stay available *during* high latency.
 //!
-//! A world is a row of episodes. In each one, all [delays](super::delays) change at once, and one
-//! node may get a fault. A majority can always talk. The checks are:
+//! A scenario is a sequence of episodes. In each one, all [delays](super::delays) change together,
+//! and one node may fail. A majority always stays connected. The checks are:
 //!
-//! * L10: each request is answered within [`Bounds::answer`], once the cluster has had
-//!   [`Bounds::recovery`].
-//! * L11: a holder keeps a lease of [`Bounds::ttl`].
-//! * L12: a leader that cannot serve is replaced within [`Bounds::recovery`]. At other times there
-//!   is no new leader.
+//! * L10: each request is answered within [`LatencyBounds::response_time`], once the cluster has
+//!   had [`LatencyBounds::recovery`].
+//! * L11: a holder keeps a lease of [`LatencyBounds::ttl`].
+//! * L12: a leader that cannot serve is replaced within [`LatencyBounds::recovery`]. At other times
+//!   there is no new leader.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -17,31 +17,31 @@ use leasehold_client::internal::Random;
 use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient, StoreConfig};
 use leasehold_raft::Timing;
 
-use super::calls::Dialler;
-use super::calm::clocks;
-use super::delays::{Delays, Slowness};
-use super::healing::broken;
-use super::network::Place;
+use super::calls::SimConnector;
+use super::delays::{DelayMap, Delays};
+use super::event::SimEvent;
+use super::fault_free::clocks;
+use super::network::Host;
 use super::oracles::Violation;
-use super::process::{self, SimProcesses, true_time};
+use super::process::{self, ProcessRuntime, true_time};
 use super::random::SeededRandom;
-use super::seen::Seen;
+use super::recovery::new_violation;
 use super::world::World;
 
-/// What happens in a slow world.
+/// What happens in a slow scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum SlowWorld {
+pub enum SlowScenario {
     /// The seed decides the delays and the faults.
     Random,
-    /// A holder's answers turn 250 ms slow.
+    /// A holder's round trip time rises to 250 ms.
     SlowAnswers,
-    /// All syncs take 70 ms, and the leader dies.
+    /// All fsyncs take 70 ms, and the leader dies.
     SlowDisks,
     /// The links of an idle cluster's leader have a round trip of 60 ms.
     SlowLeader,
-    /// The leader can call, but cannot be called.
+    /// A firewall blocks all inbound connections to the leader.
     UnreachableLeader,
-    /// The leader cannot be called, and can call only a bare majority.
+    /// The leader accepts no connections, and can connect only to a bare majority.
     LeaderCallsFew,
     /// All disks stall for 6 s, and the leader dies meanwhile.
     StalledDisks,
@@ -56,30 +56,31 @@ pub enum SlowWorld {
 /// A fault of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// Its process dies, and its machine closes the connections.
+    /// The process crashes, and the OS closes its connections.
     Dies,
     LosesPower,
-    /// A firewall closes its connections to the leader, and refuses new ones.
+    /// A firewall closes the node's connections to the leader, and refuses new ones.
     IsRefused,
     CannotBeCalled,
-    /// It cannot be called, and can call only a bare majority.
+    /// The node accepts no connections, and can connect only to a bare majority.
     CallsFew,
     CannotCall,
     HearsNoPeer,
     ReachesNoPeer,
-    /// Only its clients cannot call it. A leader can still serve through its followers.
+    /// Clients cannot connect to the node, but peers can. A leader can still serve through its
+    /// followers.
     HiddenFromClients,
-    /// It is cut off at the moment at which the leader hands over to it. The other followers cannot
-    /// call, so only the old leader can win an election.
+    /// The node is isolated just as the leader transfers leadership to it. The other followers
+    /// cannot open connections, so only the old leader can win an election.
     CutOffAsSuccessor,
 }
 
 #[derive(Debug, Default)]
 struct Episode {
-    /// `None` keeps the delays.
-    slowness: Option<Slowness>,
-    /// Whether a lease is held from before the change. Otherwise the cluster is idle during the
-    /// pause.
+    /// The new delays. `None` keeps the current ones.
+    slowness: Option<DelayMap>,
+    /// Whether a lease is acquired before the delays change. Otherwise the cluster is idle during
+    /// the pause.
     holds: bool,
     /// The time from the change of the delays to the fault and the first request.
     pause: Duration,
@@ -87,18 +88,18 @@ struct Episode {
     fault: Option<(Fault, bool)>,
 }
 
-const HOLDER: Place = Place::Client(1);
-const ASKER: Place = Place::Client(2);
-/// How long timeouts may stay long after slowness has passed.
-const MEMORY: Duration = Duration::from_secs(60);
-/// The longest failover of a quick cluster whose leader has died. It allows for split votes.
+const HOLDER: Host = Host::Client(1);
+const REQUESTER: Host = Host::Client(2);
+/// How long adaptive timeouts may stay raised after the delays have ended.
+const TIMEOUT_DECAY: Duration = Duration::from_secs(60);
+/// Maximum failover time without injected delays. It allows for split votes.
 const QUICK_FAILOVER: Duration = Duration::from_secs(2);
 
-/// The limits of the checks, which follow from the longest recent delay of each kind.
+/// The time bounds of the checks, derived from the longest recent delay of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Bounds(Delays);
+struct LatencyBounds(Delays);
 
-impl Bounds {
+impl LatencyBounds {
     fn round_trip(self) -> Duration {
         self.0.inbound.max(self.0.outbound) * 2
     }
@@ -112,16 +113,16 @@ impl Bounds {
     }
 
     /// Time to notice a fault, let the timeouts grow, and elect. An election is a pre-vote, a vote
-    /// with two syncs and a first commit, and split votes repeat it. The candidate connects for
+    /// with two fsyncs and a first commit, and split votes repeat it. The candidate connects for
     /// votes and then for entries, and its followers connect back.
     fn recovery(self) -> Duration {
-        Duration::from_secs(5) + self.commit() * 20 + self.connection() * 3 + self.0.look_up * 2
+        Duration::from_secs(5) + self.commit() * 20 + self.connection() * 3 + self.0.dns_lookup * 2
     }
 
-    /// Time to give up one node, and to ask another one that forwards the request. The client
+    /// Time to give up on one node and retry on another, which forwards the request. The client
     /// connects to both nodes, and the second node to the leader.
-    fn answer(self) -> Duration {
-        Duration::from_secs(3) + self.commit() * 8 + self.connection() * 3 + self.0.look_up
+    fn response_time(self) -> Duration {
+        Duration::from_secs(3) + self.commit() * 8 + self.connection() * 3 + self.0.dns_lookup
     }
 
     fn ttl(self) -> Duration {
@@ -130,11 +131,11 @@ impl Bounds {
     }
 }
 
-struct Scene<'a> {
+struct Scenario<'a> {
     world: &'a mut World,
     holder: Client,
-    asker: (Client, StoreClient),
-    bounds: Bounds,
+    requester: (Client, StoreClient),
+    bounds: LatencyBounds,
     /// When the cluster must have recovered from the last change of delays or fault.
     recovered_at: Duration,
     /// No new leader is allowed after this time.
@@ -142,19 +143,19 @@ struct Scene<'a> {
 }
 
 impl World {
-    pub(super) async fn be_slow(&mut self, kind: SlowWorld) -> Result<(), Violation> {
-        self.figures.count("slow worlds");
-        let (holder, asker) = (self.default_clients(HOLDER).0, self.default_clients(ASKER));
-        let (bounds, at) = (Bounds::default(), Bounds::default().recovery());
-        let mut scene =
-            Scene { world: self, holder, asker, bounds, recovered_at: at, stable_at: at };
-        scene.play(kind).await
+    pub(super) async fn run_slow_scenario(&mut self, kind: SlowScenario) -> Result<(), Violation> {
+        self.stats.count("slow scenarios");
+        let (holder, requester) = (self.default_clients(HOLDER).0, self.default_clients(REQUESTER));
+        let (bounds, at) = (LatencyBounds::default(), LatencyBounds::default().recovery());
+        let mut scenario =
+            Scenario { world: self, holder, requester, bounds, recovered_at: at, stable_at: at };
+        scenario.run(kind).await
     }
 
-    fn default_clients(&mut self, from: Place) -> (Client, StoreClient) {
-        self.network.forget_addresses(from);
-        let connector = Arc::new(Dialler { network: self.network.clone(), from });
-        let random: Arc<dyn Random> = Arc::new(SeededRandom::new(self.chance.fork()));
+    fn default_clients(&mut self, from: Host) -> (Client, StoreClient) {
+        self.network.clear_dns_cache(from);
+        let connector = Arc::new(SimConnector { network: self.network.clone(), from });
+        let random: Arc<dyn Random> = Arc::new(SeededRandom::new(self.rng.fork()));
         let leases = Client::new(ClientConfig {
             endpoints: (1..=self.plan.nodes).map(|node| format!("client-{node}:1")).collect(),
             cluster_id: String::new(),
@@ -162,48 +163,50 @@ impl World {
             clock: Arc::new(clocks()),
             random: random.clone(),
             connector: connector.clone(),
-            runtime: Arc::new(SimProcesses),
+            runtime: Arc::new(ProcessRuntime),
             ..ClientConfig::default()
         });
-        let store = StoreClient::with(StoreConfig {
+        let store = StoreClient::with_config(StoreConfig {
             endpoints: vec!["store:1".to_owned()],
             random,
             connector,
-            runtime: Arc::new(SimProcesses),
+            runtime: Arc::new(ProcessRuntime),
             ..StoreConfig::default()
         });
         (leases.expect("a valid config"), store.expect("a valid config"))
     }
 }
 
-impl Scene<'_> {
-    async fn play(&mut self, kind: SlowWorld) -> Result<(), Violation> {
+impl Scenario<'_> {
+    async fn run(&mut self, kind: SlowScenario) -> Result<(), Violation> {
         let ms = Duration::from_millis;
         let links =
             |each_way| Delays { inbound: each_way, outbound: each_way, ..Delays::default() };
-        if kind == SlowWorld::SlowDisks {
-            let disk = |id| (Place::Node(id), Delays { sync: ms(70), ..Delays::default() });
+        if kind == SlowScenario::SlowDisks {
+            let disk = |id| (Host::Node(id), Delays { sync: ms(70), ..Delays::default() });
             self.change((1..=self.world.plan.nodes).map(disk).collect());
-        } else if kind == SlowWorld::Random && self.world.chance.u8(0..4) == 0 {
-            let slowness = self.world.draw_slowness();
+        } else if kind == SlowScenario::Random && self.world.rng.u8(0..4) == 0 {
+            let slowness = self.world.random_slowness();
             self.change(slowness);
         }
-        // No request comes first, because a cluster writes stamps for a minute after one, and so is
-        // not idle.
+        // Send no request yet, because the leader would then write pulses for a minute and not be
+        // idle.
         self.leader().await?;
         let (slowness, fault) = match kind {
-            SlowWorld::Random => return self.play_at_random().await,
-            SlowWorld::SlowAnswers => (Some([(HOLDER, links(ms(125)))].into()), None),
-            SlowWorld::SlowDisks => (None, Some((Fault::Dies, true))),
-            SlowWorld::SlowLeader => (Some([(self.leader().await?, links(ms(30)))].into()), None),
-            SlowWorld::UnreachableLeader => (None, Some((Fault::CannotBeCalled, true))),
-            SlowWorld::LeaderCallsFew => (None, Some((Fault::CallsFew, true))),
-            SlowWorld::StalledDisks => return self.kill_leader_during_stall().await,
-            SlowWorld::CrashingLeaders => return self.crash_leaders().await,
-            SlowWorld::RefusedFollower => return self.refuse_follower().await,
-            SlowWorld::CutOffSuccessor => (None, Some((Fault::CutOffAsSuccessor, false))),
+            SlowScenario::Random => return self.run_random().await,
+            SlowScenario::SlowAnswers => (Some([(HOLDER, links(ms(125)))].into()), None),
+            SlowScenario::SlowDisks => (None, Some((Fault::Dies, true))),
+            SlowScenario::SlowLeader => {
+                (Some([(self.leader().await?, links(ms(30)))].into()), None)
+            }
+            SlowScenario::UnreachableLeader => (None, Some((Fault::CannotBeCalled, true))),
+            SlowScenario::LeaderCallsFew => (None, Some((Fault::CallsFew, true))),
+            SlowScenario::StalledDisks => return self.kill_leader_during_stall().await,
+            SlowScenario::CrashingLeaders => return self.crash_leaders().await,
+            SlowScenario::RefusedFollower => return self.refuse_follower().await,
+            SlowScenario::CutOffSuccessor => (None, Some((Fault::CutOffAsSuccessor, false))),
         };
-        let holds = kind != SlowWorld::SlowLeader;
+        let holds = kind != SlowScenario::SlowLeader;
         self.episode(Episode { slowness, holds, pause: ms(5_000), fault }).await
     }
 
@@ -211,67 +214,67 @@ impl Scene<'_> {
     async fn crash_leaders(&mut self) -> Result<(), Violation> {
         for _ in 0..20 {
             self.requests().await?;
-            // Some crashes come while the entries of these requests are still on their way.
-            let pause = self.world.ms(0..1_000) / (1 << self.world.chance.u8(0..12));
-            self.world.live_until(true_time() + pause).await?;
-            self.strike(Fault::Dies, true).await?;
-            let struck = true_time();
-            let _lease = self.acquire(self.asker.0.clone(), Duration::from_secs(10)).await?;
-            let took = true_time() - struck;
+            // Some crashes come while the entries of these requests are still in flight.
+            let pause = self.world.ms(0..1_000) / (1 << self.world.rng.u8(0..12));
+            self.world.run_until(true_time() + pause).await?;
+            self.inject_fault(Fault::Dies, true).await?;
+            let injected = true_time();
+            let _lease = self.acquire(self.requester.0.clone(), Duration::from_secs(10)).await?;
+            let took = true_time() - injected;
             if took >= Timing::quick().election_min {
-                let what = format!("after the crash at {struck:?}, the next grant took {took:?}");
-                return Err(broken("L12 a crashed leader is replaced at once", what));
+                let what = format!("after the crash at {injected:?}, the next grant took {took:?}");
+                return Err(new_violation("L12 a crashed leader is replaced immediately", what));
             }
-            self.world.figures.count("leaders replaced");
+            self.world.stats.count("leaders replaced");
             self.repair().await?;
         }
         Ok(())
     }
 
-    /// Checks that the leader stays.
+    /// Checks that a follower with refused connections does not depose the leader.
     async fn refuse_follower(&mut self) -> Result<(), Violation> {
-        self.world.live_until(self.stable_at).await?;
+        self.world.run_until(self.stable_at).await?;
         for _ in 0..10 {
             // In some rounds, another follower has just started and knows no leader yet.
-            let id = self.world.chance.u64(1..=self.world.plan.nodes);
-            if Place::Node(id) != self.leader().await? {
+            let id = self.world.rng.u64(1..=self.world.plan.nodes);
+            if Host::Node(id) != self.leader().await? {
                 self.world.kill_node(id, false);
                 self.world.start_node(id);
             }
-            self.strike(Fault::IsRefused, false).await?;
+            self.inject_fault(Fault::IsRefused, false).await?;
             for _ in 0..10 {
                 self.world.network.close(|_| true);
                 let pause = self.world.ms(1..500);
-                self.world.live_until(true_time() + pause).await?;
+                self.world.run_until(true_time() + pause).await?;
             }
             self.requests().await?;
             self.repair().await?;
-            self.world.live_until(self.recovered_at).await?;
+            self.world.run_until(self.recovered_at).await?;
         }
         Ok(())
     }
 
-    /// Checks that the failover takes no longer after a stall than on disks that were always quick.
+    /// Checks that a disk stall does not slow down the failover after it.
     async fn kill_leader_during_stall(&mut self) -> Result<(), Violation> {
         // With a lease, the leader writes stamps, so all nodes notice the stall.
         let _lease = self.acquire(self.holder.clone(), Duration::from_secs(30)).await?;
         let end = true_time() + Duration::from_secs(6);
         process::stall_disks(end);
         let pause = self.world.ms(0..6_000);
-        self.world.live_until(true_time() + pause).await?;
-        let failover = self.strike(Fault::Dies, true).await?;
-        self.world.live_until(end).await?;
-        self.disturb(true);
-        self.world.live_until(end + MEMORY / 2).await?;
+        self.world.run_until(true_time() + pause).await?;
+        let failover = self.inject_fault(Fault::Dies, true).await?;
+        self.world.run_until(end).await?;
+        self.restart_recovery_window(true);
+        self.world.run_until(end + TIMEOUT_DECAY / 2).await?;
         self.check_leaders(end, failover)?;
         self.requests().await
     }
 
-    async fn play_at_random(&mut self) -> Result<(), Violation> {
+    async fn run_random(&mut self) -> Result<(), Violation> {
         use Fault::*;
         for number in 0..3 {
-            let slowness = self.world.draw_slowness();
-            let chance = &mut self.world.chance;
+            let slowness = self.world.random_slowness();
+            let rng = &mut self.world.rng;
             let faults = [
                 Dies,
                 LosesPower,
@@ -284,22 +287,22 @@ impl Scene<'_> {
                 HiddenFromClients,
             ];
             let episode = Episode {
-                slowness: (chance.u8(0..3) > 0).then_some(slowness),
-                holds: if number == 0 { chance.u8(0..3) == 0 } else { chance.u8(0..6) > 0 },
-                pause: Duration::from_millis(chance.u64(0..10_000) >> chance.u8(0..4)),
+                slowness: (rng.u8(0..3) > 0).then_some(slowness),
+                holds: if number == 0 { rng.u8(0..3) == 0 } else { rng.u8(0..6) > 0 },
+                pause: Duration::from_millis(rng.u64(0..10_000) >> rng.u8(0..4)),
                 fault: faults
-                    .get(chance.usize(0..12))
-                    .map(|fault| (*fault, chance.u8(0..3) > 0 && *fault != IsRefused)),
+                    .get(rng.usize(0..12))
+                    .map(|fault| (*fault, rng.u8(0..3) > 0 && *fault != IsRefused)),
             };
-            if chance.bool() {
-                self.asker = self.world.default_clients(ASKER);
+            if rng.bool() {
+                self.requester = self.world.default_clients(REQUESTER);
             }
             self.episode(episode).await?;
         }
-        if self.world.chance.u8(0..4) == 0 {
-            self.change(Slowness::new());
-            self.world.live_until(true_time() + MEMORY).await?;
-            self.bounds = Bounds::default();
+        if self.world.rng.u8(0..4) == 0 {
+            self.change(DelayMap::new());
+            self.world.run_until(true_time() + TIMEOUT_DECAY).await?;
+            self.bounds = LatencyBounds::default();
             self.episode(Episode { fault: Some((LosesPower, true)), ..Episode::default() }).await?;
         }
         Ok(())
@@ -318,61 +321,65 @@ impl Scene<'_> {
             false => None,
         };
         slowness.into_iter().for_each(|slowness| self.change(slowness));
-        self.world.live_until(true_time() + pause).await?;
+        self.world.run_until(true_time() + pause).await?;
         let failover = match fault {
-            Some((fault, hits_leader)) => self.strike(fault, hits_leader).await?,
+            Some((fault, hits_leader)) => self.inject_fault(fault, hits_leader).await?,
             None => None,
         };
-        let struck = true_time();
-        while true_time() < struck + ttl {
+        let injected = true_time();
+        while true_time() < injected + ttl {
             self.requests().await?;
             let pause = self.world.ms(0..6_000);
-            self.world.live_until(true_time() + pause).await?;
+            self.world.run_until(true_time() + pause).await?;
         }
         if let Some(lease) = lease {
             let lost = |why| format!("a lease of {ttl:?} from {began:?}: {why}; {bounds:?}");
-            lease.check().map_err(|why| broken("L11 a holder keeps its lease", lost(why)))?;
-            self.world.figures.count("leases kept");
+            lease
+                .check()
+                .map_err(|why| new_violation("L11 a holder keeps its lease", lost(why)))?;
+            self.world.stats.count("leases kept");
         }
-        self.check_leaders(struck, failover)?;
+        self.check_leaders(injected, failover)?;
         self.repair().await
     }
 
     fn bounds_with<'a>(
         &self,
-        slowness: impl IntoIterator<Item = (&'a Place, &'a Delays)>,
-    ) -> Bounds {
-        Bounds(slowness.into_iter().fold(self.bounds.0, |most, (_, delays)| most.max(*delays)))
+        slowness: impl IntoIterator<Item = (&'a Host, &'a Delays)>,
+    ) -> LatencyBounds {
+        LatencyBounds(
+            slowness.into_iter().fold(self.bounds.0, |most, (_, delays)| most.max(*delays)),
+        )
     }
 
-    fn change(&mut self, slowness: Slowness) {
+    fn change(&mut self, slowness: DelayMap) {
         self.bounds = self.bounds_with(&slowness);
-        self.world.reporter.say(Seen::Fault(format!("slowness: {slowness:?}")));
+        self.world.reporter.emit(SimEvent::Fault(format!("slowness: {slowness:?}")));
         self.world.set_slowness(slowness);
-        self.disturb(true);
+        self.restart_recovery_window(true);
     }
 
-    fn disturb(&mut self, allows_election: bool) {
+    fn restart_recovery_window(&mut self, allows_election: bool) {
         self.recovered_at = true_time() + self.bounds.recovery();
         if allows_election {
             self.stable_at = self.recovered_at;
         }
     }
 
-    /// Causes a fault. If the leader must be replaced, returns the time that this may take.
-    async fn strike(
+    /// Injects a fault. If the leader must be replaced, returns the time that this may take.
+    async fn inject_fault(
         &mut self,
         fault: Fault,
         hits_leader: bool,
     ) -> Result<Option<Duration>, Violation> {
         let leader = self.leader().await?;
         let mut peers: Vec<u64> = (1..=self.world.plan.nodes).collect();
-        self.world.chance.shuffle(&mut peers);
-        peers.sort_by_key(|id| (Place::Node(*id) == leader) != hits_leader);
+        self.world.rng.shuffle(&mut peers);
+        peers.sort_by_key(|id| (Host::Node(*id) == leader) != hits_leader);
         let id = peers.remove(0);
-        let (node, network) = (Place::Node(id), self.world.network.clone());
-        let peers = peers.into_iter().map(Place::Node);
-        let clients = [(HOLDER, node), (ASKER, node)];
+        let (node, network) = (Host::Node(id), self.world.network.clone());
+        let peers = peers.into_iter().map(Host::Node);
+        let clients = [(HOLDER, node), (REQUESTER, node)];
         match fault {
             Fault::Dies => self.world.kill_node(id, false),
             Fault::LosesPower => self.world.kill_node(id, true),
@@ -380,41 +387,44 @@ impl Scene<'_> {
             Fault::CannotBeCalled | Fault::CallsFew => {
                 if fault == Fault::CallsFew {
                     let minority = peers.clone().take(peers.len() / 2);
-                    network.bar(&minority.map(|peer| (node, peer)).collect::<Vec<_>>(), true);
+                    network
+                        .set_firewall(&minority.map(|peer| (node, peer)).collect::<Vec<_>>(), true);
                 }
-                network
-                    .bar(&peers.map(|peer| (peer, node)).chain(clients).collect::<Vec<_>>(), true);
+                network.set_firewall(
+                    &peers.map(|peer| (peer, node)).chain(clients).collect::<Vec<_>>(),
+                    true,
+                );
             }
             Fault::CannotCall => {
-                network.bar(&peers.map(|peer| (node, peer)).collect::<Vec<_>>(), true)
+                network.set_firewall(&peers.map(|peer| (node, peer)).collect::<Vec<_>>(), true)
             }
             Fault::HearsNoPeer => peers.for_each(|peer| network.cut(peer, node)),
             Fault::ReachesNoPeer => peers.for_each(|peer| network.cut(node, peer)),
-            Fault::HiddenFromClients => network.bar(&clients, true),
+            Fault::HiddenFromClients => network.set_firewall(&clients, true),
             Fault::CutOffAsSuccessor => {
                 for peer in peers.clone() {
                     let calls: Vec<_> = peers.clone().map(|other| (peer, other)).collect();
-                    network.bar(&calls, peer != leader);
+                    network.set_firewall(&calls, peer != leader);
                     network.cut(peer, node);
                     network.cut(node, peer);
                 }
                 self.hand_over(leader, id);
             }
         }
-        self.world.reporter.say(Seen::Fault(format!("node {id} {fault:?}; {leader:?} leads")));
-        self.world.figures.count_many("bad followers", u64::from(!hits_leader));
+        self.world.reporter.emit(SimEvent::Fault(format!("node {id} {fault:?}; {leader:?} leads")));
+        self.world.stats.count_many("bad followers", u64::from(!hits_leader));
         let deposes =
             hits_leader && fault != Fault::HiddenFromClients || fault == Fault::CutOffAsSuccessor;
-        self.disturb(deposes);
-        let is_quick =
-            matches!(fault, Fault::Dies | Fault::LosesPower) && self.bounds == Bounds::default();
+        self.restart_recovery_window(deposes);
+        let is_quick = matches!(fault, Fault::Dies | Fault::LosesPower)
+            && self.bounds == LatencyBounds::default();
         Ok(deposes.then(|| if is_quick { QUICK_FAILOVER } else { self.bounds.recovery() }))
     }
 
-    fn hand_over(&self, leader: Place, to: u64) {
+    fn hand_over(&self, leader: Host, to: u64) {
         let successor = self.world.machines[&to].node.as_ref().map(|node| node.own().node_id());
-        let node = self.world.leader().expect("it has just been found");
-        process::spawn_in(self.world.pid_of(leader).expect("it runs"), async move {
+        let node = self.world.leader().expect("there is a leader");
+        process::spawn_in(self.world.pid_of(leader).expect("the leader is running"), async move {
             node.hand_over_to(|id| Some(id) == successor).await;
         });
     }
@@ -422,21 +432,21 @@ impl Scene<'_> {
     /// Checks L12.
     fn check_leaders(
         &mut self,
-        struck: Duration,
+        injected: Duration,
         failover: Option<Duration>,
     ) -> Result<(), Violation> {
-        let World { terms_led, figures, .. } = &mut *self.world;
+        let World { terms_led, stats, .. } = &mut *self.world;
         if let Some(within) = failover {
-            let took = terms_led.values().find_map(|at| at.checked_sub(struck));
+            let took = terms_led.values().find_map(|at| at.checked_sub(injected));
             let Some(took) = took.filter(|took| *took <= within) else {
                 let what =
-                    format!("after the fault at {struck:?} it took {took:?}, not {within:?}");
-                return Err(broken("L12 a leader that cannot serve is replaced", what));
+                    format!("after the fault at {injected:?} it took {took:?}, not {within:?}");
+                return Err(new_violation("L12 a leader that cannot serve is replaced", what));
             };
-            figures.count("leaders replaced");
+            stats.count("leaders replaced");
             if within == QUICK_FAILOVER {
-                figures.count("quick failovers");
-                figures.count_many("ms in quick failovers", took.as_millis() as u64);
+                stats.count("quick failovers");
+                stats.count_many("ms in quick failovers", took.as_millis() as u64);
             }
         }
         self.check_stable()
@@ -446,7 +456,7 @@ impl Scene<'_> {
         match self.world.terms_led.iter().find(|(_, at)| **at > self.stable_at) {
             Some((term, at)) => {
                 let what = format!("term {term} began at {at:?}, after {:?}", self.stable_at);
-                Err(broken("L12 a working leader stays", what))
+                Err(new_violation("L12 a healthy leader is not deposed", what))
             }
             None => Ok(()),
         }
@@ -454,7 +464,7 @@ impl Scene<'_> {
 
     /// Ends the fault, and waits until its node has caught up, so that two faults never overlap.
     async fn repair(&mut self) -> Result<(), Violation> {
-        self.world.network.mend_all();
+        self.world.network.heal_all();
         (1..=self.world.plan.nodes).for_each(|id| self.world.start_node(id));
         let applied = |world: &World| {
             let machines = world.machines.values();
@@ -463,7 +473,7 @@ impl Scene<'_> {
                 .collect::<Vec<_>>()
         };
         let most = applied(self.world).into_iter().max().flatten();
-        self.disturb(false);
+        self.restart_recovery_window(false);
         self.until("a node catches up", |world| {
             applied(world).iter().all(|index| *index >= most).then_some(())
         })
@@ -471,12 +481,12 @@ impl Scene<'_> {
         self.check_stable()
     }
 
-    async fn leader(&mut self) -> Result<Place, Violation> {
+    async fn leader(&mut self) -> Result<Host, Violation> {
         self.until("there is a leader", World::leading_machine).await
     }
 
     fn deadline(&self) -> Duration {
-        true_time().max(self.recovered_at) + self.bounds.answer()
+        true_time().max(self.recovered_at) + self.bounds.response_time()
     }
 
     async fn until<T>(
@@ -489,26 +499,28 @@ impl Scene<'_> {
             if let Some(found) = found(self.world) {
                 return Ok(found);
             }
-            self.world.live_until(true_time() + Duration::from_millis(50)).await?;
+            self.world.run_until(true_time() + Duration::from_millis(50)).await?;
         }
-        Err(broken(&format!("L10 {what}"), format!("not by {end:?}; {:?}", self.bounds)))
+        Err(new_violation(&format!("L10 {what}"), format!("not by {end:?}; {:?}", self.bounds)))
     }
 
     /// One request of each kind: on a session, to the store, a read, and a single command.
     async fn requests(&mut self) -> Result<(), Violation> {
-        let (leases, store) = self.asker.clone();
+        let (leases, store) = self.requester.clone();
         let lease = self.acquire(leases.clone(), Duration::from_secs(600)).await?;
         let (name, token, fenced) = (lease.resource(), lease.token(), store.fenced(&lease));
         let own = || (leases.clone(), name.to_owned(), fenced.clone());
-        self.answered(
-            "a write",
+        self.expect_response("a write", own, |(_, _, store)| async move {
+            store.put("key", "value").await
+        })
+        .await?;
+        self.expect_response(
+            "a read",
             own,
-            |(_, _, store)| async move { store.put("key", "value").await },
+            |(leases, name, _)| async move { leases.get(&name).await },
         )
         .await?;
-        self.answered("a read", own, |(leases, name, _)| async move { leases.get(&name).await })
-            .await?;
-        self.answered("a release", own, |(leases, name, _)| async move {
+        self.expect_response("a release", own, |(leases, name, _)| async move {
             leases.release(&name, token).await
         })
         .await?;
@@ -516,15 +528,15 @@ impl Scene<'_> {
     }
 
     async fn acquire(&mut self, client: Client, ttl: Duration) -> Result<LeaseGuard, Violation> {
-        // Each try has a resource of its own, because a failed one may have been granted.
+        // Each attempt uses a new resource, because a failed attempt may have been granted.
         let acquire =
             |at: Duration| client.acquire(&at.as_nanos().to_string()).ttl(ttl).into_future();
-        self.answered("an acquire", true_time, acquire).await
+        self.expect_response("an acquire", true_time, acquire).await
     }
 
-    /// Checks L10. Repeats a failed request as an application does, because the bound can exceed
+    /// Checks L10. Retries a failed request as an application does, because the bound can exceed
     /// the client's timeout.
-    async fn answered<A, T: Send + 'static, E: Display + Send + 'static, F>(
+    async fn expect_response<A, T: Send + 'static, E: Display + Send + 'static, F>(
         &mut self,
         what: &str,
         arguments: impl Fn() -> A,
@@ -534,19 +546,19 @@ impl Scene<'_> {
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let (began, end, mut errors) = (true_time(), self.deadline(), Vec::new());
-        while let Some(answer) = self.world.while_living(request(arguments()), end).await? {
+        while let Some(answer) = self.world.run_until_ready(request(arguments()), end).await? {
             match answer {
                 Ok(answer) => {
-                    self.world.figures.count("requests answered in time");
+                    self.world.stats.count("requests answered in time");
                     return Ok(answer);
                 }
                 Err(error) => errors.push(error.to_string()),
             }
-            self.world.figures.count("requests repeated");
-            self.world.live_until(true_time() + Duration::from_millis(100)).await?;
+            self.world.stats.count("requests retried");
+            self.world.run_until(true_time() + Duration::from_millis(100)).await?;
         }
         errors.dedup();
         let what = format!("{what} from {began:?} has no answer: {errors:?}; {:?}", self.bounds);
-        Err(broken("L10 requests are answered", what))
+        Err(new_violation("L10 requests are answered", what))
     }
 }

@@ -1,4 +1,4 @@
-//! The shipped store, on a file that loses power.
+//! The production store, on a simulated file with power failures.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -11,87 +11,96 @@ use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 use super::calls::{self, Call};
-use super::mutations::{Bug, Memory};
-use super::network::{Network, Place};
+use super::event::{EventSender, SimEvent};
+use super::mutations::{BugInjector, InjectorState};
+use super::network::{Host, Network};
 use super::plan::Mutation;
-use super::process::{self, Pid, SimProcesses};
+use super::process::{self, Pid, ProcessRuntime};
 use super::security;
-use super::seen::{Reporter, Seen};
 
-pub(crate) struct Boot {
+pub(crate) struct ProcessConfig {
     pub(crate) pid: Pid,
     pub(crate) file: StoreFile,
     pub(crate) network: Network,
-    pub(crate) reporter: Reporter,
+    pub(crate) reporter: EventSender,
     pub(crate) commit: Duration,
     /// Maximum number of requests in each queue of the store.
     pub(crate) queue_max: usize,
     pub(crate) mutation: Option<Mutation>,
-    pub(crate) memory: Arc<Mutex<Memory>>,
+    pub(crate) memory: Arc<Mutex<InjectorState>>,
     /// Empty until the cluster has had a leader.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
 }
 
 /// Runs the store's process until its disk fails.
-pub(crate) async fn run(boot: Boot) {
-    let Boot { pid, file, network, reporter, commit, queue_max, mutation, memory, cluster_id } =
-        boot;
+pub(crate) async fn run(boot: ProcessConfig) {
+    let ProcessConfig {
+        pid,
+        file,
+        network,
+        reporter,
+        commit,
+        queue_max,
+        mutation,
+        memory,
+        cluster_id,
+    } = boot;
     memory.lock().restarted();
-    let execution = Execution::Tasks { commit, runtime: Arc::new(SimProcesses) };
+    let execution = Execution::Tasks { commit, runtime: Arc::new(ProcessRuntime) };
     let config = Config { queue_max, ..Config::default() };
     let opened = Store::open_on(file.mount(), &config, execution);
     let store = match opened {
         Ok(opened) => opened,
-        Err(error) => return reporter.say(Seen::StoreFailed { why: with_causes(&error) }),
+        Err(error) => return reporter.emit(SimEvent::StoreFailed { why: with_causes(&error) }),
     };
-    let protection = security::protection(&network, Place::Store, pid);
-    let service = store_service(&store, protection, Arc::new(super::calm::clocks()));
-    let mut knocks = network.listen(Place::Store, pid);
+    let protection = security::protection(&network, Host::Store, pid);
+    let service = store_service(&store, protection, Arc::new(super::fault_free::clocks()));
+    let mut listener = network.listen(Host::Store, pid);
     let failed = store.clone();
     let fails = reporter.clone();
-    drop(SimProcesses::spawn(async move {
+    drop(ProcessRuntime::spawn(async move {
         let why = failed.failed().await;
-        fails.say(Seen::StoreFailed { why });
+        fails.emit(SimEvent::StoreFailed { why });
     }));
     let unbound = store.clone();
-    drop(SimProcesses::spawn(async move {
+    drop(ProcessRuntime::spawn(async move {
         while cluster_id.get().is_none() {
             process::sleep(Duration::from_millis(10)).await;
         }
-        // This changes nothing in a bound store. After a failure, the next start tries again.
+        // Binding is idempotent. If it fails, the next start retries it.
         let id = cluster_id.get().cloned().expect("it is set");
         let _ = unbound.adopt(id, FencingToken::new(1).expect("not 0")).await;
     }));
     let mut connection = 0;
-    while let Some(knock) = knocks.recv().await {
-        if let Ok(call) = knock.downcast::<Call>() {
+    while let Some(incoming) = listener.recv().await {
+        if let Ok(call) = incoming.downcast::<Call>() {
             connection += 1;
-            let bug = Bug::of_store(mutation, &memory);
-            drop(SimProcesses::spawn(calls::answer(service.clone(), *call, connection, bug)));
+            let bug = BugInjector::for_store(mutation, &memory);
+            drop(ProcessRuntime::spawn(calls::answer(service.clone(), *call, connection, bug)));
         }
     }
 }
 
-/// The file of the store's database. A power cut undoes the changes since the last sync, or keeps
-/// them all. That some of them survive and others do not is tested with the store itself.
+/// The store's database file. A power cut either discards or keeps all changes since the last
+/// fsync. The store's own tests cover partial survival.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFile(Arc<Mutex<Disk>>);
 
 #[derive(Debug, Default)]
 struct Disk {
     bytes: Vec<u8>,
-    /// How to undo the changes since the last sync, in order.
-    undo: Vec<Undo>,
+    /// How to undo the changes since the last fsync, in order.
+    undo: Vec<UndoRecord>,
     /// Number of times that the file was opened. Older handles belong to dead processes.
     mounts: u64,
     /// Operations left before the power fails.
     operations_left: Option<u64>,
-    /// A planted bug: syncs do nothing.
+    /// A planted bug: fsyncs do nothing.
     lies: bool,
 }
 
 #[derive(Debug)]
-enum Undo {
+enum UndoRecord {
     Write { offset: usize, old: Vec<u8> },
     SetLen { old: usize, tail: Vec<u8> },
 }
@@ -106,10 +115,10 @@ impl StoreFile {
         self.0.lock().bytes.capacity()
     }
 
-    fn mount(&self) -> Mounted {
+    fn mount(&self) -> FileHandle {
         let mut disk = self.0.lock();
         disk.mounts += 1;
-        Mounted { file: self.clone(), mount: disk.mounts }
+        FileHandle { file: self.clone(), mount: disk.mounts }
     }
 
     /// The power fails at this operation, counted from now.
@@ -121,7 +130,7 @@ impl StoreFile {
         self.0.lock().operations_left = None;
     }
 
-    /// Ends all handles. Keeps unsynced changes, or undoes them.
+    /// Invalidates all handles, and keeps or discards the unsynced changes.
     pub(crate) fn crash(&self, keeps: bool) {
         let mut disk = self.0.lock();
         disk.mounts += 1;
@@ -132,10 +141,10 @@ impl StoreFile {
         }
         for change in undo.into_iter().rev() {
             match change {
-                Undo::Write { offset, old } => {
+                UndoRecord::Write { offset, old } => {
                     disk.bytes[offset..offset + old.len()].copy_from_slice(&old);
                 }
-                Undo::SetLen { old, tail } => {
+                UndoRecord::SetLen { old, tail } => {
                     disk.bytes.truncate(old);
                     disk.bytes.extend(tail);
                 }
@@ -146,12 +155,12 @@ impl StoreFile {
 
 /// A handle to the file, for one process.
 #[derive(Debug)]
-struct Mounted {
+struct FileHandle {
     file: StoreFile,
     mount: u64,
 }
 
-impl Mounted {
+impl FileHandle {
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.file.0.lock();
         match disk.mounts == self.mount && disk.operations_left != Some(0) {
@@ -160,7 +169,7 @@ impl Mounted {
         }
     }
 
-    /// Counts an operation that changes the disk. The power fails before the last one.
+    /// Counts a mutating operation, and fails if the scheduled power cut is reached.
     fn change(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let mut disk = self.disk()?;
         if let Some(left) = &mut disk.operations_left {
@@ -175,7 +184,7 @@ fn position(number: u64) -> usize {
     usize::try_from(number).expect("the file fits into memory")
 }
 
-impl StorageBackend for Mounted {
+impl StorageBackend for FileHandle {
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk()?.bytes.len() as u64)
     }
@@ -191,7 +200,7 @@ impl StorageBackend for Mounted {
         let (mut disk, len) = (self.change()?, position(len));
         let old = disk.bytes.len();
         let tail = disk.bytes.get(len..).unwrap_or_default().to_vec();
-        disk.undo.push(Undo::SetLen { old: old.min(len), tail });
+        disk.undo.push(UndoRecord::SetLen { old: old.min(len), tail });
         disk.bytes.resize(len, 0);
         Ok(())
     }
@@ -208,7 +217,7 @@ impl StorageBackend for Mounted {
         let (mut disk, offset) = (self.change()?, position(offset));
         let range = offset..offset + data.len();
         let old = disk.bytes.get(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec();
-        disk.undo.push(Undo::Write { offset, old });
+        disk.undo.push(UndoRecord::Write { offset, old });
         disk.bytes[range].copy_from_slice(data);
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! Connects the replication of the nodes over the simulated network. The process of the called node
-//! answers each call.
+//! The Raft transport over the simulated network. Each call is handled in the callee's process.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,24 +14,24 @@ use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, pb};
 use tokio::sync::{mpsc, oneshot};
 
 use super::members::machine_of;
-use super::network::{Connection, Network, Place, pipe};
-use super::process::{self, SimProcesses};
+use super::network::{Connection, Host, Network, pipe};
+use super::process::{self, ProcessRuntime};
 
 /// The transport of one machine. It finds the other machines by the addresses of the members.
 #[derive(Clone, Debug)]
-pub(crate) struct Port {
+pub(crate) struct SimTransport {
     pub(crate) network: Network,
     pub(crate) node: u64,
 }
 
-impl Transport for Port {
+impl Transport for SimTransport {
     fn link(&self, member: &Member, lane: Lane, _: &ClusterIdentity) -> Arc<dyn PeerLink> {
         let Self { network, node } = self.clone();
         // Messages on these lanes can arrive twice. A forwarded command cannot, because a second
         // copy would be a second request, and a real connection does not repeat messages.
         let repeats = lane == Lane::Urgent || lane == Lane::Log;
         let to = machine_of(member);
-        let connection = network.connection(Place::Node(node), Place::Node(to));
+        let connection = network.connection(Host::Node(node), Host::Node(to));
         Arc::new(Link { network, connection, from: node, to, repeats })
     }
 }
@@ -59,14 +58,14 @@ fn lost<E>(_: E) -> PeerFault {
 impl Link {
     /// Sends a stream over a connection from `here` to `there`. The task that sends it belongs to
     /// the calling process.
-    fn carry<T: Send + 'static>(
+    fn pipe_stream<T: Send + 'static>(
         &self,
-        here: Place,
-        there: Place,
+        here: Host,
+        there: Host,
         mut items: Messages<T>,
     ) -> Messages<T> {
-        let (mut inlet, arrived) = pipe(&self.network, Place::Node(self.from), here, there);
-        drop(SimProcesses::spawn(async move {
+        let (mut inlet, arrived) = pipe(&self.network, Host::Node(self.from), here, there);
+        drop(ProcessRuntime::spawn(async move {
             while let Some(item) = items.next().await {
                 if !inlet.send(item) {
                     return;
@@ -80,27 +79,29 @@ impl Link {
     }
 
     /// Prepares a request for sending. Each stream gets its own connection.
-    fn departs(&self, request: PeerRequest) -> PeerRequest {
-        let (here, there) = (Place::Node(self.from), Place::Node(self.to));
+    fn wrap_request(&self, request: PeerRequest) -> PeerRequest {
+        let (here, there) = (Host::Node(self.from), Host::Node(self.to));
         match request {
             PeerRequest::StreamAppend(requests) => {
-                PeerRequest::StreamAppend(self.carry(here, there, requests))
+                PeerRequest::StreamAppend(self.pipe_stream(here, there, requests))
             }
             PeerRequest::InstallSnapshot(chunks) => {
-                PeerRequest::InstallSnapshot(self.carry(here, there, chunks))
+                PeerRequest::InstallSnapshot(self.pipe_stream(here, there, chunks))
             }
             single => single,
         }
     }
 
     /// Prepares a reply for sending. Each stream gets its own connection.
-    fn returns(&self, reply: PeerReply) -> PeerReply {
-        let (here, there) = (Place::Node(self.from), Place::Node(self.to));
+    fn wrap_reply(&self, reply: PeerReply) -> PeerReply {
+        let (here, there) = (Host::Node(self.from), Host::Node(self.to));
         match reply {
             PeerReply::StreamAppend(replies) => {
-                PeerReply::StreamAppend(self.carry(there, here, replies))
+                PeerReply::StreamAppend(self.pipe_stream(there, here, replies))
             }
-            PeerReply::Forward(replies) => PeerReply::Forward(self.carry(there, here, replies)),
+            PeerReply::Forward(replies) => {
+                PeerReply::Forward(self.pipe_stream(there, here, replies))
+            }
             single => single,
         }
     }
@@ -108,7 +109,7 @@ impl Link {
 
 /// Copies a request for a network that delivers messages twice. Returns `None` for a stream, which
 /// never arrives twice.
-fn repeated(request: &PeerRequest) -> Option<PeerRequest> {
+fn duplicate(request: &PeerRequest) -> Option<PeerRequest> {
     Some(match request {
         PeerRequest::Introduce(message) => PeerRequest::Introduce(message.clone()),
         PeerRequest::Append(message) => PeerRequest::Append(message.clone()),
@@ -134,47 +135,47 @@ impl PeerLink for Link {
         within: Duration,
     ) -> AnswerFuture<PeerReply> {
         let link = self.clone();
-        let (here, there) = (Place::Node(self.from), Place::Node(self.to));
-        let again = self.repeats.then(|| repeated(&request)).flatten();
-        let first = self.departs(request);
+        let (here, there) = (Host::Node(self.from), Host::Node(self.to));
+        let again = self.repeats.then(|| duplicate(&request)).flatten();
+        let first = self.wrap_request(request);
         let answer = async move {
             link.connection.opened().await;
-            let (asker, answer) = oneshot::channel();
-            let to_deliver = parking_lot::Mutex::new((Some((asker, first)), again));
+            let (requester, answer) = oneshot::channel();
+            let to_deliver = parking_lot::Mutex::new((Some((requester, first)), again));
             let (network, far) = (link.network.clone(), link.clone());
             network.send(here, there, move || {
                 let mut to_deliver = to_deliver.lock();
-                let (asker, request) = match to_deliver.0.take() {
-                    Some((asker, request)) => (Some(asker), request),
-                    None => match to_deliver.1.as_ref().and_then(repeated) {
+                let (requester, request) = match to_deliver.0.take() {
+                    Some((requester, request)) => (Some(requester), request),
+                    None => match to_deliver.1.as_ref().and_then(duplicate) {
                         Some(request) => (None, request),
                         None => return,
                     },
                 };
                 let peer = far.network.peer(far.to).filter(|_| !far.network.refuses(here, there));
                 let Some((pid, handler)) = peer else {
-                    if let Some(asker) = asker {
+                    if let Some(requester) = requester {
                         let why = format!("node {} refuses connections", far.to);
                         let fault = PeerFault::NotDelivered { why };
-                        far.network.reply(there, here, asker, Err(fault));
+                        far.network.reply(there, here, requester, Err(fault));
                     }
                     return;
                 };
                 let (call, far) = (call.clone(), far.clone());
                 process::spawn_in(pid, async move {
                     let reply = handler.handle(call, request).await;
-                    let reply = reply.map(|reply| far.returns(reply));
+                    let reply = reply.map(|reply| far.wrap_reply(reply));
                     let by = handler.facts();
-                    if let Some(asker) = asker {
+                    if let Some(requester) = requester {
                         let reply = reply.map(|reply| PeerAnswer { by, reply });
-                        far.network.reply(there, here, asker, reply);
+                        far.network.reply(there, here, requester, reply);
                     }
                 });
             });
             answer.await
         };
         async move {
-            match SimProcesses::timeout(within, answer).await {
+            match ProcessRuntime::timeout(within, answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(gone)) => Err(lost(gone)),
                 Err(late) => Err(lost(late)),

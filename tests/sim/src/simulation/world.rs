@@ -1,8 +1,8 @@
-//! The state of one run: the machines, the agenda of planned actions, and the oracles.
+//! The state of one run: the machines, the scheduled actions, and the oracles.
 //!
-//! Only the [`World`] starts and kills processes, and causes and repairs faults. It receives all
-//! events in order, and the oracles check each event at once. After the time of faults, it repairs
-//! everything, and the cluster must recover (see `healing`).
+//! Only the [`World`] starts and kills processes, and injects and heals faults. It receives all
+//! events in order, and passes each to the oracles. After the fault phase, it heals everything, and
+//! the cluster must recover (see `recovery`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -17,32 +17,32 @@ use leasehold_types::{ClusterId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::client::Progress;
+use super::client::RunPhase;
 use super::clocks::MachineClocks;
+use super::event::{EventSender, SimEvent};
 use super::members::disk_id;
-use super::mutations::Memory;
-use super::network::{Did, Network, Place};
+use super::mutations::InjectorState;
+use super::network::{Host, Network, NetworkStats};
 use super::operator::Operator;
-use super::oracles::{Court, Violation};
+use super::oracles::{Oracles, Violation};
 use super::plan::{FaultClass, Mutation, Plan};
 use super::process::{self, Pid, true_time};
 use super::random;
-use super::report::Figures;
-use super::security::Security;
-use super::seen::{Reporter, Seen};
+use super::report::Stats;
+use super::security::SecurityHarness;
 use super::store::StoreFile;
-use super::story::Story;
+use super::trace_log::TraceLog;
 use leasehold_history::record::Record;
 
 /// Number of log entries between two checks of all disks. Checks after every entry would take most
 /// of the time of a run.
-const LOOK_AT_DISKS_EVERY: u64 = 64;
+const DISK_CHECK_INTERVAL: u64 = 64;
 
 /// What a power failure leaves of the unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PowerCut {
     /// Each write survives, is lost, or survives partly.
-    AnyHow,
+    Random,
     /// Each write survives partly.
     Tearing,
 }
@@ -57,23 +57,22 @@ pub(crate) struct Machine {
     pub(crate) pid: Option<Pid>,
     pub(crate) node: Option<Node>,
     pub(crate) boots: u64,
-    /// An old copy of the disk. While the node runs on an old copy or an empty disk, its original
-    /// disk.
-    pub(crate) put_aside: Option<(FakeDisk, DiskId)>,
-    /// Whether the node ever ran on an old copy of its disk.
+    /// A stale copy of the disk. While the node runs on a copy or a wiped disk, this holds the
+    /// original instead.
+    pub(crate) saved_disk: Option<(FakeDisk, DiskId)>,
+    /// Whether the node ever ran on a stale copy of its disk.
     pub(crate) ran_on_a_copy: bool,
-    /// The node does not count as a member, because it is none, or because it has lost data, or may
-    /// have. In the second case it may refuse to start.
-    pub(crate) out: bool,
-    /// The machine is not a member, and has lost nothing.
+    /// Whether the checks exclude this node, because it is not a member or may have lost data. In
+    /// the latter case it may refuse to start.
+    pub(crate) is_excluded: bool,
+    /// The machine is not a member, and has lost no data.
     pub(crate) spare: bool,
     /// The former node of this machine, while the operator replaces it by the node on the new disk.
     pub(crate) replaces: Option<NodeId>,
     /// The planned power failure during a disk operation, if any.
     pub(crate) power_fails: Option<PowerCut>,
-    /// Set after a bit of the disk was flipped: how far the log was synced before. If the next
-    /// start recovers all of that, the flipped bit did no harm, and the node counts as a member
-    /// again.
+    /// How far the log was synced before a bit flip. If the next start recovers up to there, the
+    /// flip was harmless, and the node counts as a member again.
     pub(crate) flipped: Option<u64>,
 }
 
@@ -81,39 +80,39 @@ pub(crate) struct Machine {
 pub(crate) struct ClientMachine {
     pub(crate) clocks: MachineClocks,
     pub(crate) pid: Option<Pid>,
-    pub(crate) lives: u64,
+    pub(crate) incarnations: u64,
 }
 
 /// The store's machine.
 pub(crate) struct StoreMachine {
     pub(crate) file: StoreFile,
     pub(crate) pid: Option<Pid>,
-    pub(crate) memory: Arc<Mutex<Memory>>,
-    /// The cluster that the store is bound to, from the first leader on.
+    pub(crate) memory: Arc<Mutex<InjectorState>>,
+    /// The cluster that the store is bound to. Set when the first leader serves requests.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
 }
 
-/// A planned action.
+/// A scheduled action.
 #[derive(Clone, Debug)]
-pub(crate) enum Due {
-    /// Causes a fault, and plans the next one.
-    Strike,
+pub(crate) enum Action {
+    /// Injects a fault, and schedules the next one.
+    InjectFault,
     StartNode(u64),
     KillNode(u64, bool),
     StartStore,
     KillStore,
     StartClient(u64),
-    GoOn(Pid),
-    WakeUp(Place),
-    Mend(Vec<(Place, Place)>),
-    Cut(Vec<(Place, Place)>),
-    EndFirewall(Vec<(Place, Place)>),
+    Resume(Pid),
+    WakeUp(Host),
+    HealLinks(Vec<(Host, Host)>),
+    Cut(Vec<(Host, Host)>),
+    EndFirewall(Vec<(Host, Host)>),
     EndSlowness,
-    HearReplies(Place),
-    EndSlew(Place),
-    RoomAgain(u64),
-    TrueDiskAgain(u64),
-    /// The operator requests the next step of a change of members.
+    EndReplyLoss(Host),
+    EndSlew(Host),
+    FreeDiskSpace(u64),
+    RestoreOriginalDisk(u64),
+    /// The operator requests the next step of a membership change.
     Operate,
     /// The operator replaces a node that has lost data.
     Replace(u64),
@@ -123,35 +122,35 @@ pub(crate) enum Due {
 
 pub(crate) struct World {
     pub(crate) plan: Plan,
-    pub(crate) chance: fastrand::Rng,
+    pub(crate) rng: fastrand::Rng,
     pub(crate) network: Network,
     pub(crate) machines: BTreeMap<u64, Machine>,
     pub(crate) clients: BTreeMap<u64, ClientMachine>,
     pub(crate) store: StoreMachine,
-    pub(crate) reporter: Reporter,
-    pub(crate) figures: Figures,
-    pub(crate) story: Story,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) reporter: EventSender,
+    pub(crate) stats: Stats,
+    pub(crate) trace_log: TraceLog,
+    pub(crate) progress: Arc<RunPhase>,
     pub(crate) operator: Operator,
-    pub(crate) security: Option<Security>,
-    seen: mpsc::UnboundedReceiver<(Duration, Seen)>,
-    court: Court,
-    pub(crate) agenda: BTreeMap<(Duration, u64), Due>,
-    agenda_count: u64,
+    pub(crate) security: Option<SecurityHarness>,
+    events: mpsc::UnboundedReceiver<(Duration, SimEvent)>,
+    oracles: Oracles,
+    pub(crate) schedule: BTreeMap<(Duration, u64), Action>,
+    next_action_id: u64,
     /// The records of the clients, by journal.
     pub(crate) records: BTreeMap<u64, Vec<Record>>,
-    /// The terms in which a leader has served requests, and when it began to.
+    /// The time at which each term's leader began to serve requests.
     pub(crate) terms_led: BTreeMap<u64, Duration>,
     /// The smallest log index for the next check of all disks.
-    look_at_disks_from: u64,
+    next_disk_check: u64,
 }
 
 impl World {
-    pub(crate) fn new(plan: Plan, story: Story) -> Self {
-        let (reporter, seen) = Reporter::new();
-        let chance = random::stream(plan.seed, "faults");
+    pub(crate) fn new(plan: Plan, trace_log: TraceLog) -> Self {
+        let (reporter, events) = EventSender::new();
+        let rng = random::stream(plan.seed, "faults");
         Self {
-            network: Network::new(plan.seed, plan.weather.clone()),
+            network: Network::new(plan.seed, plan.conditions.clone()),
             machines: BTreeMap::new(),
             clients: BTreeMap::new(),
             store: StoreMachine {
@@ -160,41 +159,41 @@ impl World {
                 memory: Arc::default(),
                 cluster_id: Arc::default(),
             },
-            court: Court::new(&plan),
-            figures: Figures::of_one_seed(),
-            agenda: BTreeMap::new(),
-            agenda_count: 0,
+            oracles: Oracles::new(&plan),
+            stats: Stats::of_one_seed(),
+            schedule: BTreeMap::new(),
+            next_action_id: 0,
             records: BTreeMap::new(),
             terms_led: BTreeMap::new(),
-            look_at_disks_from: 1,
+            next_disk_check: 1,
             progress: Arc::default(),
             operator: Operator::new(&plan),
-            security: plan.is_protected().then(|| Security::new(&plan, reporter.clone())),
+            security: plan.is_protected().then(|| SecurityHarness::new(&plan, reporter.clone())),
             plan,
-            chance,
+            rng,
             reporter,
-            seen,
-            story,
+            events,
+            trace_log,
         }
     }
 
-    /// Starts everything, causes faults for the planned time, repairs everything, and checks that
+    /// Starts everything, injects faults for the planned time, repairs everything, and checks that
     /// the cluster recovers.
     pub(crate) async fn run(&mut self) -> Result<(), Violation> {
-        self.protect();
-        self.people();
+        self.enable_security();
+        self.create_machines();
         if let Some(world) = self.plan.slow {
-            let held = self.be_slow(world).await;
-            self.count_weather();
+            let held = self.run_slow_scenario(world).await;
+            self.count_continuous_faults();
             return held;
         }
-        let faults_end = self.plan.faults_last;
-        self.later(self.plan.calm_before, Due::Strike);
-        self.later(Duration::from_secs(1), Due::Operate);
-        let held = self.live_until(faults_end).await;
-        self.count_weather();
+        let faults_end = self.plan.fault_phase;
+        self.schedule_in(self.plan.first_fault_delay, Action::InjectFault);
+        self.schedule_in(Duration::from_secs(1), Action::Operate);
+        let held = self.run_until(faults_end).await;
+        self.count_continuous_faults();
         held?;
-        let healed = self.heal().await;
+        let healed = self.check_recovery().await;
         self.count_log_files();
         self.count_security();
         healed
@@ -208,40 +207,40 @@ impl World {
             let numbers = names.iter().filter_map(|name| name.strip_prefix("segment-"));
             let first = numbers.filter_map(|number| number.parse::<u64>().ok()).min();
             let removed = first.map_or(0, |first| first.saturating_sub(1));
-            self.figures.count_many("log files removed", removed);
+            self.stats.count_many("log files removed", removed);
         }
     }
 
-    /// Counts the faults that act during the whole run. `strike` counts the others.
-    fn count_weather(&mut self) {
-        let did @ Did { lost, slowed, doubled, .. } = self.network.did();
-        self.figures.count_many("slow syncs", process::slow_syncs());
-        self.figures.count_many("messages on slow links", did.on_slow_links);
-        self.figures.count_many("slow connections", did.slow_openings);
-        self.figures.count_many("slow look-ups", did.slow_look_ups);
-        self.figures.count_many("drops by firewalls", did.barred);
-        self.figures.fault(FaultClass::Loss, lost);
-        self.figures.fault(FaultClass::Delay, slowed);
-        self.figures.fault(FaultClass::Repeat, doubled);
+    /// Counts the continuous faults. `inject_fault` counts the others.
+    fn count_continuous_faults(&mut self) {
+        let stats @ NetworkStats { lost, slowed, duplicated, .. } = self.network.stats();
+        self.stats.count_many("slow fsyncs", process::slow_syncs());
+        self.stats.count_many("messages on slow links", stats.on_slow_links);
+        self.stats.count_many("slow connections", stats.slow_connects);
+        self.stats.count_many("slow DNS lookups", stats.slow_lookups);
+        self.stats.count_many("drops by firewalls", stats.blocked);
+        self.stats.fault(FaultClass::Loss, lost);
+        self.stats.fault(FaultClass::Delay, slowed);
+        self.stats.fault(FaultClass::Repeat, duplicated);
         for class in [FaultClass::ClockRates, FaultClass::ClockRatesBeyond, FaultClass::SlowDisk] {
-            self.figures.fault(class, u64::from(self.plan.has(class)));
+            self.stats.fault(class, u64::from(self.plan.has(class)));
         }
     }
 
-    /// Creates all machines, with the clock errors of the plan, and starts a process on each.
-    fn people(&mut self) {
+    /// Creates all machines, with the clock drift of the plan, and starts a process on each.
+    fn create_machines(&mut self) {
         for id in 1..=self.plan.nodes {
             let machine = Machine {
                 disk: FakeDisk::new(self.plan.seed ^ (id << 32)),
                 disk_id: disk_id(id, 0),
                 disks: 0,
-                clocks: self.clocks(Place::Node(id)),
+                clocks: self.clocks(Host::Node(id)),
                 pid: None,
                 node: None,
                 boots: 0,
-                put_aside: None,
+                saved_disk: None,
                 ran_on_a_copy: false,
-                out: id > self.plan.initial_members,
+                is_excluded: id > self.plan.initial_members,
                 spare: id > self.plan.initial_members,
                 replaces: None,
                 flipped: None,
@@ -252,13 +251,13 @@ impl World {
         }
         self.start_store();
         for id in 1..=self.plan.clients {
-            let clocks = self.clocks(Place::Client(id));
-            self.clients.insert(id, ClientMachine { clocks, pid: None, lives: 0 });
+            let clocks = self.clocks(Host::Client(id));
+            self.clients.insert(id, ClientMachine { clocks, pid: None, incarnations: 0 });
             self.start_client(id);
         }
     }
 
-    fn clocks(&mut self, place: Place) -> MachineClocks {
+    fn clocks(&mut self, place: Host) -> MachineClocks {
         let most = match (
             self.plan.has(FaultClass::ClockRatesBeyond),
             self.plan.has(FaultClass::ClockRates),
@@ -267,107 +266,108 @@ impl World {
             (false, true) => 1_000,
             (false, false) => 0,
         };
-        let start = Duration::from_millis(self.chance.u64(0..100_000_000));
-        let mut rates = [self.chance.i64(-most..=most), self.chance.i64(-most..=most)];
+        let start = Duration::from_millis(self.rng.u64(0..100_000_000));
+        let mut rates = [self.rng.i64(-most..=most), self.rng.i64(-most..=most)];
         match (self.plan.mutation, place) {
-            (Some(Mutation::LeaderClockRunsFast), Place::Node(_)) => rates = [500_000; 2],
-            (Some(Mutation::LeaderClockRunsSlow), Place::Node(_)) => rates = [-500_000; 2],
+            (Some(Mutation::LeaderClockRunsFast), Host::Node(_)) => rates = [500_000; 2],
+            (Some(Mutation::LeaderClockRunsSlow), Host::Node(_)) => rates = [-500_000; 2],
             _ => {}
         }
         let counts_sleep = self.plan.mutation != Some(Mutation::HolderForgetsSuspension);
         MachineClocks::new(start, rates[0], rates[1], counts_sleep)
     }
 
-    /// Adds an action to the agenda, due after this delay.
-    pub(crate) fn later(&mut self, after: Duration, due: Due) {
-        self.agenda_count += 1;
-        self.agenda.insert((true_time() + after, self.agenda_count), due);
+    /// Schedules an action after this delay.
+    pub(crate) fn schedule_in(&mut self, after: Duration, due: Action) {
+        self.next_action_id += 1;
+        self.schedule.insert((true_time() + after, self.next_action_id), due);
     }
 
     /// Checks all events and performs all due actions until this time.
-    pub(crate) async fn live_until(&mut self, end: Duration) -> Result<(), Violation> {
+    pub(crate) async fn run_until(&mut self, end: Duration) -> Result<(), Violation> {
         while true_time() < end {
-            self.live_once(end).await?;
+            self.step(end).await?;
         }
         Ok(())
     }
 
     /// Waits for the next event, the next due action or `end`. Then checks all new events, and
     /// performs all due actions.
-    pub(crate) async fn live_once(&mut self, end: Duration) -> Result<(), Violation> {
-        let next = self.agenda.first_key_value().map_or(end, |((at, _), _)| (*at).min(end));
+    pub(crate) async fn step(&mut self, end: Duration) -> Result<(), Violation> {
+        let next = self.schedule.first_key_value().map_or(end, |((at, _), _)| (*at).min(end));
         let wait = next.saturating_sub(true_time());
-        if let Ok(Some((at, seen))) = SimRuntime::timeout(wait, self.seen.recv()).await {
-            self.see(at, seen)?;
+        if let Ok(Some((at, sim_event))) = SimRuntime::timeout(wait, self.events.recv()).await {
+            self.observe(at, sim_event)?;
         }
-        while let Ok((at, seen)) = self.seen.try_recv() {
-            self.see(at, seen)?;
+        while let Ok((at, sim_event)) = self.events.try_recv() {
+            self.observe(at, sim_event)?;
         }
-        while let Some(entry) = self.agenda.first_entry()
+        while let Some(entry) = self.schedule.first_entry()
             && entry.key().0 <= true_time()
         {
             let due = entry.remove();
             self.perform(due);
         }
-        self.security.as_ref().map_or(Ok(()), Security::verdict)
+        self.security.as_ref().map_or(Ok(()), SecurityHarness::verdict)
     }
 
-    pub(crate) fn see(&mut self, at: Duration, seen: Seen) -> Result<(), Violation> {
-        self.story.tell(at, &seen);
-        self.figures.see(&seen);
-        self.court.see(at, &seen)?;
-        self.show_security(&seen);
-        match seen {
-            Seen::Applied { change, .. } => self.look_at_disks(at, &change)?,
-            Seen::Booted { node, outcome: Ok(handle) } => {
+    pub(crate) fn observe(&mut self, at: Duration, sim_event: SimEvent) -> Result<(), Violation> {
+        self.trace_log.record(at, &sim_event);
+        self.stats.observe(&sim_event);
+        self.oracles.observe(at, &sim_event)?;
+        self.notify_monitor(&sim_event);
+        match sim_event {
+            SimEvent::Applied { change, .. } => self.check_disks(at, &change)?,
+            SimEvent::Booted { node, outcome: Ok(handle) } => {
                 if let Some(machine) = self.machines.get_mut(&node) {
                     if let Some(reached) = machine.flipped.take() {
-                        machine.out = handle.peer_handler().facts().recovered < reached;
+                        machine.is_excluded = handle.peer_handler().facts().recovered < reached;
                     }
-                    let lost = machine.out && machine.put_aside.is_none();
+                    let lost = machine.is_excluded && machine.saved_disk.is_none();
                     machine.node = Some(handle);
                     if lost {
-                        self.replace_later(node);
+                        self.schedule_replacement(node);
                     }
                 }
             }
-            Seen::Booted { node, outcome: Err(_) } => self.refused_to_start(node),
-            Seen::Failed { node, .. } => {
-                self.later(Duration::from_millis(50), Due::KillNode(node, false))
+            SimEvent::Booted { node, outcome: Err(_) } => self.on_start_failure(node),
+            SimEvent::Failed { node, .. } => {
+                self.schedule_in(Duration::from_millis(50), Action::KillNode(node, false))
             }
-            Seen::LeftInOrder { node } => {
+            SimEvent::ShutDown { node } => {
                 self.kill_node(node, false);
-                self.later(Duration::from_millis(500), Due::StartNode(node));
+                self.schedule_in(Duration::from_millis(500), Action::StartNode(node));
             }
-            Seen::Stands { node, term, role: Role::Leader, serves: true, .. } => {
+            SimEvent::RoleChanged { node, term, role: Role::Leader, serves: true, .. } => {
                 if let Some(id) = self.machines[&node].node.as_ref().and_then(|it| it.cluster_id())
                 {
                     self.store.cluster_id.get_or_init(|| id);
                 }
                 self.terms_led.entry(term).or_insert(at);
             }
-            Seen::Recorded { journal, record } => {
+            SimEvent::Recorded { journal, record } => {
                 self.records.entry(journal).or_default().push(record);
             }
-            Seen::ChangeAnswered { change, done: true, .. } => self.members_changed(change),
-            Seen::StoreFailed { .. } => self.later(Duration::from_millis(50), Due::KillStore),
+            SimEvent::ChangeAnswered { change, done: true, .. } => self.members_changed(change),
+            SimEvent::StoreFailed { .. } => {
+                self.schedule_in(Duration::from_millis(50), Action::KillStore)
+            }
             _ => {}
         }
         Ok(())
     }
 
-    /// Reads from all disks what they durably have of a batch, as soon as the first node has
-    /// applied it.
-    fn look_at_disks(&mut self, at: Duration, change: &Change) -> Result<(), Violation> {
+    /// Checks on all disks whether a batch is durable, as soon as the first node has applied it.
+    fn check_disks(&mut self, at: Duration, change: &Change) -> Result<(), Violation> {
         let Change::Batch(batch) = change else { return Ok(()) };
         let index = batch.log_index;
-        if index < self.look_at_disks_from {
+        if index < self.next_disk_check {
             return Ok(());
         }
-        self.look_at_disks_from = index + LOOK_AT_DISKS_EVERY;
+        self.next_disk_check = index + DISK_CHECK_INTERVAL;
         let logs = self.logs_of_voters(index);
-        self.figures.count("looks at all disks");
-        self.see(at, Seen::LogsOnDisk { index, logs })
+        self.stats.count("durability checks");
+        self.observe(at, SimEvent::LogsOnDisk { index, logs })
     }
 
     pub(crate) fn faults_are_over(&self) -> bool {
@@ -379,22 +379,22 @@ impl World {
         u32::try_from(self.terms_led.len()).unwrap_or(u32::MAX)
     }
 
-    /// Starts the node again later, because a full disk gets free space again. A node that has lost
-    /// data stays stopped until it is replaced.
-    fn refused_to_start(&mut self, node: u64) {
+    /// Schedules a restart, because a full disk is only temporary. A node that has lost data stays
+    /// stopped until it is replaced.
+    fn on_start_failure(&mut self, node: u64) {
         self.kill_node(node, false);
         let Some(machine) = self.machines.get(&node) else { return };
-        match machine.out && !machine.spare && machine.replaces.is_none() {
-            true => self.replace_later(node),
-            false => self.later(Duration::from_secs(1), Due::StartNode(node)),
+        match machine.is_excluded && !machine.spare && machine.replaces.is_none() {
+            true => self.schedule_replacement(node),
+            false => self.schedule_in(Duration::from_secs(1), Action::StartNode(node)),
         }
     }
 
-    /// Lets the operator replace a node that has lost data, in the runs in which it does so.
-    pub(crate) fn replace_later(&mut self, node: u64) {
+    /// Schedules the replacement of a node that has lost data, if the plan enables replacements.
+    pub(crate) fn schedule_replacement(&mut self, node: u64) {
         let Some(machine) = self.machines.get(&node) else { return };
         if self.plan.replaces && !machine.spare && machine.replaces.is_none() {
-            self.later(Duration::from_secs(1), Due::Replace(node));
+            self.schedule_in(Duration::from_secs(1), Action::Replace(node));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The shipped nodes and the shipped store, on simulated hosts.
+//! The production nodes and the production store, on simulated hosts.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ impl Node {
             "#,
             number = self.number
         );
-        let mut config = Config::parse(&text).expect("a good config");
+        let mut config = Config::parse(&text).expect("a valid config");
         config.timing.client_keepalive = Duration::from_secs(1);
         config.cluster.stamp_interval_ms = 200;
         config

@@ -16,7 +16,7 @@ pub(crate) struct HostClock {
 }
 
 impl HostClock {
-    /// Draws a random clock. Its error is at most half of the allowed difference between two
+    /// Creates a random clock. Its drift is at most half of the allowed difference between two
     /// clocks.
     pub(crate) fn draw(random: &mut fastrand::Rng) -> Self {
         let offset = Duration::from_millis(random.u64(0..1_000_000_000));
@@ -36,15 +36,15 @@ impl Clock for HostClock {
 
 /// Random numbers from a seed.
 #[derive(Debug)]
-pub(crate) struct Seeded(Mutex<fastrand::Rng>);
+pub(crate) struct SeededRandom(Mutex<fastrand::Rng>);
 
-impl Seeded {
+impl SeededRandom {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Mutex::new(fastrand::Rng::with_seed(seed)))
     }
 }
 
-impl Random for Seeded {
+impl Random for SeededRandom {
     fn draw(&self) -> [u8; 16] {
         self.0.lock().u128(..).to_le_bytes()
     }

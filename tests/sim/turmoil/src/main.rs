@@ -6,18 +6,18 @@
 //! opened again.
 //!
 //! Time, network, clocks and the disks of nodes are simulated. The store's database is in a real
-//! directory. turmoil does not repeat lost TCP segments, so a connection that was cut stays silent
-//! until a keepalive or a timeout ends it. Every test proves that its fault happened:
-//! [`network::Wire`] counts writes into a cut or held link.
+//! directory. turmoil does not retransmit lost TCP segments, so a connection that was cut stays
+//! silent until a keepalive or a timeout ends it. Every test proves that its fault happened:
+//! [`network::CountingStream`] counts writes into a cut or held link.
 
 mod forwarding;
 mod hosts;
-mod lab;
 mod machine;
 mod network;
 mod panics;
 mod plain;
 mod runtime;
 mod session;
+mod simulation;
 mod store;
 mod waiting;

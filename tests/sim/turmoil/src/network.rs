@@ -25,7 +25,7 @@ pub(crate) struct Links(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     blocked: BTreeSet<(String, String)>,
-    hits: u64,
+    blocked_writes: u64,
 }
 
 impl Links {
@@ -38,14 +38,14 @@ impl Links {
     }
 
     /// Number of writes into cut or held links.
-    pub(crate) fn hits(&self) -> u64 {
-        self.0.lock().hits
+    pub(crate) fn blocked_writes(&self) -> u64 {
+        self.0.lock().blocked_writes
     }
 
-    fn written(&self, way: &(String, String)) {
+    fn written(&self, link: &(String, String)) {
         let mut state = self.0.lock();
-        if state.blocked.contains(way) {
-            state.hits += 1;
+        if state.blocked.contains(link) {
+            state.blocked_writes += 1;
         }
     }
 }
@@ -74,14 +74,14 @@ impl Connector for SimConnector {
     }
 }
 
-type Dialled = Pin<Box<dyn Future<Output = io::Result<TokioIo<Wire>>> + Send>>;
+type DialFuture = Pin<Box<dyn Future<Output = io::Result<TokioIo<CountingStream>>> + Send>>;
 
-fn dial(links: Links) -> impl Fn(Uri) -> Dialled {
+fn dial(links: Links) -> impl Fn(Uri) -> DialFuture {
     move |uri| {
         let links = links.clone();
         async move {
             let place = uri.authority().ok_or(io::ErrorKind::InvalidInput)?.to_string();
-            Ok(TokioIo::new(Wire::new(TcpStream::connect(place).await?, &links)?))
+            Ok(TokioIo::new(CountingStream::new(TcpStream::connect(place).await?, &links)?))
         }
         .boxed()
     }
@@ -91,7 +91,8 @@ fn dial(links: Links) -> impl Fn(Uri) -> Dialled {
 pub(crate) async fn listen(port: u16, links: &Links) -> io::Result<Incoming> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let accepted = stream::unfold((listener, links.clone()), |(listener, links)| async move {
-        let accepted = listener.accept().await.and_then(|(stream, _)| Wire::new(stream, &links));
+        let accepted =
+            listener.accept().await.and_then(|(stream, _)| CountingStream::new(stream, &links));
         Some((accepted, (listener, links)))
     });
     Ok(Incoming::new(accepted))
@@ -99,29 +100,29 @@ pub(crate) async fn listen(port: u16, links: &Links) -> io::Result<Incoming> {
 
 /// A simulated connection that counts its writes into a cut or held link.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct CountingStream {
     stream: TcpStream,
-    way: (String, String),
+    link: (String, String),
     links: Links,
 }
 
-impl Wire {
+impl CountingStream {
     fn new(stream: TcpStream, links: &Links) -> io::Result<Self> {
         let name = |address: std::net::SocketAddr| {
             turmoil::reverse_lookup(address.ip()).ok_or(io::ErrorKind::NotFound)
         };
-        let way = (name(stream.local_addr()?)?, name(stream.peer_addr()?)?);
-        Ok(Self { stream, way, links: links.clone() })
+        let link = (name(stream.local_addr()?)?, name(stream.peer_addr()?)?);
+        Ok(Self { stream, link, links: links.clone() })
     }
 }
 
-impl Connected for Wire {
+impl Connected for CountingStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for CountingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -131,13 +132,13 @@ impl AsyncRead for Wire {
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for CountingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.links.written(&self.way);
+        self.links.written(&self.link);
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

@@ -7,7 +7,7 @@ use leasehold_api::{Problem, duration_from_std};
 use leasehold_types::Fault;
 use tonic::Status;
 
-/// Longer than a node needs to replace a connection that has lost packets for good.
+/// A ttl that outlasts the time that a node needs to replace a dead connection.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
 
 /// A request for `resource` with this request id.
@@ -27,7 +27,7 @@ pub(crate) fn token(answer: pb::AcquireResponse) -> u64 {
     answer.lease.expect("a lease").token
 }
 
-/// The fault that a status reports. Panics if the answer was definite.
+/// The fault that a status reports. Panics if the response was definite.
 pub(crate) fn fault(status: &Status) -> Fault {
     match Problem::from(status) {
         Problem::Fault(fault) => fault,

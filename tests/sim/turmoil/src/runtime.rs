@@ -12,13 +12,13 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 thread_local! {
-    // One generator for each thread, because a simulated world runs in one thread.
-    static DRAWS: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(0)) };
+    // One generator per thread, because each simulation runs on one thread.
+    static RNG: RefCell<fastrand::Rng> = const { RefCell::new(fastrand::Rng::with_seed(0)) };
 }
 
 /// Seeds the random numbers of the nodes on this thread.
 pub(crate) fn seed(seed: u64) {
-    DRAWS.with_borrow_mut(|draws| draws.seed(seed));
+    RNG.with_borrow_mut(|rng| rng.seed(seed));
 }
 
 /// Tokio with seeded random numbers.
@@ -40,7 +40,7 @@ impl AsyncRuntime for SeededTokio {
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn thread_rng() -> SmallRng {
-        SmallRng::seed_from_u64(DRAWS.with_borrow_mut(|draws| draws.u64(..)))
+        SmallRng::seed_from_u64(RNG.with_borrow_mut(|rng| rng.u64(..)))
     }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>

@@ -6,7 +6,7 @@ use leasehold_client::{LeaseGuard, LeaseState, LostReason};
 use leasehold_types::Standing;
 
 use crate::hosts::NODES;
-use crate::lab::{Ended, Lab, World, others};
+use crate::simulation::{RunStats, SimHandle, Simulation, others};
 
 const TTL: Duration = Duration::from_secs(4);
 /// Longer than the ttl. A lease that was not renewed in this time is lost.
@@ -14,129 +14,131 @@ const LONGER: Duration = Duration::from_secs(6);
 
 /// Tests that a client keeps its lease during a fault and after the repair. The fault is at the
 /// leader, because the client's stream goes there.
-fn holds_through(
+fn assert_lease_survives(
     seed: u64,
-    fault: impl AsyncFnOnce(&Lab, &'static str) + 'static,
-    healed: impl AsyncFnOnce(&Lab, &'static str) + 'static,
-) -> Ended {
-    let mut world = World::new(seed);
-    world.story("client", async move |lab| {
+    fault: impl AsyncFnOnce(&SimHandle, &'static str) + 'static,
+    healed: impl AsyncFnOnce(&SimHandle, &'static str) + 'static,
+) -> RunStats {
+    let mut simulation = Simulation::new(seed);
+    simulation.script("client", async move |handle| {
         // A client that connects before there is a leader may stay with another node.
-        lab.leader().await;
-        let client = lab.client("client", &NODES);
+        handle.leader().await;
+        let client = handle.client("client", &NODES);
         let lease = client.acquire("r").ttl(TTL).await.expect("granted");
         // By now, the stream goes to the leader, or it will after the first renewal.
         tokio::time::sleep(TTL / 2).await;
-        let node = lab.leader().await;
-        fault(&lab, node).await;
-        held_for(&lab, &lease, LONGER).await;
+        let node = handle.leader().await;
+        fault(&handle, node).await;
+        assert_held_for(&handle, &lease, LONGER).await;
         let [elsewhere, _] = others(node);
-        let view = lab.client("reader", &[elsewhere]).get("r").await.expect("a majority answers");
+        let view =
+            handle.client("reader", &[elsewhere]).get("r").await.expect("a majority answers");
         let held = view.lease.map(|claim| claim.standing);
         assert_eq!(held, Some(Standing::Held { token: lease.token() }));
-        healed(&lab, node).await;
-        held_for(&lab, &lease, LONGER).await;
+        healed(&handle, node).await;
+        assert_held_for(&handle, &lease, LONGER).await;
         assert_eq!(lease.release().await, Ok(()));
     });
-    world.run()
+    simulation.run()
 }
 
 /// Checks repeatedly, for this time, that the client has not lost its lease.
-async fn held_for(lab: &Lab, lease: &LeaseGuard, time: Duration) {
-    let until = lab.now() + time;
-    while lab.now() < until {
+async fn assert_held_for(handle: &SimHandle, lease: &LeaseGuard, time: Duration) {
+    let until = handle.now() + time;
+    while handle.now() < until {
         let state = lease.state();
-        assert!(!matches!(state, LeaseState::Lost { .. }), "{state:?} at {:?}", lab.now());
+        assert!(!matches!(state, LeaseState::Lost { .. }), "{state:?} at {:?}", handle.now());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[test]
-fn a_lease_is_held_while_its_client_is_cut_from_the_leader() {
-    let ended = holds_through(
+fn a_lease_survives_a_partition_between_client_and_leader() {
+    let stats = assert_lease_survives(
         1,
-        async |lab, node| lab.cut("client", node),
-        async |lab, node| lab.mend("client", node),
+        async |handle, node| handle.cut("client", node),
+        async |handle, node| handle.repair("client", node),
     );
-    assert!(ended.hits > 0, "something met the cut");
+    assert!(stats.blocked_writes > 0, "the partition blocked no traffic");
 }
 
 #[test]
 fn a_lease_is_held_while_the_leader_does_not_hear_its_client() {
-    let ended = holds_through(
+    let stats = assert_lease_survives(
         2,
-        async |lab, node| lab.cut_one_way("client", node),
-        async |lab, node| lab.mend("client", node),
+        async |handle, node| handle.cut_one_way("client", node),
+        async |handle, node| handle.repair("client", node),
     );
-    assert!(ended.hits > 0, "something met the cut");
+    assert!(stats.blocked_writes > 0, "the partition blocked no traffic");
 }
 
 #[test]
 fn a_lease_is_held_while_its_client_does_not_hear_the_leader() {
-    let ended = holds_through(
+    let stats = assert_lease_survives(
         3,
-        async |lab, node| lab.cut_one_way(node, "client"),
-        async |lab, node| lab.mend("client", node),
+        async |handle, node| handle.cut_one_way(node, "client"),
+        async |handle, node| handle.repair("client", node),
     );
-    assert!(ended.hits > 0, "something met the cut");
+    assert!(stats.blocked_writes > 0, "the partition blocked no traffic");
 }
 
 #[test]
-fn a_lease_is_held_while_its_stream_is_held_up_and_when_all_of_it_arrives_late() {
-    let ended = holds_through(
+fn a_lease_survives_a_stalled_stream_and_its_late_delivery() {
+    let stats = assert_lease_survives(
         4,
-        async |lab, node| lab.hold("client", node),
-        async |lab, node| lab.let_go("client", node),
+        async |handle, node| handle.hold("client", node),
+        async |handle, node| handle.release("client", node),
     );
-    assert!(ended.hits > 0, "something was held up");
+    assert!(stats.blocked_writes > 0, "no traffic was delayed");
 }
 
 #[test]
 fn a_lease_is_held_while_the_leader_crashes_and_comes_back() {
-    let ended = holds_through(
+    let stats = assert_lease_survives(
         5,
-        async |lab, node| lab.crash(node).await,
-        async |lab, node| lab.bounce(node).await,
+        async |handle, node| handle.crash(node).await,
+        async |handle, node| handle.bounce(node).await,
     );
-    assert_eq!(ended.crashes, 1);
+    assert_eq!(stats.crashes, 1);
 }
 
 #[test]
-fn a_lease_is_held_while_the_leader_is_cut_from_its_peers() {
-    let ended = holds_through(
+fn a_lease_survives_a_partition_between_leader_and_followers() {
+    let stats = assert_lease_survives(
         6,
-        async |lab, node| others(node).iter().for_each(|peer| lab.cut(node, peer)),
-        async |lab, node| others(node).iter().for_each(|peer| lab.mend(node, peer)),
+        async |handle, node| others(node).iter().for_each(|peer| handle.cut(node, peer)),
+        async |handle, node| others(node).iter().for_each(|peer| handle.repair(node, peer)),
     );
-    assert!(ended.hits > 0, "something met the cut");
+    assert!(stats.blocked_writes > 0, "the partition blocked no traffic");
 }
 
 #[test]
-fn a_client_cut_from_all_nodes_stops_believing_before_another_is_granted() {
-    let mut world = World::new(7);
-    world.story("first", async move |lab| {
-        let lease = lab.client("first", &NODES).acquire("r").ttl(TTL).await.expect("granted");
-        lab.say("held");
-        lab.hear("queued").await;
-        NODES.iter().for_each(|node| lab.cut("first", node));
+fn an_isolated_client_reports_its_lease_lost_before_the_next_grant() {
+    let mut simulation = Simulation::new(7);
+    simulation.script("first", async move |handle| {
+        let lease = handle.client("first", &NODES).acquire("r").ttl(TTL).await.expect("granted");
+        handle.signal("held");
+        handle.wait_for_signal("queued").await;
+        NODES.iter().for_each(|node| handle.cut("first", node));
         assert_eq!(lease.lost().await, LostReason::BoundPassed);
-        assert!(!lab.has_heard("granted"), "somebody else holds already");
-        lab.say("lost");
+        assert!(!handle.is_signalled("granted"), "the second client was granted too early");
+        handle.signal("lost");
     });
-    world.story("second", async move |lab| {
-        lab.hear("held").await;
-        let client = lab.client("second", &NODES);
+    simulation.script("second", async move |handle| {
+        handle.wait_for_signal("held").await;
+        let client = handle.client("second", &NODES);
         let waiting = tokio::spawn(client.acquire("r").ttl(TTL).wait(5 * TTL).into_future());
-        lab.until("in the queue", async || {
-            client.get("r").await.is_ok_and(|view| view.queue_length == 1)
-        })
-        .await;
-        lab.say("queued");
+        handle
+            .until("in the queue", async || {
+                client.get("r").await.is_ok_and(|view| view.queue_length == 1)
+            })
+            .await;
+        handle.signal("queued");
         let lease = waiting.await.expect("no panic").expect("granted");
-        lab.say("granted");
-        assert!(lab.has_heard("lost"), "the first still believes");
+        handle.signal("granted");
+        assert!(handle.is_signalled("lost"), "the first client still relies on its lease");
         lease.release().await.expect("a majority answers");
     });
-    let ended = world.run();
-    assert!(ended.hits > 0, "something met the cut");
+    let stats = simulation.run();
+    assert!(stats.blocked_writes > 0, "the partition blocked no traffic");
 }

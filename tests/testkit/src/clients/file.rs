@@ -9,13 +9,13 @@ use leasehold_history::record::Record;
 use leasehold_history::{History, Recorder};
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::{Notes, Outcome, latest};
+use super::{ClientEnv, Outcome, latest};
 
 /// Writes the records of a real process to a file.
 #[derive(Debug)]
 pub struct JournalFile(pub Recorder);
 
-impl Notes for JournalFile {
+impl ClientEnv for JournalFile {
     fn now_ns(&self) -> u64 {
         self.0.now_ns()
     }
@@ -24,7 +24,7 @@ impl Notes for JournalFile {
         self.0.record(record)
     }
 
-    /// The test continues the process when the lease has expired.
+    /// Sends SIGSTOP to this process. The test resumes it after the lease has expired.
     fn stop(&self) -> BoxFuture<'_, io::Result<()>> {
         async { Ok(kill_process(getpid(), Signal::STOP)?) }.boxed()
     }
@@ -42,12 +42,12 @@ pub fn read_journal(path: &Path) -> Outcome<Vec<Record>> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_history::record::{Done, Increment, Outcome as Answer};
+    use leasehold_history::record::{Increment, IncrementResult, Outcome as Answer};
 
     use super::*;
 
     #[test]
-    fn a_line_that_a_kill_cut_short_is_ignored() {
+    fn a_truncated_last_line_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("journal");
         let increment = Record::Increment(Increment {
@@ -56,7 +56,7 @@ mod tests {
             id: "a".into(),
             invoked_ns: 1,
             answered_ns: Some(2),
-            outcome: Answer::Ok(Done {}),
+            outcome: Answer::Ok(IncrementResult {}),
         });
         Recorder::create(&path).unwrap().record(&increment).unwrap();
         let mut text = fs::read(&path).unwrap();

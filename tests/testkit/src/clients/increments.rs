@@ -1,8 +1,7 @@
 //! Increments of a counter in the store.
 //!
-//! An increment reads the count. Then one atomic write puts the next count and appends the
-//! increment's name to a log. So a lost increment can be found in two ways: in the count, and by
-//! its name.
+//! An increment reads the count. Then one atomic write stores the next count and appends the
+//! increment's id to a log. So a lost increment shows both as a wrong count and as a missing id.
 
 use leasehold_client::{Entry, Error, FencedStore, LeaseGuard, Mutation, StoreClient, WriteResult};
 use leasehold_types::{FencingToken, StoreRefusal};
@@ -10,33 +9,33 @@ use leasehold_types::{FencingToken, StoreRefusal};
 use super::Outcome;
 use super::journal::Journal;
 use leasehold_history::record as line;
-use leasehold_history::record::{Outcome as Answer, Record, Refused, Token, Total};
+use leasehold_history::record::{Outcome as Answer, Record, RefusalDetails, Token, Total};
 
 const COUNT: &str = "count";
 const LOG: &str = "log/";
-/// Names in one key of the log. A short value makes an append cheap.
-const NAMES_PER_KEY: u64 = 64;
+/// The number of increment ids in one key of the log. Short values keep appends cheap.
+const IDS_PER_KEY: u64 = 64;
 
 /// How a worker writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
-    /// Through [`FencedStore`], which checks the lease again before each write.
+pub(super) enum WriteMode {
+    /// Writes through [`FencedStore`], which checks the lease again before each write.
     Library,
-    /// With explicit token and sequence number, like a client in another language. The store must
-    /// refuse what is sent too late.
+    /// Writes with an explicit token and sequence number, like a client without the library. The
+    /// store must refuse stale writes.
     Explicit,
-    /// With the same token from every worker, so that the store refuses nothing.
-    Unprotected,
+    /// All workers write with the same token, so that the store refuses nothing.
+    Unfenced,
 }
 
-/// The increments under one lease.
-pub(super) struct Tenure<'a> {
+/// Increments a counter under one lease.
+pub(super) struct Incrementer<'a> {
     pub(super) journal: &'a Journal,
     pub(super) store_name: String,
     pub(super) store: &'a StoreClient,
     pub(super) fenced: FencedStore,
     pub(super) guard: &'a LeaseGuard,
-    pub(super) manner: Manner,
+    pub(super) mode: WriteMode,
     /// Number of writes sent under this lease.
     pub(super) writes: u64,
     pub(super) increments_only: bool,
@@ -45,26 +44,26 @@ pub(super) struct Tenure<'a> {
     pub(super) believed_ns: u64,
 }
 
-impl Tenure<'_> {
+impl Incrementer<'_> {
     /// Makes one increment, and returns whether it was acknowledged. If not, the worker must give
     /// up the lease, because an unanswered write may still be applied until the store has seen a
     /// larger token.
     pub(super) async fn increment(&mut self, id: &str, stops: bool) -> Outcome<bool> {
         let Some(count) = self.read().await? else { return Ok(false) };
-        if !self.believes() {
+        if !self.check_lease() {
             return Ok(false);
         }
         if stops {
-            // Stops between check and write, where no check helps. The process continues later,
-            // perhaps after the lease has expired.
-            self.journal.notes.stop().await?;
-            // Updates `believed_ns`. The result is ignored, because the write must be late.
-            self.believes();
+            // Pauses the process between the lease check and the write. It may resume after the
+            // lease has expired.
+            self.journal.env.stop().await?;
+            // Updates `believed_ns`. The result is ignored, because the test needs the stale write.
+            self.check_lease();
         }
         self.write(count, id).await
     }
 
-    fn believes(&mut self) -> bool {
+    fn check_lease(&mut self) -> bool {
         let before = self.journal.begin();
         let believes = self.guard.check().is_ok() || self.never_checks;
         if believes {
@@ -74,7 +73,7 @@ impl Tenure<'_> {
     }
 
     async fn read(&self) -> Outcome<Option<u64>> {
-        let token = (self.manner != Manner::Unprotected).then(|| self.guard.token());
+        let token = (self.mode != WriteMode::Unfenced).then(|| self.guard.token());
         let mut call = line::Read {
             client: self.journal.client(),
             store: self.store_name.clone(),
@@ -86,23 +85,23 @@ impl Tenure<'_> {
             outcome: Answer::Unknown,
         };
         self.note(|| Record::Read(call.clone()))?;
-        let answer = match self.manner {
-            Manner::Library => self.fenced.get(COUNT).await,
-            Manner::Explicit | Manner::Unprotected => {
+        let answer = match self.mode {
+            WriteMode::Library => self.fenced.get(COUNT).await,
+            WriteMode::Explicit | WriteMode::Unfenced => {
                 let got = self.store.get(self.guard.resource(), COUNT, token).await;
                 got.map(|got| got.entry)
             }
         };
         call.answered_ns = Some(self.journal.now());
-        let count = answer.as_ref().ok().map(|entry| count_in(entry.as_ref())).transpose()?;
-        call.outcome = answered(answer, found)?;
+        let count = answer.as_ref().ok().map(|entry| parse_counter(entry.as_ref())).transpose()?;
+        call.outcome = answered(answer, to_read_result)?;
         self.note(|| Record::Read(call))?;
         Ok(count)
     }
 
     async fn write(&mut self, count: u64, id: &str) -> Outcome<bool> {
         self.writes += 1;
-        let (next, key) = ((count + 1).to_string(), format!("{LOG}{:08}", count / NAMES_PER_KEY));
+        let (next, key) = ((count + 1).to_string(), format!("{LOG}{:08}", count / IDS_PER_KEY));
         let name = format!("{id};");
         let mutations =
             vec![Mutation::put(COUNT, next.clone()), Mutation::append(&key, name.clone())];
@@ -133,10 +132,11 @@ impl Tenure<'_> {
         self.journal.write(&Record::Increment(increment.clone()))?;
         let answer = self.send(mutations).await;
         call.answered_ns = Some(self.journal.now());
-        call.outcome = answered(answer, |written| line::Written { revision: written.revision })?;
+        call.outcome =
+            answered(answer, |written| line::WriteResult { revision: written.revision })?;
         increment.answered_ns = call.answered_ns;
         increment.outcome = match &call.outcome {
-            Answer::Ok(_) => Answer::Ok(line::Done {}),
+            Answer::Ok(_) => Answer::Ok(line::IncrementResult {}),
             Answer::Refused(no) => Answer::Refused(no.clone()),
             Answer::Unknown => Answer::Unknown,
         };
@@ -148,68 +148,68 @@ impl Tenure<'_> {
 
     async fn send(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
         let resource = self.guard.resource();
-        match self.manner {
-            Manner::Library => self.fenced.write(mutations).await,
-            Manner::Explicit => {
+        match self.mode {
+            WriteMode::Library => self.fenced.write(mutations).await,
+            WriteMode::Explicit => {
                 let token = self.guard.token();
                 self.store.write_with(resource, token, self.writes, mutations).await
             }
-            Manner::Unprotected => {
+            WriteMode::Unfenced => {
                 let token = FencingToken::new(1).expect("1 is a token");
                 self.store.write_with(resource, token, 0, mutations).await
             }
         }
     }
 
-    /// Records a call to the store. Calls without protection are left out, because they break the
-    /// store's rules on purpose.
+    /// Records a call to the store. Unfenced calls are left out, because they break the store's
+    /// rules on purpose.
     fn note(&self, record: impl FnOnce() -> Record) -> Outcome<()> {
-        if self.manner != Manner::Unprotected && !self.increments_only {
+        if self.mode != WriteMode::Unfenced && !self.increments_only {
             self.journal.write(&record())?;
         }
         Ok(())
     }
 }
 
-fn count_in(entry: Option<&Entry>) -> Outcome<u64> {
+fn parse_counter(entry: Option<&Entry>) -> Outcome<u64> {
     let Some(entry) = entry else { return Ok(0) };
     Ok(std::str::from_utf8(&entry.value)?.parse()?)
 }
 
-pub(super) fn found(entry: Option<Entry>) -> line::Found {
+pub(super) fn to_read_result(entry: Option<Entry>) -> line::ReadResult {
     let entry = entry.and_then(|entry| {
         let value = String::from_utf8_lossy(&entry.value).into_owned();
         Some(line::Entry { value, version: entry.version, token: Token::new(entry.token)? })
     });
-    line::Found { entry }
+    line::ReadResult { entry }
 }
 
-/// The store's answer as a history records it. A fault is unknown, unless it says that nothing was
-/// applied.
+/// Converts the store's response into a history outcome. A fault becomes `Unknown`, unless it says
+/// that nothing was applied.
 pub(super) fn answered<T, A>(
     answer: Result<T, Error>,
-    say: impl FnOnce(T) -> A,
+    convert: impl FnOnce(T) -> A,
 ) -> Outcome<Answer<A>> {
     Ok(match answer {
-        Ok(answer) => Answer::Ok(say(answer)),
+        Ok(answer) => Answer::Ok(convert(answer)),
         Err(Error::Store(StoreRefusal::StaleToken { mark_token, mark_sequence, .. })) => {
-            Answer::Refused(Refused {
+            Answer::Refused(RefusalDetails {
                 mark_token: Token::new(mark_token),
                 mark_sequence: Some(mark_sequence),
-                ..Refused::because("STALE_TOKEN")
+                ..RefusalDetails::because("STALE_TOKEN")
             })
         }
         Err(Error::Store(StoreRefusal::StaleSequence { mark_token, mark_sequence, .. })) => {
-            Answer::Refused(Refused {
+            Answer::Refused(RefusalDetails {
                 mark_token: Token::new(mark_token),
                 mark_sequence: Some(mark_sequence),
-                ..Refused::because("STALE_SEQUENCE")
+                ..RefusalDetails::because("STALE_SEQUENCE")
             })
         }
-        Err(Error::Store(no)) => Answer::Refused(Refused::because(no.reason())),
-        Err(Error::Lost(_)) => Answer::Refused(Refused::because("NOT_SENT")),
+        Err(Error::Store(no)) => Answer::Refused(RefusalDetails::because(no.reason())),
+        Err(Error::Lost(_)) => Answer::Refused(RefusalDetails::because("NOT_SENT")),
         Err(Error::Fault(fault)) if fault.surely_not_applied() => {
-            Answer::Refused(Refused::because("NOT_APPLIED"))
+            Answer::Refused(RefusalDetails::because("NOT_APPLIED"))
         }
         Err(Error::Fault(_)) => Answer::Unknown,
         Err(other) => return Err(other.into()),
@@ -221,7 +221,7 @@ pub(super) fn answered<T, A>(
 /// # Errors
 /// The store does not answer, or the counter is not a number.
 pub async fn total(store: &StoreClient, resource: &str) -> Outcome<Total> {
-    let value = count_in(store.get(resource, COUNT, None).await?.entry.as_ref())?;
+    let value = parse_counter(store.get(resource, COUNT, None).await?.entry.as_ref())?;
     let mut ids = Vec::new();
     for entry in store.list(resource, LOG, None).await? {
         let names = std::str::from_utf8(&entry.value)?;

@@ -1,8 +1,8 @@
-//! The record of one client, which is complete even if the client is killed during a call.
+//! The journal of one client. It stays complete even if the client is killed during a call.
 //!
 //! A call is recorded twice: before it is sent, with an unknown outcome, and again when the outcome
-//! is known. Both records have the same client, kind and start time. Two calls of a client never
-//! have the same start time, so [`latest`] can tell which records belong together.
+//! is known. Both records have the same client, kind and start time. Start times are unique within
+//! a client, so [`latest`] can match the two records.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -16,9 +16,9 @@ use leasehold_client::internal::Runtime;
 
 use leasehold_history::record::Record;
 
-/// What a client uses of the process in which it runs.
-pub trait Notes: Debug + Send + Sync + 'static {
-    /// The current time of the history.
+/// The environment of a test client, real or simulated: its clock, its journal and process control.
+pub trait ClientEnv: Debug + Send + Sync + 'static {
+    /// The current time on the clock that all clients of the history share.
     fn now_ns(&self) -> u64;
 
     /// Stores a record. It must survive if the process is killed afterwards.
@@ -27,20 +27,19 @@ pub trait Notes: Debug + Send + Sync + 'static {
     /// The record was not stored, so the history is incomplete.
     fn write(&self, record: &Record) -> io::Result<()>;
 
-    /// Is called with each lease that the client gets.
+    /// Called for each lease that the client acquires.
     fn granted(&self, lease: &Arc<LeaseGuard>) {
         let _ = lease;
     }
 
-    /// Stops the whole process, as SIGSTOP does. The test that started it continues it after a
-    /// while.
+    /// Pauses the whole process, as SIGSTOP does. The test resumes it later.
     fn stop(&self) -> BoxFuture<'_, io::Result<()>>;
 }
 
-/// The record of one client. Clones write to the same record.
+/// Records the calls of one client. Clones write to the same journal.
 #[derive(Clone, Debug)]
 pub struct Journal {
-    pub(super) notes: Arc<dyn Notes>,
+    pub(super) env: Arc<dyn ClientEnv>,
     pub(super) runtime: Arc<dyn Runtime>,
     client: String,
     last_ns: Arc<AtomicU64>,
@@ -48,8 +47,8 @@ pub struct Journal {
 
 impl Journal {
     /// A journal for the client with this name.
-    pub fn new(notes: Arc<dyn Notes>, runtime: Arc<dyn Runtime>, client: &str) -> Self {
-        Self { notes, runtime, client: client.to_owned(), last_ns: Arc::default() }
+    pub fn new(env: Arc<dyn ClientEnv>, runtime: Arc<dyn Runtime>, client: &str) -> Self {
+        Self { env, runtime, client: client.to_owned(), last_ns: Arc::default() }
     }
 
     pub(super) fn client(&self) -> String {
@@ -58,20 +57,20 @@ impl Journal {
 
     /// The start time of a call. No other call of this client has the same one.
     pub(super) fn begin(&self) -> u64 {
-        let now = self.notes.now_ns();
+        let now = self.env.now_ns();
         let after = |last: u64| Some(now.max(last + 1));
         let last = self.last_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, after);
         now.max(last.unwrap_or_else(|last| last) + 1)
     }
 
-    /// The time of an answer. It is never before the start of a call, also if time stands still in
-    /// a simulation.
+    /// The timestamp for a response. It never precedes the start of a call, even if simulated time
+    /// has not advanced.
     pub(super) fn now(&self) -> u64 {
-        self.notes.now_ns().max(self.last_ns.load(Ordering::Relaxed))
+        self.env.now_ns().max(self.last_ns.load(Ordering::Relaxed))
     }
 
     pub(super) fn write(&self, record: &Record) -> io::Result<()> {
-        self.notes.write(record)
+        self.env.write(record)
     }
 }
 
@@ -115,9 +114,9 @@ fn kind(record: &Record) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold_history::record::{Done, Increment, Outcome as Answer};
+    use leasehold_history::record::{Increment, IncrementResult, Outcome as Answer};
 
-    fn increment(id: &str, invoked_ns: u64, outcome: Answer<Done>) -> Record {
+    fn increment(id: &str, invoked_ns: u64, outcome: Answer<IncrementResult>) -> Record {
         let answered_ns = (!outcome.is_unknown()).then_some(invoked_ns + 1);
         let (client, counter, id) = ("c".into(), "n".into(), id.into());
         Record::Increment(Increment { client, counter, id, invoked_ns, answered_ns, outcome })
@@ -128,9 +127,10 @@ mod tests {
         let written = [
             increment("a", 1, Answer::Unknown),
             increment("b", 2, Answer::Unknown),
-            increment("a", 1, Answer::Ok(Done {})),
+            increment("a", 1, Answer::Ok(IncrementResult {})),
         ];
-        let expected = [increment("a", 1, Answer::Ok(Done {})), increment("b", 2, Answer::Unknown)];
+        let expected =
+            [increment("a", 1, Answer::Ok(IncrementResult {})), increment("b", 2, Answer::Unknown)];
         assert_eq!(latest(written), expected);
     }
 }

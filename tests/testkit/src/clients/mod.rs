@@ -1,8 +1,8 @@
 //! Applications that use the client library and record what they see as a
 //! [history](leasehold_history).
 //!
-//! `leasehold-chaos` runs them as processes against real daemons, and the simulator runs
-//! them on virtual time. What differs is in the trait [`Notes`].
+//! `leasehold-chaos` runs them as processes against real daemons, and the simulator runs them on
+//! virtual time. The trait [`ClientEnv`] abstracts the difference.
 //!
 //! * [`Worker`] increments counters in the store under leases.
 //!   It also takes shared leases and slots, with lock-delays and notes.
@@ -21,11 +21,11 @@ mod worker;
 pub use crate::Outcome;
 pub use file::{JournalFile, read_journal};
 pub use increments::total;
-pub use journal::{Journal, Notes, latest};
-pub use prober::{Prober, seen, standing};
+pub use journal::{ClientEnv, Journal, latest};
+pub use prober::{Prober, to_claim_state, to_get_result};
 pub use race::{RACED, Racer, race, raced_reads};
 pub use watcher::{kind_and_token, watch};
-pub use worker::{Habits, Worker, control, counter, places};
+pub use worker::{Worker, WorkloadConfig, control, counter, counter_locations};
 
 /// The name of a claim in a history. Events have only the number of the claim, not its request id.
 pub fn claim_name(request_id: &[u8]) -> String {

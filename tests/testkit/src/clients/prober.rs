@@ -1,7 +1,8 @@
 //! Sends unary calls without the client library, and records one line for each.
 //!
 //! It competes with the sessions of the workers for leases of all kinds, so both transports are in
-//! one history. Its answers also have revisions and deadlines, which the library does not pass on.
+//! one history. Its responses also have revisions and deadlines, which the library does not pass
+//! on.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,23 +11,25 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::{Failure, Problem, duration_from_std, std_from_duration};
 use leasehold_client::internal::Channel;
-use leasehold_history::surely_valid_ns;
+use leasehold_history::safe_validity_ns;
 use leasehold_types::{LeaseTtl, RequestId};
 use tonic::{Response, Status};
 
 use super::journal::Journal;
-use super::worker::any_kind;
+use super::worker::random_claim;
 use super::{Outcome, claim_name};
 use leasehold_history::record::{
-    Acquire, Belief, Cancel, Cancelled, Get, Held, List, Listed, Outcome as Answer, Record,
-    Refused, Release, Released, Renew, Seen, Standing, Terms, Token,
+    Acquire, Belief, Cancel, CancelResult, ClaimOptions, ClaimState, Get, GetResult, HeldResource,
+    List, ListResult, Outcome as Answer, Record, RefusalDetails, Release, ReleaseResult, Renew,
+    Token,
 };
 
 /// Number of resources. It is small, so that probers compete for them.
 const RESOURCES: u32 = 2;
 const PREFIX: &str = "probe/";
-const ANSWER: Duration = Duration::from_secs(4);
-/// A waiting claim has a shorter ttl than this. So the node must renew the lease before it answers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longer than the maximum ttl of a waiting claim, so the node must renew the lease before it
+/// responds.
 const LONG_TTL: Duration = Duration::from_millis(LeaseTtl::WAITING_MAX.as_ms() + 5_000);
 
 /// A client that sends single requests to any node.
@@ -63,13 +66,14 @@ impl Prober {
                 0 => self.get(&resource).await?,
                 1 => self.list().await?,
                 2..5 => {
-                    let (resource, terms) = any_kind(&mut self.random);
+                    let (resource, terms) = random_claim(&mut self.random);
                     self.claim(resource, terms, self.ttl).await?;
                 }
                 _ => {
-                    let is_forgotten = self.claim(&resource, Terms::default(), self.ttl).await?;
-                    if is_forgotten {
-                        self.claim(&resource, Terms::default(), LONG_TTL).await?;
+                    let is_abandoned =
+                        self.claim(&resource, ClaimOptions::default(), self.ttl).await?;
+                    if is_abandoned {
+                        self.claim(&resource, ClaimOptions::default(), LONG_TTL).await?;
                     }
                 }
             }
@@ -78,11 +82,11 @@ impl Prober {
         Ok(())
     }
 
-    /// Acquires a lease, and repeats the request under the same id while the outcome is unknown.
+    /// Acquires a lease, and retries the request under the same id while the outcome is unknown.
     /// Returns whether it has left a lease to expire.
-    async fn claim(&mut self, resource: &str, terms: Terms, ttl: Duration) -> Outcome<bool> {
+    async fn claim(&mut self, resource: &str, terms: ClaimOptions, ttl: Duration) -> Outcome<bool> {
         let id = RequestId::from_bytes(std::array::from_fn(|_| self.random.u8(..)));
-        // A claim that waits for two ttls needs the renewals of its node.
+        // A claim that waits for two ttls survives only if its node renews it.
         let wait = if ttl != LONG_TTL && self.random.u8(..3) == 0 { 0 } else { 2 } * self.ttl;
         let kind = match terms.slots {
             Some(_) => pb::LeaseKind::Slot,
@@ -124,24 +128,24 @@ impl Prober {
         Ok(false)
     }
 
-    /// Relies on a lease and renews it. Then releases, cancels or forgets it. Returns whether it is
-    /// forgotten.
+    /// Holds and renews a lease, and then releases, cancels or abandons it. Returns true if the
+    /// lease is left to expire.
     async fn hold(
         &mut self,
         request: &pb::AcquireRequest,
         call: &Acquire,
-        may_forget: bool,
+        may_abandon: bool,
     ) -> Outcome<bool> {
         let (resource, from_ns) = (&call.resource, self.journal.now());
         let granted = call.outcome.ok().cloned().unwrap_or_default();
         let token = granted.token.ok_or("an acquire has succeeded without a token")?;
-        let promise = |invoked_ns: u64, claim: &Standing| {
-            invoked_ns + surely_valid_ns(claim.valid_for_ms.unwrap_or_default())
+        let promise = |invoked_ns: u64, claim: &ClaimState| {
+            invoked_ns + safe_validity_ns(claim.valid_for_ms.unwrap_or_default())
         };
         let mut until_ns = promise(call.invoked_ns, &granted);
         self.get(resource).await?;
         for _ in 0..self.random.u8(..3) {
-            // A shared token names no single lease.
+            // Readers share their token, so a shared lease must be renewed by request id.
             let by_token = (!call.terms.shared && self.random.bool()).then_some(token);
             let renewal = self.renew(request, by_token).await?;
             if let Some(claim) = renewal.outcome.ok() {
@@ -152,24 +156,24 @@ impl Prober {
             }
             self.get(resource).await?;
         }
-        let forgets = may_forget && self.random.u8(..3) == 0;
-        let work_stopped = !forgets && self.random.bool();
+        let abandons = may_abandon && self.random.u8(..3) == 0;
+        let work_stopped = !abandons && self.random.bool();
         let lock_delay_ms = if work_stopped { 0 } else { call.terms.lock_delay_ms };
-        let until_ns = if forgets { until_ns } else { until_ns.min(self.journal.now()) };
+        let until_ns = if abandons { until_ns } else { until_ns.min(self.journal.now()) };
         if from_ns < until_ns {
-            let terms = Terms { slot: granted.slot, lock_delay_ms, ..call.terms };
+            let terms = ClaimOptions { slot: granted.slot, lock_delay_ms, ..call.terms };
             let (client, resource) = (self.journal.client(), resource.clone());
             let belief = Belief { client, resource, token, terms, from_ns, until_ns };
             self.journal.write(&Record::Belief(belief))?;
         }
-        match forgets {
+        match abandons {
             true => {}
             false if call.terms.shared || self.random.u8(..4) == 0 => {
                 self.cancel(request, work_stopped).await?;
             }
             false => self.release(resource, token, work_stopped).await?,
         }
-        Ok(forgets)
+        Ok(abandons)
     }
 
     fn node(&mut self) -> LeaseServiceClient<Channel> {
@@ -180,13 +184,16 @@ impl Prober {
     async fn acquire(&mut self, request: &pb::AcquireRequest, call: Acquire) -> Outcome<Acquire> {
         let mut call = Acquire { invoked_ns: self.journal.begin(), answered_ns: None, ..call };
         self.journal.write(&Record::Acquire(call.clone()))?;
-        let (mut node, timeout) = (self.node(), ANSWER + Duration::from_millis(call.wait_ms));
-        let answer = self.answer_within(timeout, node.acquire(request.clone()), |said| said).await;
+        let (mut node, timeout) =
+            (self.node(), REQUEST_TIMEOUT + Duration::from_millis(call.wait_ms));
+        let answer = self
+            .await_response_within(timeout, node.acquire(request.clone()), |response| response)
+            .await;
         call.outcome = match answer {
-            Answer::Ok(said) => {
-                let lease = said.lease.unwrap_or_default();
-                must_fit(&lease, request)?;
-                Answer::Ok(standing(&lease, said.revision))
+            Answer::Ok(response) => {
+                let lease = response.lease.unwrap_or_default();
+                check_lease(&lease, request)?;
+                Answer::Ok(to_claim_state(&lease, response.revision))
             }
             Answer::Refused(no) => Answer::Refused(no),
             Answer::Unknown => Answer::Unknown,
@@ -212,9 +219,9 @@ impl Prober {
         let tokens = Vec::from_iter(token.map(Token::get));
         let request = pb::RenewRequest { tokens, request_ids: Vec::from_iter(id) };
         let mut node = self.node();
-        let said = self.answer(node.renew(request), |said| said).await;
-        call.outcome = match said {
-            Answer::Ok(said) => renewed(said, claim)?,
+        let response = self.await_response(node.renew(request), |response| response).await;
+        call.outcome = match response {
+            Answer::Ok(response) => to_renew_outcome(response, claim)?,
             Answer::Refused(no) => Answer::Refused(no),
             Answer::Unknown => Answer::Unknown,
         };
@@ -236,9 +243,9 @@ impl Prober {
         };
         self.journal.write(&Record::Release(call.clone()))?;
         let mut node = self.node();
-        let outcome = self.answer(node.release(request), |said| Released {
-            was_held: said.was_held,
-            revision: Some(said.revision),
+        let outcome = self.await_response(node.release(request), |response| ReleaseResult {
+            was_held: response.was_held,
+            revision: Some(response.revision),
         });
         call.outcome = outcome.await;
         call.answered_ns = Some(self.journal.now());
@@ -257,10 +264,10 @@ impl Prober {
         };
         self.journal.write(&Record::Cancel(call.clone()))?;
         let mut node = self.node();
-        let outcome = self.answer(node.cancel(request), |said| Cancelled {
-            was_live: said.was_live,
-            released_token: Token::new(said.released_token),
-            revision: Some(said.revision),
+        let outcome = self.await_response(node.cancel(request), |response| CancelResult {
+            was_live: response.was_live,
+            released_token: Token::new(response.released_token),
+            revision: Some(response.revision),
         });
         call.outcome = outcome.await;
         call.answered_ns = Some(self.journal.now());
@@ -271,7 +278,8 @@ impl Prober {
         let request = pb::GetRequest { resource: resource.to_owned() };
         let invoked_ns = self.journal.begin();
         let mut node = self.node();
-        let outcome = self.answer(node.get(request), |said| seen(&said)).await;
+        let outcome =
+            self.await_response(node.get(request), |response| to_get_result(&response)).await;
         Ok(self.journal.write(&Record::Get(Get {
             client: self.journal.client(),
             resource: resource.to_owned(),
@@ -287,12 +295,12 @@ impl Prober {
         let mut node = self.node();
         let held = |state: pb::ResourceState| {
             let token = Token::new(state.lease?.token)?;
-            Some(Held { resource: state.resource, token })
+            Some(HeldResource { resource: state.resource, token })
         };
-        let outcome = self.answer(node.list(request), |said| Listed {
-            more: !said.next_page_token.is_empty(),
-            resources: said.resources.into_iter().filter_map(held).collect(),
-            revision: Some(said.revision),
+        let outcome = self.await_response(node.list(request), |response| ListResult {
+            more: !response.next_page_token.is_empty(),
+            resources: response.resources.into_iter().filter_map(held).collect(),
+            revision: Some(response.revision),
         });
         let outcome = outcome.await;
         Ok(self.journal.write(&Record::List(List {
@@ -305,26 +313,26 @@ impl Prober {
         }))?)
     }
 
-    /// Waits for the answer to one request. A fault counts as unknown, even if it says that the
+    /// Waits for the response to one request. A fault counts as unknown, even if it says that the
     /// request was not applied.
-    async fn answer<T, A>(
+    async fn await_response<T, A>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
-        say: impl FnOnce(T) -> A,
+        convert: impl FnOnce(T) -> A,
     ) -> Answer<A> {
-        self.answer_within(ANSWER, call, say).await
+        self.await_response_within(REQUEST_TIMEOUT, call, convert).await
     }
 
-    async fn answer_within<T, A>(
+    async fn await_response_within<T, A>(
         &self,
         timeout: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
-        say: impl FnOnce(T) -> A,
+        convert: impl FnOnce(T) -> A,
     ) -> Answer<A> {
         match self.journal.runtime.timeout(timeout, call).await {
-            Some(Ok(said)) => Answer::Ok(say(said.into_inner())),
+            Some(Ok(response)) => Answer::Ok(convert(response.into_inner())),
             Some(Err(status)) => match Problem::from(&status) {
-                Problem::Refusal(no) => Answer::Refused(Refused::because(no.reason())),
+                Problem::Refusal(no) => Answer::Refused(RefusalDetails::because(no.reason())),
                 _ => Answer::Unknown,
             },
             None => Answer::Unknown,
@@ -332,8 +340,8 @@ impl Prober {
     }
 }
 
-/// Checks the fields of a lease that follow from its request, and that a history does not have.
-fn must_fit(lease: &pb::Lease, request: &pb::AcquireRequest) -> Outcome<()> {
+/// Checks the lease against its request, for the fields that a history does not record.
+fn check_lease(lease: &pb::Lease, request: &pb::AcquireRequest) -> Outcome<()> {
     let expected = pb::Lease {
         resource: request.resource.clone(),
         holder: request.holder.clone(),
@@ -357,37 +365,40 @@ fn valid_for_ms(lease: &pb::Lease) -> Option<u64> {
     std_from_duration("valid_for", lease.valid_for.as_ref()?).ok()?.as_millis().try_into().ok()
 }
 
-/// A lease in an answer, as a history records it.
-pub fn standing(lease: &pb::Lease, revision: u64) -> Standing {
+/// A lease in a response, as a history records it.
+pub fn to_claim_state(lease: &pb::Lease, revision: u64) -> ClaimState {
     let (token, valid_for_ms) = (Token::new(lease.token), valid_for_ms(lease));
-    Standing { token, slot: lease.slot, place: None, valid_for_ms, revision: Some(revision) }
+    ClaimState { token, slot: lease.slot, place: None, valid_for_ms, revision: Some(revision) }
 }
 
-/// The answer to a read, as a history records it.
-pub fn seen(answer: &pb::GetResponse) -> Seen {
+/// The response to a read, as a history records it.
+pub fn to_get_result(answer: &pb::GetResponse) -> GetResult {
     let lease = answer.state.as_ref().and_then(|state| state.lease.as_ref());
-    Seen {
+    GetResult {
         token: lease.and_then(|lease| Token::new(lease.token)),
         valid_for_ms: lease.and_then(valid_for_ms),
         revision: Some(answer.revision),
     }
 }
 
-fn renewed(said: pb::RenewResponse, request: &pb::AcquireRequest) -> Outcome<Answer<Standing>> {
-    let revision = said.revision;
-    Ok(match said.results.into_iter().next().and_then(|item| item.result) {
+fn to_renew_outcome(
+    response: pb::RenewResponse,
+    request: &pb::AcquireRequest,
+) -> Outcome<Answer<ClaimState>> {
+    let revision = response.revision;
+    Ok(match response.results.into_iter().next().and_then(|item| item.result) {
         Some(pb::renew_result::Result::Claim(claim)) => match claim.standing {
             Some(pb::claim::Standing::Lease(lease)) => {
-                must_fit(&lease, request)?;
-                Answer::Ok(standing(&lease, revision))
+                check_lease(&lease, request)?;
+                Answer::Ok(to_claim_state(&lease, revision))
             }
             Some(pb::claim::Standing::Waiting(_)) | None => Answer::Unknown,
         },
         Some(pb::renew_result::Result::Refused(failure)) => {
             match Failure::from(failure).problem() {
-                Problem::Refusal(no) => Answer::Refused(Refused {
+                Problem::Refusal(no) => Answer::Refused(RefusalDetails {
                     revision: Some(revision),
-                    ..Refused::because(no.reason())
+                    ..RefusalDetails::because(no.reason())
                 }),
                 _ => Answer::Unknown,
             }

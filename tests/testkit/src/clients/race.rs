@@ -1,8 +1,8 @@
-//! Holders of old and new tokens that read and write one resource of a store at the same moment.
+//! Holders of old and new tokens that concurrently read and write one resource of a store.
 //!
-//! The other applications check their lease before each call, so their calls with different tokens
-//! rarely meet in the store. Here they meet all the time: a read raises the mark while a write of
-//! an older token waits for its commit.
+//! The other workloads check their lease before each call, so calls with different tokens rarely
+//! overlap. Here they overlap constantly: a read raises the mark while a write with an older token
+//! waits for its commit.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,24 +14,24 @@ use leasehold_history::record::{Outcome as Answer, Record, Token};
 use leasehold_types::FencingToken;
 
 use super::Outcome;
-use super::increments::{answered, found};
+use super::increments::{answered, to_read_result};
 use super::journal::Journal;
 
-/// The resource of all races, and the start of the names of all orders.
+/// The resource on which racers compete, and the prefix of the resources in `process_orders`.
 pub const RACED: &str = "raced";
 const KEYS: [&str; 2] = ["a", "b"];
-/// Calls of each racer in one race.
+/// Number of calls that each racer makes in one race.
 const CALLS: usize = 3;
 /// The longest pause before a call. A commit takes about as long.
 const PAUSE_MAX: Duration = Duration::from_micros(300);
 
-/// The holder of a token for [`RACED`] or an order. It never checks whether its lease has ended.
+/// A client that keeps using a token, and never checks whether its lease has ended.
 #[derive(Debug)]
 pub struct Racer {
     store: StoreClient,
     resource: String,
     token: FencingToken,
-    /// The number of its last write.
+    /// The sequence number of the racer's last write.
     sequence: u64,
 }
 
@@ -48,8 +48,8 @@ pub async fn race(
     try_join_all(runs).await.map(drop)
 }
 
-/// Counts the reads with a token that found the value of an older token whose write was unanswered
-/// when the read began. A history without such reads says nothing about races.
+/// Counts the fenced reads that returned the value of a concurrent write with an older token. If
+/// there are none, the history has not exercised the race.
 pub fn raced_reads(records: &[Record]) -> u64 {
     let writes = records.iter().filter_map(|record| match record {
         Record::Write(write) => {
@@ -73,7 +73,7 @@ impl Racer {
         Self { store, resource: RACED.to_owned(), token, sequence: 0 }
     }
 
-    /// The same for the resource, the token and the proof of a lease.
+    /// Creates a racer with the resource, the token and the proof of a lease.
     pub(super) fn of(store: &StoreClient, lease: &LeaseGuard) -> Self {
         let racer = Self::new(store.with_proof(lease.proof()), lease.token());
         Self { resource: lease.fenced_as().to_owned(), ..racer }
@@ -125,7 +125,7 @@ impl Racer {
         .await
     }
 
-    /// Each key is stored with a chance of `eighths`, and otherwise deleted.
+    /// Writes each key with a probability of `eighths` / 8, and otherwise deletes it.
     async fn write(
         &mut self,
         journal: &Journal,
@@ -158,7 +158,8 @@ impl Racer {
         journal.write(&Record::Write(call.clone()))?;
         let answer = self.store.write_with(&self.resource, self.token, self.sequence, sent).await;
         call.answered_ns = Some(journal.now());
-        call.outcome = answered(answer, |written| line::Written { revision: written.revision })?;
+        call.outcome =
+            answered(answer, |written| line::WriteResult { revision: written.revision })?;
         Ok(journal.write(&Record::Write(call))?)
     }
 }
@@ -190,9 +191,9 @@ async fn record_read(
     for mut call in calls {
         call.answered_ns = Some(journal.now());
         call.outcome = match &answer {
-            Answer::Ok(entries) => {
-                Answer::Ok(found(entries.iter().find(|entry| entry.key == call.key).cloned()))
-            }
+            Answer::Ok(entries) => Answer::Ok(to_read_result(
+                entries.iter().find(|entry| entry.key == call.key).cloned(),
+            )),
             Answer::Refused(no) => Answer::Refused(no.clone()),
             Answer::Unknown => Answer::Unknown,
         };

@@ -8,13 +8,13 @@ use leasehold_types::{FencingToken, Revision};
 
 use super::Outcome;
 use super::journal::Journal;
-use leasehold_history::record::{Event, EventKind, Record, Terms, Watched};
+use leasehold_history::record::{ClaimOptions, Event, EventKind, Record, WatchedRange};
 
 /// Number of events after which a `watched` record is written.
-const STRETCH: u64 = 50;
+const EVENTS_PER_RANGE: u64 = 50;
 
-/// Watches until `ending` is set. If the cluster no longer keeps the next events, starts again with
-/// new ones.
+/// Watches until `ending` is set. If the next events are no longer retained, restarts at the
+/// current revision.
 ///
 /// # Errors
 /// A record could not be written.
@@ -23,7 +23,8 @@ pub async fn watch(client: &Client, journal: &Journal, ending: &AtomicBool) -> O
         let invoked_ns = journal.begin();
         match client.watch("", None).await {
             Ok(events) => {
-                let mut began = stretch(journal, events.started_after(), events.started_after());
+                let mut began =
+                    watched_range(journal, events.started_after(), events.started_after());
                 (began.invoked_ns, began.answered_ns) = (Some(invoked_ns), Some(journal.now()));
                 journal.write(&Record::Watched(began))?;
                 follow(events, journal, ending).await?;
@@ -42,30 +43,30 @@ async fn follow(mut events: Watch, journal: &Journal, ending: &AtomicBool) -> Ou
             Some(Some(Ok(event))) => {
                 last = event.revision;
                 count += 1;
-                journal.write(&Record::Event(line(journal, event)))?;
+                journal.write(&Record::Event(to_history_event(journal, event)))?;
             }
-            Some(Some(Err(_)) | None) => return saw(journal, after, last),
-            None if ending.load(Ordering::Relaxed) => return saw(journal, after, last),
+            Some(Some(Err(_)) | None) => return record_range(journal, after, last),
+            None if ending.load(Ordering::Relaxed) => return record_range(journal, after, last),
             None => {}
         }
-        if count >= STRETCH {
-            saw(journal, after, last)?;
+        if count >= EVENTS_PER_RANGE {
+            record_range(journal, after, last)?;
             (after, count) = (last, 0);
         }
     }
 }
 
-fn saw(journal: &Journal, after: Revision, through: Revision) -> Outcome<()> {
-    Ok(journal.write(&Record::Watched(stretch(journal, after, through)))?)
+fn record_range(journal: &Journal, after: Revision, through: Revision) -> Outcome<()> {
+    Ok(journal.write(&Record::Watched(watched_range(journal, after, through)))?)
 }
 
-fn stretch(journal: &Journal, after: Revision, through: Revision) -> Watched {
-    Watched {
+fn watched_range(journal: &Journal, after: Revision, through: Revision) -> WatchedRange {
+    WatchedRange {
         client: journal.client(),
         prefix: String::new(),
         after_revision: after.0,
         through_revision: through.0,
-        ..Watched::default()
+        ..WatchedRange::default()
     }
 }
 
@@ -81,14 +82,14 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
     }
 }
 
-fn line(journal: &Journal, event: WatchEvent) -> Event {
+fn to_history_event(journal: &Journal, event: WatchEvent) -> Event {
     let (kind, token) = kind_and_token(&event.kind);
     Event {
         client: journal.client(),
         resource: event.resource.to_string(),
         request_id: format!("{:016x}", event.claim),
         event: kind,
-        terms: Terms::of(event.lease_kind, event.slot),
+        terms: ClaimOptions::of(event.lease_kind, event.slot),
         token: token.map(FencingToken::into),
         revision: event.revision.0,
         received_ns: journal.now(),

@@ -8,43 +8,44 @@ use std::time::Duration;
 
 use leasehold_client::{Client, Error, LeaseGuard, LostReason, StoreClient};
 
-use super::increments::{Manner, Tenure};
+use super::increments::{Incrementer, WriteMode};
 use super::journal::Journal;
 use super::race::{RACED, Racer, race};
 use super::{Outcome, claim_name};
 use leasehold_history::record::{
-    Acquire, Belief, Outcome as Answer, Record, Refused, Release, Released, Standing, Terms,
+    Acquire, Belief, ClaimOptions, ClaimState, Outcome as Answer, Record, RefusalDetails, Release,
+    ReleaseResult,
 };
 
-/// Pause after a failed turn.
+/// Backoff after a failed iteration.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
-/// Number of counters without protection.
+/// Number of unfenced counters, which serve as a negative control.
 const CONTROLS: u64 = 2;
 /// The resource of readers and writers, and the resource with slots.
 const FILE: &str = "kinds/file";
 const POOL: &str = "kinds/pool";
 
-/// What a worker does, and how often.
+/// The configuration of a worker's workload.
 #[derive(Clone, Debug)]
-pub struct Habits {
+pub struct WorkloadConfig {
     /// Number of counters.
     pub counters: u64,
-    /// The end of every resource name. It can make names long.
+    /// A suffix for the resource names of the counters, to test long names.
     pub suffix: String,
-    /// One turn in this many uses a counter that the store does not protect; 0 means none. These
-    /// counters must lose increments, which shows that the check can find a loss.
+    /// One in n iterations uses an unfenced counter; 0 means none. These counters must lose
+    /// increments, which shows that the check can detect a loss.
     pub unprotected_one_in: u32,
     /// Shortest and longest ttl.
     pub ttl: (Duration, Duration),
     /// How long an acquire may wait in the queue. The worker picks one of these.
     pub waits: Vec<Duration>,
-    /// One acquire in this many is dropped after up to two seconds; 0 means none.
+    /// One in n acquires is dropped after up to two seconds; 0 means none.
     pub drops_one_in: u32,
     /// Maximum number of increments under one lease.
     pub increments_per_lease: u32,
-    /// One increment in this many stops the process between check and write; 0 means none.
+    /// One in n increments pauses the process between the lease check and the write; 0 means none.
     pub stops_one_in: u32,
-    /// Longest pause before a turn, and before each increment.
+    /// Maximum pause before each acquire and each increment.
     pub pause: Duration,
     /// Whether to record only increments, without the calls that they consist of.
     pub increments_only: bool,
@@ -55,7 +56,7 @@ pub struct Habits {
 /// An application that increments counters under leases.
 #[derive(Debug)]
 pub struct Worker {
-    habits: Habits,
+    workload: WorkloadConfig,
     /// Unique among all workers of a run.
     name: String,
     client: Client,
@@ -69,14 +70,14 @@ pub struct Worker {
 impl Worker {
     /// A worker with a name that no other worker of the run has.
     pub fn new(
-        habits: Habits,
+        workload: WorkloadConfig,
         name: String,
         client: Client,
         stores: Vec<StoreClient>,
         journal: Journal,
         random: fastrand::Rng,
     ) -> Self {
-        Self { habits, name, client, stores, journal, random, asked: 0, increments: 0 }
+        Self { workload, name, client, stores, journal, random, asked: 0, increments: 0 }
     }
 
     /// Increments random counters until `ending` is set.
@@ -85,17 +86,17 @@ impl Worker {
     /// A record could not be written.
     pub async fn work(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
         while !ending.load(Ordering::Relaxed) {
-            pause(&self.journal, &mut self.random, self.habits.pause).await;
-            let manner = match self.random.u8(..100) {
-                _ if self.one_in(self.habits.unprotected_one_in) => Manner::Unprotected,
-                ..60 => Manner::Library,
-                _ => Manner::Explicit,
+            pause(&self.journal, &mut self.random, self.workload.pause).await;
+            let mode = match self.random.u8(..100) {
+                _ if self.one_in(self.workload.unprotected_one_in) => WriteMode::Unfenced,
+                ..60 => WriteMode::Library,
+                _ => WriteMode::Explicit,
             };
             let counters =
-                if manner == Manner::Unprotected { CONTROLS } else { self.habits.counters };
+                if mode == WriteMode::Unfenced { CONTROLS } else { self.workload.counters };
             let counter = self.random.u64(..counters);
-            let times = self.random.u32(1..=self.habits.increments_per_lease);
-            if self.turn(manner, counter, times).await? == 0 {
+            let times = self.random.u32(1..=self.workload.increments_per_lease);
+            if self.acquire_and_increment(mode, counter, times).await? == 0 {
                 self.journal.runtime.sleep(PAUSE_AFTER_FAILURE).await;
             }
         }
@@ -105,12 +106,12 @@ impl Worker {
     /// Holds leases of all kinds until `ending` is set.
     ///
     /// # Errors
-    /// As [`Self::work`].
+    /// The same as for [`Self::work`].
     pub async fn mix_kinds(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
-        self.habits.pause = self.habits.pause.max(Duration::from_millis(100));
+        self.workload.pause = self.workload.pause.max(Duration::from_millis(100));
         while !ending.load(Ordering::Relaxed) {
-            pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
-            let (resource, terms) = any_kind(&mut self.random);
+            pause(&self.journal, &mut self.random, self.workload.pause * 2).await;
+            let (resource, terms) = random_claim(&mut self.random);
             if let Some(guard) = self.acquire(resource, terms).await? {
                 self.hold(guard, terms).await?;
             }
@@ -122,17 +123,17 @@ impl Worker {
     /// is set.
     ///
     /// # Errors
-    /// As [`Self::work`].
+    /// The same as for [`Self::work`].
     pub async fn race_tokens(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
         let mut racers = Vec::new();
         while !ending.load(Ordering::Relaxed) {
-            pause(&self.journal, &mut self.random, self.habits.pause).await;
-            let Some(guard) = self.acquire(RACED, Terms::default()).await? else { continue };
+            pause(&self.journal, &mut self.random, self.workload.pause).await;
+            let Some(guard) = self.acquire(RACED, ClaimOptions::default()).await? else { continue };
             racers.push(Racer::of(&self.stores[0], &guard));
             self.release(guard, RACED.to_owned(), self.journal.begin()).await?;
             if racers.len() == 3 {
                 race(&mut racers, &self.journal, &mut self.random).await?;
-                // The newest racer is the oldest one of the next race.
+                // Keeps the newest token, which becomes the oldest one in the next race.
                 racers.drain(..2);
             }
         }
@@ -143,41 +144,41 @@ impl Worker {
     /// set. These resources seldom have data.
     ///
     /// # Errors
-    /// As [`Self::work`].
+    /// The same as for [`Self::work`].
     pub async fn process_orders(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
         let mut ended: Vec<(Racer, bool)> = Vec::new();
         while !ending.load(Ordering::Relaxed) {
-            pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
+            pause(&self.journal, &mut self.random, self.workload.pause * 2).await;
             let (name, terms) = match self.random.u8(..4) {
-                0 => ("file", Terms { shared: true, ..Terms::default() }),
-                1 => ("file", Terms::default()),
-                2 => ("pool", Terms { slots: Some(2), ..Terms::default() }),
-                _ => ("order", Terms::default()),
+                0 => ("file", ClaimOptions { shared: true, ..ClaimOptions::default() }),
+                1 => ("file", ClaimOptions::default()),
+                2 => ("pool", ClaimOptions { slots: Some(2), ..ClaimOptions::default() }),
+                _ => ("order", ClaimOptions::default()),
             };
             let Some(guard) = self.acquire(&format!("{RACED}/{name}"), terms).await? else {
                 continue;
             };
             let mut racer = Racer::of(&self.stores[0], &guard);
             for _ in 0..2 {
-                pause(&self.journal, &mut self.random, self.habits.pause).await;
+                pause(&self.journal, &mut self.random, self.workload.pause).await;
                 racer.step(&self.journal, &mut self.random, !terms.shared).await?;
             }
             // The guard ends its lease when it is dropped.
             drop(guard);
             ended.push((racer, !terms.shared));
             let age = self.random.usize(..ended.len().min(8));
-            let (late, may_write) = ended.iter_mut().nth_back(age).expect("it has so many");
+            let (late, may_write) = ended.iter_mut().nth_back(age).expect("the index is in range");
             late.step(&self.journal, &mut self.random, *may_write).await?;
         }
         Ok(())
     }
 
     /// Relies on a lease for a while. Then releases or drops it.
-    async fn hold(&mut self, guard: Arc<LeaseGuard>, mut terms: Terms) -> Outcome<()> {
+    async fn hold(&mut self, guard: Arc<LeaseGuard>, mut terms: ClaimOptions) -> Outcome<()> {
         let from_ns = self.journal.begin();
         let mut until_ns = from_ns;
         for step in 0..4 {
-            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            pause(&self.journal, &mut self.random, self.workload.pause).await;
             if self.one_in(10) {
                 // A failure changes nothing that the history checks.
                 let _ = guard.set_note(&format!("step {step}")).await;
@@ -204,21 +205,21 @@ impl Worker {
             until_ns,
         }))?;
         if let (true, Some(guard)) = (releases, Arc::into_inner(guard)) {
-            // Without an answer, the lease expires.
+            // Without a response, the lease expires.
             let _ = guard.release().await;
         }
         Ok(())
     }
 
-    /// Increments every counter once, without stopping the process, because nothing would continue
+    /// Increments every counter once. Never pauses the process, because the test would not resume
     /// it.
     ///
     /// # Errors
-    /// As [`Self::work`].
+    /// The same as for [`Self::work`].
     pub async fn close(mut self) -> Outcome<()> {
-        self.habits.stops_one_in = 0;
-        for number in 0..self.habits.counters {
-            while self.turn(Manner::Library, number, 1).await? == 0 {
+        self.workload.stops_one_in = 0;
+        for number in 0..self.workload.counters {
+            while self.acquire_and_increment(WriteMode::Library, number, 1).await? == 0 {
                 self.journal.runtime.sleep(PAUSE_AFTER_FAILURE).await;
             }
         }
@@ -231,42 +232,49 @@ impl Worker {
 
     /// Acquires one lease and makes up to `times` increments under it. Returns the number of
     /// acknowledged increments.
-    async fn turn(&mut self, manner: Manner, number: u64, times: u32) -> Outcome<u32> {
-        let (resource, store) = self.place(manner, number);
-        let Some(guard) = self.acquire(&resource, Terms::default()).await? else { return Ok(0) };
+    async fn acquire_and_increment(
+        &mut self,
+        mode: WriteMode,
+        number: u64,
+        times: u32,
+    ) -> Outcome<u32> {
+        let (resource, store) = self.place(mode, number);
+        let Some(guard) = self.acquire(&resource, ClaimOptions::default()).await? else {
+            return Ok(0);
+        };
         let from_ns = self.journal.begin();
         let fenced = self.stores[store].fenced(&guard);
-        let mut tenure = Tenure {
+        let mut incrementer = Incrementer {
             journal: &self.journal,
             store_name: format!("store-{}", store + 1),
             store: &self.stores[store],
             fenced,
             guard: &guard,
-            manner,
+            mode,
             writes: 0,
-            increments_only: self.habits.increments_only,
-            never_checks: self.habits.never_checks,
+            increments_only: self.workload.increments_only,
+            never_checks: self.workload.never_checks,
             believed_ns: from_ns,
         };
         let mut acknowledged = 0;
         for _ in 0..times {
-            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            pause(&self.journal, &mut self.random, self.workload.pause).await;
             self.increments += 1;
             let id = format!("{}.{}", self.name, self.increments);
-            // Unprotected counters lose something only if a process stops, so this happens more
-            // often.
-            let stops_one_in = match manner {
-                Manner::Unprotected => self.habits.stops_one_in.min(600) / 6,
-                Manner::Library | Manner::Explicit => self.habits.stops_one_in,
+            // Pauses more often for unfenced counters, because only a pause makes them lose
+            // updates.
+            let stops_one_in = match mode {
+                WriteMode::Unfenced => self.workload.stops_one_in.min(600) / 6,
+                WriteMode::Library | WriteMode::Explicit => self.workload.stops_one_in,
             };
             let stops = stops_one_in > 0 && self.random.u32(..stops_one_in) == 0;
-            if !tenure.increment(&id, stops).await? {
+            if !incrementer.increment(&id, stops).await? {
                 break;
             }
             acknowledged += 1;
         }
-        let believed_ns = tenure.believed_ns;
-        drop(tenure);
+        let believed_ns = incrementer.believed_ns;
+        drop(incrementer);
         self.journal.write(&Record::Belief(Belief {
             client: self.journal.client(),
             resource: resource.clone(),
@@ -282,12 +290,16 @@ impl Worker {
         Ok(acknowledged)
     }
 
-    async fn acquire(&mut self, resource: &str, terms: Terms) -> Outcome<Option<Arc<LeaseGuard>>> {
+    async fn acquire(
+        &mut self,
+        resource: &str,
+        terms: ClaimOptions,
+    ) -> Outcome<Option<Arc<LeaseGuard>>> {
         self.asked += 1;
-        let (shortest, longest) = self.habits.ttl;
+        let (shortest, longest) = self.workload.ttl;
         let ttl = shortest + (longest - shortest).mul_f64(self.random.f64());
-        let wait = self.habits.waits[self.random.usize(..self.habits.waits.len())];
-        let limit = match self.one_in(self.habits.drops_one_in) {
+        let wait = self.workload.waits[self.random.usize(..self.workload.waits.len())];
+        let limit = match self.one_in(self.workload.drops_one_in) {
             true => Duration::from_millis(self.random.u64(1..2_000)),
             false => Duration::from_secs(3_600),
         };
@@ -318,10 +330,13 @@ impl Worker {
             Ok(guard) => {
                 call.request_id = claim_name(guard.request_id().as_bytes());
                 let (token, slot) = (Some(guard.token().into()), guard.slot());
-                (Answer::Ok(Standing { token, slot, ..Standing::default() }), Some(Arc::new(guard)))
+                (
+                    Answer::Ok(ClaimState { token, slot, ..ClaimState::default() }),
+                    Some(Arc::new(guard)),
+                )
             }
             Err(no @ (Error::Refused(_) | Error::WaitOver(_))) => {
-                (Answer::Refused(Refused::because(no.reason())), None)
+                (Answer::Refused(RefusalDetails::because(no.reason())), None)
             }
             Err(Error::Fault(_)) => (Answer::Unknown, None),
             Err(other) => return Err(other.into()),
@@ -329,13 +344,13 @@ impl Worker {
         call.outcome = outcome;
         self.journal.write(&Record::Acquire(call))?;
         if let Some(guard) = &guard {
-            self.journal.notes.granted(guard);
+            self.journal.env.granted(guard);
         }
         Ok(guard)
     }
 
-    /// Releases the lease. If it was lost, the library has released it already. Then the release
-    /// began at any time after the worker last relied on the lease.
+    /// Releases the lease. The library releases a lost lease by itself, so that release is recorded
+    /// as starting when the lease was last known to be valid.
     async fn release(
         &self,
         guard: Arc<LeaseGuard>,
@@ -356,27 +371,27 @@ impl Worker {
         let answer = guard.release().await;
         call.answered_ns = Some(self.journal.now());
         if let Ok(()) | Err(Error::Lost(LostReason::NotHolder | LostReason::Ended(_))) = answer {
-            call.outcome = Answer::Ok(Released { was_held: answer.is_ok(), revision: None });
+            call.outcome = Answer::Ok(ReleaseResult { was_held: answer.is_ok(), revision: None });
         }
         Ok(self.journal.write(&Record::Release(call))?)
     }
 
-    fn place(&self, manner: Manner, number: u64) -> (String, usize) {
-        let (name, store) = place(manner, number, self.stores.len());
-        (name + &self.habits.suffix, store)
+    fn place(&self, mode: WriteMode, number: u64) -> (String, usize) {
+        let (name, store) = place(mode, number, self.stores.len());
+        (name + &self.workload.suffix, store)
     }
 }
 
-/// Draws the terms of a claim of any kind, and a resource for which all clients compete.
-pub(super) fn any_kind(random: &mut fastrand::Rng) -> (&'static str, Terms) {
+/// Picks random options for a claim, and a resource for which all clients compete.
+pub(super) fn random_claim(random: &mut fastrand::Rng) -> (&'static str, ClaimOptions) {
     let lock_delay_ms = if random.bool() { random.u64(1..1_000) } else { 0 };
-    let terms = Terms { lock_delay_ms, ..Terms::default() };
+    let terms = ClaimOptions { lock_delay_ms, ..ClaimOptions::default() };
     match random.u8(..20) {
-        ..7 => (FILE, Terms { shared: true, ..terms }),
+        ..7 => (FILE, ClaimOptions { shared: true, ..terms }),
         7..10 => (FILE, terms),
         10 => (POOL, terms),
-        11 => (POOL, Terms { slots: Some(1), ..terms }),
-        _ => (POOL, Terms { slots: Some(2), ..terms }),
+        11 => (POOL, ClaimOptions { slots: Some(1), ..terms }),
+        _ => (POOL, ClaimOptions { slots: Some(2), ..terms }),
     }
 }
 
@@ -388,11 +403,11 @@ async fn pause(journal: &Journal, random: &mut fastrand::Rng, longest: Duration)
 }
 
 /// The resource of a counter, and the index of its store.
-fn place(manner: Manner, number: u64, stores: usize) -> (String, usize) {
+fn place(mode: WriteMode, number: u64, stores: usize) -> (String, usize) {
     let store = usize::try_from(number).unwrap_or_default() % stores;
-    match manner {
-        Manner::Unprotected => (control(number), store),
-        Manner::Library | Manner::Explicit => (counter(number), store),
+    match mode {
+        WriteMode::Unfenced => (control(number), store),
+        WriteMode::Library | WriteMode::Explicit => (counter(number), store),
     }
 }
 
@@ -401,15 +416,15 @@ pub fn counter(number: u64) -> String {
     format!("counter/{number}")
 }
 
-/// The resource of a counter without protection.
+/// The resource of a counter without fencing.
 pub fn control(number: u64) -> String {
     format!("control/{number}")
 }
 
 /// The resources of all counters, each with the index of its store.
-pub fn places(counters: u64, stores: usize) -> Vec<(String, usize)> {
-    let protected = (0..counters).map(|number| place(Manner::Library, number, stores));
+pub fn counter_locations(counters: u64, stores: usize) -> Vec<(String, usize)> {
+    let protected = (0..counters).map(|number| place(WriteMode::Library, number, stores));
     protected
-        .chain((0..CONTROLS).map(|number| place(Manner::Unprotected, number, stores)))
+        .chain((0..CONTROLS).map(|number| place(WriteMode::Unfenced, number, stores)))
         .collect()
 }

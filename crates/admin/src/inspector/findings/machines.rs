@@ -7,8 +7,8 @@ use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting};
 use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_BYTES_PER_CLIENT};
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, HERE, Severity, grouped, list};
-use crate::handle::human;
+use super::{Checks, HERE, Severity, comma_separated, group_by_value};
+use crate::handle::format_duration;
 use crate::inspector::clocks::{ClockSamples, Estimate, outliers};
 use crate::inspector::history::{rounded, utc};
 use crate::inspector::survey::Server;
@@ -17,7 +17,7 @@ use crate::unreachable::{RENEW, slow_lookup};
 const MIB: u64 = 1 << 20;
 
 impl Checks<'_> {
-    pub(super) fn certificates(
+    pub(super) fn check_certificates(
         &mut self,
         name: &str,
         all: &[Certificate],
@@ -25,19 +25,19 @@ impl Checks<'_> {
         if_invalid: Severity,
     ) {
         for certificate @ Certificate { file, missing_name, .. } in all {
-            let (severity, fault) = match certificate.left_ratio(now_ms) {
-                ..0.0 => (if_invalid.min(Degraded), end_of(certificate, now_ms)),
+            let (severity, fault) = match certificate.remaining_lifetime_ratio(now_ms) {
+                ..0.0 => (if_invalid.min(Degraded), describe_expiry(certificate, now_ms)),
                 _ if !missing_name.is_empty() => {
                     (if_invalid, format!("does not name {missing_name}"))
                 }
-                ..0.2 => (Warning, end_of(certificate, now_ms)),
+                ..0.2 => (Warning, describe_expiry(certificate, now_ms)),
                 _ => continue,
             };
             self.add(severity, "CERTIFICATE", [name, &format!("{file} of {name} {fault}"), RENEW]);
         }
     }
 
-    pub(super) fn clocks(&mut self) {
+    pub(super) fn check_clocks(&mut self) {
         let servers = self.servers;
         let clocks = |estimate: fn(&ClockSamples) -> Option<Estimate>| {
             let all = servers.iter().filter_map(|it| Some((&*it.name, estimate(&it.clock)?)));
@@ -59,15 +59,16 @@ impl Checks<'_> {
         for (name, other, apart) in outliers(clocks(ClockSamples::offset_ms), 1_000.0) {
             let seconds = apart.value / 1e3;
             let problem =
-                format!("the time of day of {name} is {seconds:+.1} s from that of {other}");
+                format!("the wall clock of {name} is {seconds:+.1} s from that of {other}");
             let remedy = "run NTP there. Leases are safe, but certificates, the history and a \
                 restore need the time";
             self.add(Warning, "TIME_OF_DAY", [name, &problem, remedy]);
         }
     }
 
-    /// Only nodes that commit count, because the others may have an old state.
-    pub(super) fn settings(&mut self) {
+    /// Checks the grace period and the settings. Ignores nodes that cannot commit, because their
+    /// state may be stale.
+    pub(super) fn check_settings(&mut self) {
         let current = || self.servers.iter().filter(|it| matches!(it.commit, Some(Ok(_))));
         let grace_ms = current().filter_map(Server::member).map(|node| node.grace_period_ms).min();
         let settings = current()
@@ -80,7 +81,8 @@ impl Checks<'_> {
         }
         for (ConfiguredSetting { name, configured, effective, refusal }, _) in &settings {
             let values = settings.iter().filter(|(it, _)| it.name == *name);
-            let (count, each) = grouped(values.map(|(it, node)| (it.configured.clone(), *node)));
+            let (count, each) =
+                group_by_value(values.map(|(it, node)| (it.configured.clone(), *node)));
             let remedy = match count {
                 _ if configured == effective => continue,
                 2.. => "give all nodes the same section [cluster]".to_owned(),
@@ -95,10 +97,10 @@ impl Checks<'_> {
         }
     }
 
-    pub(super) fn limits(&mut self) {
+    pub(super) fn check_limits(&mut self) {
         let (mut fullest, mut refusals) = (BTreeMap::new(), BTreeMap::new());
-        for Server { name, answer, is_store, .. } in self.answers() {
-            // One client gets only half of a limit.
+        for Server { name, answer, is_store, .. } in self.responding_servers() {
+            // Warn at 40 %, because one client may use only half of a limit.
             for it in answer.limits.iter().filter(|it| it.used * 10 > it.max * 4) {
                 let most = fullest.entry((&*it.name, *is_store)).or_insert((0, 0, name));
                 *most = (it.used, it.max, name).max(*most);
@@ -123,7 +125,7 @@ impl Checks<'_> {
             } else {
                 String::new()
             };
-            raise + "make the clients use less"
+            raise + "reduce the clients' usage"
         };
         for (&(limit, is_store), (used, max, name)) in &fullest {
             let problem =
@@ -140,7 +142,7 @@ impl Checks<'_> {
     }
 
     /// Slowness is only a warning, because nodes and clients adapt their timeouts.
-    pub(super) fn machine(&mut self, server: &Server) {
+    pub(super) fn check_machine(&mut self, server: &Server) {
         let Server { name, answer, .. } = server;
         let limit_us = self.nodes().map(|it| it.answer.election_min_us / 3).min().unwrap_or(50_000);
         let disk = "give it a faster disk, or one that no other program writes to";
@@ -159,7 +161,7 @@ impl Checks<'_> {
             let problem = format!("{what} is {time}. Above {limit}, requests take longer");
             self.add(Warning, reason, [name, &problem, remedy]);
         }
-        let took = format!("the answer of {name} took {}", human(server.answer_time));
+        let took = format!("the response from {name} took {}", format_duration(server.answer_time));
         let is_late = server.answer_time > Duration::from_micros(limit_us * 20);
         if let Some(problem) = slow_lookup(&server.address).or(is_late.then_some(took)) {
             let remedy = "check DNS and the network of this machine, or raise --timeout";
@@ -177,39 +179,46 @@ impl Checks<'_> {
             self.add(Warning, "INVALID_FILE", [name, &problem, "correct it before the next start"]);
         }
         for it in &answer.client_certificates {
-            let problem =
-                format!("the certificate of the client {} {}", it.file, end_of(it, answer.time_ms));
+            let problem = format!(
+                "the certificate of the client {} {}",
+                it.file,
+                describe_expiry(it, answer.time_ms)
+            );
             self.add(Warning, "CERTIFICATE", ["", &problem, RENEW]);
         }
     }
 
-    pub(super) fn configs(&mut self) {
+    pub(super) fn check_configs(&mut self) {
         let or_none = |text: String| Some(if text.is_empty() { "none".to_owned() } else { text });
-        self.same("versions", "finish the upgrade", |it| Some(it.answer.version.clone()));
-        self.same(
+        self.warn_if_different("versions", "finish the upgrade", |it| {
+            Some(it.answer.version.clone())
+        });
+        self.warn_if_different(
             "values of [timing]",
-            "give all nodes the same",
+            "use the same values on all nodes",
             |Server { answer, node, .. }| {
                 let all = [answer.heartbeat_us, answer.election_min_us, answer.election_max_us];
-                node.as_ref().map(|_| all.map(|us| human(Duration::from_micros(us))).join("/"))
+                node.as_ref()
+                    .map(|_| all.map(|us| format_duration(Duration::from_micros(us))).join("/"))
             },
         );
         let copy = "copy one file to all servers";
-        self.same("access files", copy, |it| or_none(it.answer.access_digest.clone()));
-        self.same("grant keys", copy, |it| or_none(it.answer.grant_key_ids.join("+")));
-        for Server { name, answer, .. } in self.answers().filter(|it| it.is_store) {
+        self.warn_if_different("access files", copy, |it| or_none(it.answer.access_digest.clone()));
+        self.warn_if_different("grant keys", copy, |it| or_none(it.answer.grant_key_ids.join("+")));
+        for Server { name, answer, .. } in self.responding_servers().filter(|it| it.is_store) {
             let ids = &answer.grant_key_ids;
             let is_refused =
                 |it: &&Server| it.answer.grant_key_ids.first().is_none_or(|id| !ids.contains(id));
-            let nodes = list(self.nodes().filter(is_refused).map(|node| &node.name));
+            let nodes = comma_separated(self.nodes().filter(is_refused).map(|node| &node.name));
             if !ids.is_empty() && !nodes.is_empty() {
                 let problem = format!("the store {name} cannot verify the grants of {nodes}");
                 let remedy = "give all servers one file `grant_keys` that has all their keys";
                 self.add(Down, "GRANT_KEY", [name, &problem, remedy]);
             }
         }
-        let open =
-            list(self.answers().filter(|it| it.answer.accepts_plain_text).map(|it| &it.name));
+        let open = comma_separated(
+            self.responding_servers().filter(|it| it.answer.accepts_plain_text).map(|it| &it.name),
+        );
         if !open.is_empty() {
             let remedy = "keep the network private, or configure [tls] and [peer_tls]";
             self.add(Warning, "NO_TLS", ["", &format!("without TLS: {open}"), remedy]);
@@ -217,8 +226,14 @@ impl Checks<'_> {
     }
 
     /// Warns if the servers differ in a value.
-    fn same(&mut self, what: &str, remedy: &str, value: impl Fn(&Server) -> Option<String>) {
-        if let (2.., each) = grouped(self.answers().filter_map(|it| Some((value(it)?, &*it.name))))
+    fn warn_if_different(
+        &mut self,
+        what: &str,
+        remedy: &str,
+        value: impl Fn(&Server) -> Option<String>,
+    ) {
+        if let (2.., each) =
+            group_by_value(self.responding_servers().filter_map(|it| Some((value(it)?, &*it.name))))
         {
             self.add(
                 Warning,
@@ -229,7 +244,7 @@ impl Checks<'_> {
     }
 }
 
-fn end_of(certificate: &Certificate, now_ms: u64) -> String {
+fn describe_expiry(certificate: &Certificate, now_ms: u64) -> String {
     let verb = if certificate.end_ms < now_ms { "expired" } else { "expires" };
     format!("{verb} at {}", utc(certificate.end_ms))
 }

@@ -1,18 +1,18 @@
 //! Checks of the cluster: its members, their disks, and the links between them.
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, EMPTY, GRACE, addresses, grouped, list};
+use super::{Checks, EMPTY, GRACE, addresses, comma_separated, group_by_value};
 use crate::error::Error;
-use crate::inspector::survey::{Server, newest};
+use crate::inspector::survey::{Server, newest_report};
 use crate::node::Member;
 
 const MISTAKE: &str = "if a node was initialised by mistake, stop it";
 
 impl Checks<'_> {
-    pub(super) fn other_cluster(&mut self, pinned: &str) {
+    pub(super) fn report_wrong_cluster(&mut self, pinned: &str) {
         let ids =
             self.nodes().filter_map(|it| Some((it.member()?.cluster_id.clone(), &*it.address)));
-        let (count, each) = grouped(ids);
+        let (count, each) = group_by_value(ids);
         let mut problem = format!("the endpoints belong to cluster {each}, not to {pinned}");
         let mut remedy = "correct --endpoints or --cluster-id".to_owned();
         if count > 1 {
@@ -22,18 +22,19 @@ impl Checks<'_> {
         self.add(Down, "OTHER_CLUSTER", ["", &problem, &remedy]);
     }
 
-    pub(super) fn no_cluster(&mut self) {
+    pub(super) fn report_no_cluster(&mut self) {
         let others = self.servers.iter().filter(|it| !it.is_store && it.error.is_some());
-        let (silent, empty) = (Vec::from_iter(others), list(self.nodes().map(|it| &it.name)));
+        let (silent, empty) =
+            (Vec::from_iter(others), comma_separated(self.nodes().map(|it| &it.name)));
         if empty.is_empty() {
             let all = Vec::from_iter(self.servers.iter().filter(|it| !it.is_store));
-            return self.no_answer(Down, "no lease node answers", &all);
+            return self.report_unresponsive(Down, "no lease node answers", &all);
         } else if !silent.is_empty() {
-            // They may have the cluster, so `init` could make a second one.
+            // The unresponsive nodes may belong to a cluster, so `init` could create a second one.
             let lead = format!("the nodes that answer ({empty}) belong to no cluster. Silent");
-            return self.no_answer(Down, &lead, &silent);
+            return self.report_unresponsive(Down, &lead, &silent);
         }
-        // Without --single, because one endpoint may be an emptied member of a living cluster.
+        // Never suggest --single, because one endpoint may be an emptied member of a live cluster.
         let remedy = format!(
             "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
              them. Otherwise run `leasehold cluster init {} --grace-period DURATION`, or with a \
@@ -44,17 +45,20 @@ impl Checks<'_> {
         self.add(Down, "NO_CLUSTER", ["", &problem, &remedy]);
     }
 
-    pub(super) fn lost_disks(&mut self) {
+    pub(super) fn check_lost_disks(&mut self) {
         // A replacement needs a quorum of the others.
-        let working = self.voters().filter(|it| self.works(it.node_id)).count();
+        let working = self.voters().filter(|it| self.is_working(it.node_id)).count();
         let can_replace = self.serves && working >= self.quorum();
-        let old = list(self.voters().filter(|it| self.has_old_disk(it.node_id)).map(|it| &it.name));
-        // They must stop first, because two of them can form a quorum and grant leases twice.
+        let old = comma_separated(
+            self.voters().filter(|it| self.has_old_disk(it.node_id)).map(|it| &it.name),
+        );
+        // Nodes on old disks must stop first, because two of them can form a quorum and grant
+        // leases twice.
         if !old.is_empty() {
             let problem =
                 format!("a member refuses these nodes, whose disks are old copies: {old}");
             let remedy = format!(
-                "stop {old} now. For each, mount its present volume, or else {EMPTY}. Then run \
+                "stop {old} now. For each, mount its current volume, or else {EMPTY}. Then run \
                  `leasehold status`"
             );
             let severity = if can_replace { self.impact() } else { Down };
@@ -63,9 +67,12 @@ impl Checks<'_> {
         let lost =
             Vec::from_iter(self.voters().filter_map(|it| Some((&it.name, self.successor(it)?))));
         if self.voters().count() - lost.len() < self.quorum() {
-            let names = list(lost.iter().map(|(name, _)| name));
+            let names = comma_separated(lost.iter().map(|(name, _)| name));
             let problem = format!("{names} have empty disks, so the majority is lost");
-            let remedy = format!("mount their volumes. If those are lost, {}", self.rebuild(""));
+            let remedy = format!(
+                "mount their volumes. If those are lost, {}",
+                self.rebuild_instructions("")
+            );
             return self.add(Down, "MAJORITY_LOST", ["", &problem, &remedy]);
         }
         for (name, new) in lost {
@@ -78,10 +85,10 @@ impl Checks<'_> {
         }
     }
 
-    pub(super) fn silent_members(&mut self) {
+    pub(super) fn check_unresponsive_members(&mut self) {
         let reports = || self.servers.iter().filter_map(Server::member);
         let mut own = reports().filter_map(|it| it.peer_addresses.get_key_value(&it.node_id));
-        if own.any(|(id, address)| reports().any(|other| other.misses(*id, address))) {
+        if own.any(|(id, address)| reports().any(|other| other.has_stale_address(*id, address))) {
             let present = addresses(self.nodes().filter(|it| it.member().is_some()));
             let remedy = format!("run `leasehold cluster readdress {present}`");
             let problem = "nodes have new addresses that the others do not know";
@@ -94,9 +101,10 @@ impl Checks<'_> {
                 (Some(member), Some(error))
                     if self.is_up(member.node_id) || matches!(error, Error::Tls { .. }) =>
                 {
-                    let severity = if self.works(member.node_id) { Warning } else { self.impact() };
+                    let severity =
+                        if self.is_working(member.node_id) { Warning } else { self.impact() };
                     let lead = format!("{name} runs, but cannot be checked from here");
-                    self.no_answer(severity, &lead, &[server]);
+                    self.report_unresponsive(severity, &lead, &[server]);
                 }
                 (Some(_), Some(why)) if server.is_foreign => {
                     let problem = format!("{name} has the address {address}, but {why}");
@@ -114,8 +122,8 @@ impl Checks<'_> {
                 (Some(member), Some(_)) if self.successor(member).is_none() => missing.push(server),
                 (Some(Member { is_voter: true, .. }), _) => {}
                 _ if server.node.as_ref().is_none_or(|it| it.is_removed()) => unknown.push(server),
-                // A node that should replace a voter must not be added beside it.
-                _ if self.voters().all(|it| self.works(it.node_id) && it.name != *name) => {
+                // Do not suggest `add` for a node that should replace a voter.
+                _ if self.voters().all(|it| self.is_working(it.node_id) && it.name != *name) => {
                     let remedy =
                         format!("to make it a voter, run `leasehold cluster add {address}`");
                     self.add(
@@ -131,21 +139,22 @@ impl Checks<'_> {
             let (count, size) = (missing.len(), self.voters().count());
             let each = missing
                 .iter()
-                .map(|it| format!("{} at {} ({})", it.name, it.address, it.why_silent()));
+                .map(|it| format!("{} at {} ({})", it.name, it.address, it.failure_reason()));
             let verb = if count == 1 { "does" } else { "do" };
-            let problem = format!("{count} of {size} nodes {verb} not answer: {}", list(each));
+            let problem =
+                format!("{count} of {size} nodes {verb} not answer: {}", comma_separated(each));
             let remedy = format!(
                 "start or resume {}, or repair the network. A node's log says why it has stopped. \
-                 Only if its disk is lost for ever, start a node with its name on an empty disk, \
+                 Only if its disk is lost forever, start a node with its name on an empty disk, \
                  and run `leasehold status` with that node in --endpoints",
-                list(missing.iter().map(|it| &it.name))
+                comma_separated(missing.iter().map(|it| &it.name))
             );
             self.add(self.impact(), "MEMBER_MISSING", ["", &problem, &remedy]);
         }
-        self.no_answer(Warning, "some endpoints lead to no member", &unknown);
+        self.report_unresponsive(Warning, "some endpoints lead to no member", &unknown);
     }
 
-    pub(super) fn links_and_commits(&mut self) {
+    pub(super) fn check_links_and_commits(&mut self) {
         let impact = self.impact();
         for Member { node_id, name, .. } in self.members {
             if self.disk_hangs(*node_id) {
@@ -154,7 +163,8 @@ impl Checks<'_> {
             }
         }
         if let [(from, to, why), others @ ..] = &self.broken_links()[..] {
-            let address = newest(self.servers).map_or("", |it| &it.peer_addresses[&to.node_id]);
+            let address =
+                newest_report(self.servers).map_or("", |it| &it.peer_addresses[&to.node_id]);
             let mut problem = format!("{} cannot call {} at {address} ({why})", from.name, to.name);
             for (from, to, _) in others {
                 problem += &format!(", nor can {} call {}", from.name, to.name);
@@ -174,9 +184,10 @@ impl Checks<'_> {
         }
         let failed =
             self.nodes().filter_map(|it| Some((it.commit.clone()?.err()?.to_string(), &*it.name)));
-        if let (1.., causes) = grouped(failed) {
-            let remedy = "wait, because a node may catch up or an election may run. If this lasts, \
-                read the logs of these nodes, and run `leasehold doctor --timeout 30s`";
+        if let (1.., causes) = group_by_value(failed) {
+            let remedy = "wait, because a node may be catching up or an election may be in \
+                progress. If this persists, read the logs of these nodes, and run `leasehold \
+                doctor --timeout 30s`";
             self.add(impact, "NO_COMMIT", ["", &format!("a commit fails: {causes}"), remedy]);
         } else if impact != Warning {
             let remedy = "start one more node, and run `leasehold cluster add HOST:PORT`";

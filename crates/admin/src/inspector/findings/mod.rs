@@ -1,4 +1,4 @@
-//! The one list of checks, for `status`, `doctor`, the web UI and the hints in errors.
+//! The health checks, shared by `status`, `doctor`, the web UI and the hints in errors.
 //!
 //! A cause comes before its effects, because operators act on the first finding. A remedy names a
 //! command only if that command can succeed now.
@@ -14,9 +14,9 @@ use leasehold_api::pb::admin::v1::{Certificate, PingResponse};
 use leasehold_client::ClientConfig;
 use serde::Serialize;
 
-use super::survey::{Server, conflict, newest};
+use super::survey::{Server, cluster_conflict, newest_report};
 use crate::error::Error;
-use crate::node::{HANGS_US, Member};
+use crate::node::{FSYNC_HANG_US, Member};
 use crate::unreachable::EXPIRED;
 use Severity::{Degraded, Down, Warning};
 
@@ -25,30 +25,30 @@ const HERE: &str = "this machine";
 const GRACE: &str = "DURATION is the longest ttl plus lock-delay of any client";
 const EMPTY: &str = "move the files out of its data directory, and start it again";
 
-/// How bad a finding is, the worst first.
+/// The severity of a finding, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The cluster or the store does not serve, or a promise is at risk.
+    /// The cluster or the store does not serve, or a safety guarantee is at risk.
     Down,
-    /// They serve, but a further loss can stop them.
+    /// The cluster and the store serve, but one more failure can stop them.
     Degraded,
-    /// They are healthy, but an operator should know this.
+    /// The cluster and the store are healthy, but something needs attention.
     Warning,
 }
 
 /// A check that has not passed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// How serious the finding is.
     pub severity: Severity,
-    /// A stable word for programs, such as `BROKEN_LINK`.
+    /// A stable machine-readable code, such as `BROKEN_LINK`.
     pub reason: &'static str,
-    /// The server that it concerns. Empty if there are several.
+    /// The affected server. Empty if there are several.
     pub server: String,
     /// What is wrong, with the measured value.
     pub problem: String,
-    /// What to do. Commands stand in backticks.
+    /// What to do. Commands are in backticks.
     pub remedy: String,
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The facts of a survey, and what follows from them.
+/// Derives findings from the data that a survey has collected.
 #[derive(Default)]
 pub(super) struct Checks<'a> {
     servers: &'a [Server],
@@ -73,53 +73,54 @@ impl<'a> Checks<'a> {
     pub(super) fn run(config: &ClientConfig, own: &[Certificate], servers: &'a [Server]) -> Self {
         let serves = servers.iter().any(|it| matches!(it.commit, Some(Ok(_))));
         let mut checks = Self { servers, serves, ..Self::default() };
-        let is_mixed = conflict(servers, &config.cluster_id).is_some();
-        if let Some(list) = newest(servers).filter(|_| !is_mixed) {
+        let is_mixed = cluster_conflict(servers, &config.cluster_id).is_some();
+        if let Some(list) = newest_report(servers).filter(|_| !is_mixed) {
             (checks.members, checks.cluster_id) = (&list.members, &list.cluster_id);
         }
-        let working = Vec::from_iter(checks.voters().filter(|it| checks.works(it.node_id)));
+        let working = Vec::from_iter(checks.voters().filter(|it| checks.is_working(it.node_id)));
         let is_linked =
             |from: usize, to: usize| checks.link_error(working[from], working[to]).is_none();
         checks.spare_voters = spare_voters(working.len(), checks.quorum(), is_linked);
 
-        let if_invalid = if checks.answers().next().is_none() { Down } else { Warning };
-        checks.certificates(HERE, own, config.clock.time_of_day_ms(), if_invalid);
+        let if_invalid = if checks.responding_servers().next().is_none() { Down } else { Warning };
+        checks.check_certificates(HERE, own, config.clock.wall_clock_ms(), if_invalid);
         let if_invalid = if checks.broken_links().is_empty() { Warning } else { checks.impact() };
-        for Server { name, answer, .. } in checks.answers() {
-            checks.certificates(name, &answer.certificates, answer.time_ms, if_invalid);
+        for Server { name, answer, .. } in checks.responding_servers() {
+            checks.check_certificates(name, &answer.certificates, answer.time_ms, if_invalid);
         }
         if is_mixed {
-            checks.other_cluster(&config.cluster_id);
+            checks.report_wrong_cluster(&config.cluster_id);
         } else if !checks.members.is_empty() {
-            checks.lost_disks();
-            checks.silent_members();
-            checks.links_and_commits();
+            checks.check_lost_disks();
+            checks.check_unresponsive_members();
+            checks.check_links_and_commits();
         } else if !config.endpoints.is_empty() {
-            checks.no_cluster();
+            checks.report_no_cluster();
         }
-        checks.stores(&config.cluster_id);
-        checks.clocks();
-        checks.settings();
-        checks.limits();
-        checks.answers().for_each(|server| checks.machine(server));
-        checks.configs();
+        checks.check_stores(&config.cluster_id);
+        checks.check_clocks();
+        checks.check_settings();
+        checks.check_limits();
+        checks.responding_servers().for_each(|server| checks.check_machine(server));
+        checks.check_configs();
         checks.found.sort_by_key(|finding| finding.severity);
         checks
     }
 
-    /// The texts are the server, the problem and the remedy.
+    /// Adds a finding unless it is a duplicate. `texts` are the server, the problem and the remedy.
     fn add(&mut self, severity: Severity, reason: &'static str, texts: [&str; 3]) {
         let [server, problem, remedy] = texts.map(str::to_owned);
         let finding = Finding { severity, reason, server, problem, remedy };
         self.found.extend(Some(finding).filter(|it| !self.found.contains(it)));
     }
 
-    fn answers(&self) -> impl Iterator<Item = &'a Server> + use<'a> {
+    fn responding_servers(&self) -> impl Iterator<Item = &'a Server> + use<'a> {
         self.servers.iter().filter(|server| server.error.is_none())
     }
 
     fn nodes(&self) -> impl Iterator<Item = &'a Server> + use<'a> {
-        self.answers().filter(|server| server.node.as_ref().is_some_and(|it| !it.is_removed()))
+        self.responding_servers()
+            .filter(|server| server.node.as_ref().is_some_and(|it| !it.is_removed()))
     }
 
     fn voters(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
@@ -149,16 +150,16 @@ impl<'a> Checks<'a> {
 
     fn disk_hangs(&self, id: u64) -> bool {
         let own = self.server(id).and_then(Server::member).map(|node| node.sync_us);
-        self.pings_to(id).map(|ping| ping.sync_us).chain(own).any(|us| us >= HANGS_US)
+        self.pings_to(id).map(|ping| ping.sync_us).chain(own).any(|us| us >= FSYNC_HANG_US)
     }
 
-    fn works(&self, id: u64) -> bool {
+    fn is_working(&self, id: u64) -> bool {
         let fails = |it: &Server| matches!(it.commit, Some(Err(_))) || it.error == Some(EXPIRED);
         let has_bad_disk = self.has_old_disk(id) || self.disk_hangs(id);
         self.is_up(id) && !has_bad_disk && !self.server(id).is_some_and(fails)
     }
 
-    /// Without a test of the link, the probes that members send to each other count.
+    /// Why a link is broken, if it is. For an untested link, uses the members' own periodic probes.
     fn link_error(&self, from: &Member, &Member { node_id: to, .. }: &Member) -> Option<&'a str> {
         let is_broken = match self.server(from.node_id).filter(|it| it.member().is_some()) {
             Some(server) if server.pings.contains_key(&to) => {
@@ -177,7 +178,7 @@ impl<'a> Checks<'a> {
         pairs.filter_map(|(from, to)| Some((from, to, self.link_error(from, to)?))).collect()
     }
 
-    /// The severity of a fault of voters or their links. It depends on the voters that are left.
+    /// The severity of a failed voter or link, which depends on how many voters still work.
     fn impact(&self) -> Severity {
         match self.serves {
             false => Down,
@@ -186,7 +187,7 @@ impl<'a> Checks<'a> {
         }
     }
 
-    /// The node that runs with the name or the address of a silent member, and does not vote.
+    /// The non-voting node that has taken over the name or address of an unresponsive member.
     fn successor(&self, old: &Member) -> Option<&'a Server> {
         let mut new =
             self.nodes().filter(|it| self.voters().all(|to| it.node_id != Some(to.node_id)));
@@ -194,15 +195,17 @@ impl<'a> Checks<'a> {
         new.filter(|_| !self.is_up(old.node_id))
     }
 
-    /// The steps that make a new cluster in place of this one.
-    fn rebuild(&self, options: &str) -> String {
-        let old = list(self.voters().filter(|it| self.successor(it).is_none()).map(|it| &it.name));
+    /// Instructions for replacing this cluster with a new one.
+    fn rebuild_instructions(&self, options: &str) -> String {
+        let old = comma_separated(
+            self.voters().filter(|it| self.successor(it).is_none()).map(|it| &it.name),
+        );
         let nodes = addresses(
             self.voters().filter_map(|it| self.successor(it).or(self.server(it.node_id))),
         );
         let single = if self.voters().count() == 1 { " --single" } else { "" };
         format!(
-            "make a new cluster. First run `leasehold cluster backup --local - > \
+            "create a new cluster. First run `leasehold cluster backup --local - > \
              survivor.backup`. Then, for {old}: stop the node, {EMPTY}. Then run `leasehold \
              cluster restore - {nodes}{single}{options} --grace-period DURATION < \
              survivor.backup`. {GRACE}"
@@ -210,12 +213,14 @@ impl<'a> Checks<'a> {
     }
 
     /// Reports nodes or stores that do not answer this machine. Each cause is named once.
-    fn no_answer(&mut self, severity: Severity, lead: &str, silent: &[&Server]) {
+    fn report_unresponsive(&mut self, severity: Severity, lead: &str, silent: &[&Server]) {
         let Some(first) = silent.first() else { return };
         let option = if first.is_store { "--store" } else { "--endpoints" };
         let of_error = silent.iter().find_map(|server| match server.error.as_ref()? {
             Error::Tls { remedy, .. } => Some(*remedy),
-            error => error.is_denial().then_some("give this client a right in the access file"),
+            error => {
+                error.is_denial().then_some("give this client a permission in the access file")
+            }
         });
         let is_wrong = silent.iter().all(|it| it.error == Some(Error::WrongService));
         let remedy = match of_error {
@@ -228,16 +233,18 @@ impl<'a> Checks<'a> {
                  {option} and the firewall"
             ),
         };
-        let (_, causes) = grouped(silent.iter().map(|it| (it.why_silent(), &*it.address)));
+        let (_, causes) =
+            group_by_value(silent.iter().map(|it| (it.failure_reason(), &*it.address)));
         let reason = if is_wrong { "WRONG_SERVER" } else { "NO_ANSWER" };
         self.add(severity, reason, ["", &format!("{lead}: {causes}"), &remedy]);
     }
 }
 
-/// How many of the `working` voters may fail, whichever they are. The rest must contain a quorum
-/// whose members all call each other, because any of them may have the only complete log.
+/// How many failures among the `working` voters the cluster tolerates in the worst case. The rest
+/// must contain a quorum whose members can all reach each other, because any of them may have the
+/// only complete log.
 fn spare_voters(working: usize, quorum: usize, calls: impl Fn(usize, usize) -> bool) -> u32 {
-    // Sets of voters are bit masks. No cluster has more voters than these bits.
+    // Sets of voters are bit masks. No cluster has more than 12 voters.
     let voters = 0..working.min(12);
     let sets = 0..1_u32 << voters.end;
     let members = |set: u32| voters.clone().filter(move |at| set >> at & 1 == 1);
@@ -254,16 +261,16 @@ fn addresses<'a>(servers: impl Iterator<Item = &'a Server>) -> String {
     Vec::from_iter(servers.map(|server| &*server.address)).join(" ")
 }
 
-fn list(items: impl Iterator<Item = impl ToString>) -> String {
+fn comma_separated(items: impl Iterator<Item = impl ToString>) -> String {
     Vec::from_iter(items.map(|item| item.to_string())).join(", ")
 }
 
 /// The number of different values, and a text such as `1.0 (a, b), 1.1 (c)`.
-fn grouped<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize, String) {
+fn group_by_value<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize, String) {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     values.for_each(|(value, name)| groups.entry(value).or_default().push(name));
     let each = groups.iter().map(|(value, names)| format!("{value} ({})", names.join(", ")));
-    (groups.len(), list(each))
+    (groups.len(), comma_separated(each))
 }
 
 #[cfg(test)]

@@ -4,16 +4,16 @@ use leasehold_clock::first_token_now;
 use leasehold_types::{StoreRefusal, UNBOUND_REMEDY};
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, grouped};
+use super::{Checks, group_by_value};
 use crate::inspector::survey::Server;
 
 impl Checks<'_> {
-    pub(super) fn stores(&mut self, pinned: &str) {
+    pub(super) fn check_stores(&mut self, pinned: &str) {
         let stores = || self.servers.iter().filter(|server| server.is_store);
         let has_writer = stores().any(|it| it.error.is_none() && it.answer.unready.is_empty());
         let impact = if has_writer { Degraded } else { Down };
         let silent = Vec::from_iter(stores().filter(|it| it.error.is_some()));
-        self.no_answer(impact, "the store does not answer", &silent);
+        self.report_unresponsive(impact, "the store does not answer", &silent);
         let id = if self.cluster_id.is_empty() { pinned } else { self.cluster_id };
         let adopt =
             format!("`leasehold data adopt {}`", if id.is_empty() { "CLUSTER" } else { id });
@@ -21,8 +21,9 @@ impl Checks<'_> {
         let last_token = self.nodes().filter_map(|it| it.commit.clone()?.ok()?.last_token).max();
         let database = |it: &Server| Some(it.store.as_ref()?.0.as_ref().ok()?.database_id);
         let databases = stores().filter_map(|it| Some((database(it)?.to_string(), &*it.name)));
-        // No second database must be adopted, because each resource would have two marks.
-        if let (2.., each) = grouped(databases) {
+        // Never suggest adopting a second database, because each resource would have two high-water
+        // marks.
+        if let (2.., each) = group_by_value(databases) {
             let problem = format!("the stores do not have the same database: {each}");
             return self.add(Down, "WRONG_DATABASE", ["", &problem, "correct --store"]);
         }
@@ -35,7 +36,7 @@ impl Checks<'_> {
                 }
                 Ok(it) if !id.is_empty() && !["", id].contains(&&*it.cluster_id) => {
                     let own = &it.cluster_id;
-                    let remedy = format!("check --store. If {own} is lost for ever, run {adopt}");
+                    let remedy = format!("check --store. If {own} is lost forever, run {adopt}");
                     (
                         Down,
                         "WRONG_CLUSTER",
@@ -45,7 +46,7 @@ impl Checks<'_> {
                 }
                 Ok(it) if last_token.is_some_and(|last| it.last_known_token() > last) => {
                     let token = it.last_known_token();
-                    let remedy = self.remedy_for_unknown(token, last_token);
+                    let remedy = self.remedy_for_unknown_token(token, last_token);
                     let problem = format!("knows token {token}, which the cluster has not issued");
                     (Down, "STORE_AHEAD", problem, remedy)
                 }
@@ -70,19 +71,20 @@ impl Checks<'_> {
         }
     }
 
-    fn remedy_for_unknown(&self, token: u64, last_token: Option<u64>) -> String {
+    fn remedy_for_unknown_token(&self, token: u64, last_token: Option<u64>) -> String {
         let reset = format!(
             "run `leasehold data reset-mark RESOURCE`. The store's log names the resource beside \
              mark={token}, once it has refused a holder"
         );
-        // The first token follows from the time, and later ones grow more slowly than the time.
+        // No real token is ahead of the clock: the first is derived from it, and later ones grow
+        // more slowly.
         if (last_token..Some(token)).contains(&first_token_now()) {
             return format!("it is too large for a real token, so {reset}");
         }
         format!(
             "the nodes may have gone back to snapshots, and would grant tokens twice. So {}. Only \
              if you know that the token was forged or mistyped, instead {reset}",
-            self.rebuild(&format!(" --above {token}"))
+            self.rebuild_instructions(&format!(" --above {token}"))
         )
     }
 }

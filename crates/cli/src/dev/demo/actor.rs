@@ -1,5 +1,5 @@
-//! A client process of the demonstration. It reads one JSON order per line from standard input,
-//! executes it with the client library, and prints a report.
+//! A client process of the demonstration. It reads one JSON instruction per line from standard
+//! input, executes it with the client library, and prints a report.
 //!
 //! The client does not check its lease before a write. So it behaves like a program that was paused
 //! just after the check.
@@ -37,7 +37,7 @@ pub(crate) struct ActorArgs {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum Instruction {
     /// Acquire the lease, and wait if the resource is held.
     Acquire,
     /// Check whether the lease is still valid.
@@ -49,7 +49,7 @@ pub(super) enum Order {
     Release,
 }
 
-/// An actor's answer to an order.
+/// An actor's response to an instruction.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Report {
     /// The token of the new lease.
@@ -86,36 +86,37 @@ impl Actor {
         Ok(Self { child, reports: BufReader::new(reports).lines() })
     }
 
-    /// Sends an order and does not wait for the report. A paused process reads it after it wakes.
-    pub(super) async fn send(&mut self, order: Order) -> Result<(), Failure> {
-        let line = serde_json::to_string(&order).map_err(Failure::because)? + "\n";
+    /// Sends an instruction and does not wait for the report. A paused process reads it after it
+    /// wakes.
+    pub(super) async fn send(&mut self, instruction: Instruction) -> Result<(), Failure> {
+        let line = serde_json::to_string(&instruction).map_err(Failure::from_error)? + "\n";
         Ok(self.child.stdin.write_all(line.as_bytes()).await?)
     }
 
-    /// Waits for the report about the oldest order that has none yet.
+    /// Waits for the report on the oldest pending instruction.
     pub(super) async fn receive(&mut self) -> Result<Report, Failure> {
         let failure = |why| Failure::other(format!("client {} {why}", self.child.name));
         let line = tokio::time::timeout(TIMEOUT, self.reports.next_line()).await;
         let line = line.map_err(|_| failure("timed out"))??;
         let line = line.ok_or_else(|| failure("has ended unexpectedly"))?;
-        serde_json::from_str(&line).map_err(Failure::because)
+        serde_json::from_str(&line).map_err(Failure::from_error)
     }
 
-    pub(super) async fn ask(&mut self, order: Order) -> Result<Report, Failure> {
-        self.send(order).await?;
+    pub(super) async fn ask(&mut self, instruction: Instruction) -> Result<Report, Failure> {
+        self.send(instruction).await?;
         self.receive().await
     }
 }
 
-/// The code of the client process.
+/// The entry point of the client process.
 pub(crate) async fn run(common: &Common, args: &ActorArgs) -> Result<Exit, Failure> {
     die_with_parent()?;
-    let (mut orders, mut lease) = (BufReader::new(stdin()).lines(), None);
-    while let Some(line) = orders.next_line().await? {
-        let order = serde_json::from_str(&line).map_err(Failure::because)?;
-        let report = execute(common, &args.holder, &mut lease, order).await;
+    let (mut instructions, mut lease) = (BufReader::new(stdin()).lines(), None);
+    while let Some(line) = instructions.next_line().await? {
+        let instruction = serde_json::from_str(&line).map_err(Failure::from_error)?;
+        let report = execute(common, &args.holder, &mut lease, instruction).await;
         let report = report.unwrap_or_else(|failure| Report::Failed(failure.message));
-        print_line(&serde_json::to_string(&report).map_err(Failure::because)?)?;
+        print_line(&serde_json::to_string(&report).map_err(Failure::from_error)?)?;
     }
     Ok(Exit::Done)
 }
@@ -124,23 +125,25 @@ async fn execute(
     common: &Common,
     holder: &str,
     lease: &mut Option<LeaseGuard>,
-    order: Order,
+    instruction: Instruction,
 ) -> Result<Report, Failure> {
     let no_lease = || Failure::other("this client holds no lease");
-    Ok(match order {
-        Order::Acquire => {
+    Ok(match instruction {
+        Instruction::Acquire => {
             let claim = common.client()?.acquire(RESOURCE).holder(holder).ttl(TTL).wait(WAIT);
             Report::Acquired(lease.insert(claim.await?).token().get())
         }
-        Order::Check => match lease.as_ref().ok_or_else(no_lease)?.state().remaining() {
+        Instruction::Check => match lease.as_ref().ok_or_else(no_lease)?.state().remaining() {
             Ok(remaining) => Report::Held(ms(remaining)),
             Err(reason) => Report::Lost(reason.to_string()),
         },
-        Order::WriteFile(path, text) => std::fs::write(path, text).map(|()| Report::Written)?,
-        Order::WriteStore(text) => {
+        Instruction::WriteFile(path, text) => {
+            std::fs::write(path, text).map(|()| Report::Written)?
+        }
+        Instruction::WriteStore(text) => {
             write(common, lease.as_ref().ok_or_else(no_lease)?, text).await?
         }
-        Order::Release => {
+        Instruction::Release => {
             lease.take().ok_or_else(no_lease)?.release().await.map(|()| Report::Released)?
         }
     })

@@ -2,9 +2,9 @@
 //! its lease, wakes up and writes. A lease alone cannot prevent this write, but the fenced store
 //! refuses it.
 //!
-//! [`story`] runs the steps and checks each. [`actor`] has the two client processes, and
+//! [`scenario`] runs the steps and checks each. [`actor`] has the two client processes, and
 //! [`timeline`] prints what happens.
 
 pub(crate) mod actor;
-pub(crate) mod story;
+pub(crate) mod scenario;
 mod timeline;

@@ -11,7 +11,7 @@ use crate::output::{Format, ms, print_line};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Who {
+pub(super) enum Participant {
     Cluster,
     /// The client that is paused.
     A,
@@ -23,7 +23,7 @@ pub(super) enum Who {
     Trouble,
 }
 
-impl Who {
+impl Participant {
     /// The name in the text output, and its ANSI colour.
     fn name_and_colour(self) -> (&'static str, u8) {
         match self {
@@ -47,7 +47,7 @@ pub(super) struct Timeline {
 #[derive(Debug, Serialize)]
 struct Line<'a> {
     elapsed_ms: u64,
-    who: Who,
+    who: Participant,
     what: &'a str,
 }
 
@@ -59,7 +59,7 @@ impl Timeline {
         Self { start: Instant::now(), format, colours }
     }
 
-    pub(super) fn chapter(&self, title: &str) -> Result<(), Failure> {
+    pub(super) fn print_heading(&self, title: &str) -> Result<(), Failure> {
         const BOLD: u8 = 1;
         match self.format {
             Format::Json => Ok(()),
@@ -67,18 +67,17 @@ impl Timeline {
         }
     }
 
-    pub(super) fn show(&self, who: Who, what: &str) -> Result<(), Failure> {
+    pub(super) fn show(&self, who: Participant, what: &str) -> Result<(), Failure> {
         let (elapsed_ms, (name, colour)) = (ms(self.start.elapsed()), who.name_and_colour());
         let seconds = elapsed_ms as f64 / 1e3;
         print_line(&match self.format {
-            Format::Json => {
-                serde_json::to_string(&Line { elapsed_ms, who, what }).map_err(Failure::because)?
-            }
+            Format::Json => serde_json::to_string(&Line { elapsed_ms, who, what })
+                .map_err(Failure::from_error)?,
             _ => self.paint(colour, &format!("{seconds:7.2} s  {name:<8} {what}")),
         })
     }
 
-    pub(super) fn sum_up(&self, shown: &[&str]) -> Result<(), Failure> {
+    pub(super) fn print_summary(&self, shown: &[&str]) -> Result<(), Failure> {
         match self.format {
             Format::Json => print_line(&serde_json::json!({ "shown": shown }).to_string()),
             _ => shown.iter().try_for_each(|fact| print_line(&format!("  * {fact}"))),

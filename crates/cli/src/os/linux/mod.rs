@@ -1,4 +1,4 @@
-//! The variant for Linux, which has `/proc`, child subreapers and the parent-death signal.
+//! The implementation for Linux, which has `/proc`, child subreapers and the parent-death signal.
 
 mod process;
 
@@ -19,7 +19,7 @@ pub(crate) fn own_path() -> io::Result<PathBuf> {
     Ok("/proc/self/exe".into())
 }
 
-/// Gives a process that started from [`own_path`] the name `leasehold`, in place of `exe`.
+/// Gives a process that started from [`own_path`] the name `leasehold`, instead of `exe`.
 pub(crate) fn restore_name() -> io::Result<()> {
     if rustix::thread::name().is_ok_and(|name| name.as_c_str() == c"exe") {
         rustix::thread::set_name(c"leasehold")?;
@@ -32,7 +32,7 @@ pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
-/// Those of `signals` that this process ignores.
+/// Returns the subset of `signals` that this process ignores.
 pub(crate) fn ignored_signals(signals: &[Signal]) -> io::Result<Vec<Signal>> {
     let status = fs::read_to_string("/proc/self/status")?;
     let hex = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
@@ -40,11 +40,11 @@ pub(crate) fn ignored_signals(signals: &[Signal]) -> io::Result<Vec<Signal>> {
     Ok(signals.iter().copied().filter(|it| mask & (1 << (it.as_raw() - 1)) != 0).collect())
 }
 
-/// Whether a folder is known to be on a file system in memory.
-pub(crate) fn is_in_memory(folder: &Path) -> bool {
+/// Whether a directory is known to be on a file system in memory.
+pub(crate) fn is_in_memory(directory: &Path) -> bool {
     /// From `linux/magic.h`.
     const TMPFS: rustix::fs::FsWord = 0x0102_1994;
-    rustix::fs::statfs(folder).is_ok_and(|system| system.f_type == TMPFS)
+    rustix::fs::statfs(directory).is_ok_and(|system| system.f_type == TMPFS)
 }
 
 /// Makes this process a child subreaper: a descendant that loses its parent becomes its child. So
@@ -63,7 +63,7 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
     kill_process_group(group, signal) != Err(Errno::PERM)
 }
 
-/// Whether this process has such a child that it has not reaped.
+/// Whether this process has an unreaped child that matches `which`.
 fn has_child(which: WaitId<'_>) -> bool {
     let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     !matches!(waitid(which, peek), Err(Errno::CHILD))
@@ -73,18 +73,18 @@ fn has_child(which: WaitId<'_>) -> bool {
 #[derive(Debug)]
 pub(crate) struct Descendants {
     /// Descendants that do not belong to the command.
-    strangers: Vec<Process>,
+    excluded: Vec<Process>,
 }
 
 impl Descendants {
-    /// Leaves out the descendants that exist now, and their later children.
-    pub(crate) fn from_now_on() -> Self {
-        Self { strangers: descendants(&[]).unwrap_or_default() }
+    /// Excludes the descendants that exist now, and their later children.
+    pub(crate) fn excluding_existing() -> Self {
+        Self { excluded: descendants(&[]).unwrap_or_default() }
     }
 
     /// Whether all processes in `scope` have ended and were reaped.
     pub(crate) fn have_ended(&self, _group: Pid, scope: Scope) -> bool {
-        let spares_some = scope != Scope::All || !self.strangers.is_empty();
+        let spares_some = scope != Scope::All || !self.excluded.is_empty();
         !has_child(WaitId::All)
             || spares_some && self.list(scope).is_some_and(|left| left.is_empty())
     }
@@ -118,14 +118,14 @@ impl Descendants {
     }
 
     fn list(&self, scope: Scope) -> Option<Vec<Process>> {
-        let mut processes = descendants(&self.strangers)?;
+        let mut processes = descendants(&self.excluded)?;
         processes.retain(|process| scope == Scope::All || !process.is_daemon);
         Some(processes)
     }
 }
 
-/// Some systems give transparent huge pages to every process, which more than doubles the memory of
-/// an idle daemon. Child processes inherit this setting.
+/// Disables transparent huge pages. Some systems enable them for every process, which more than
+/// doubles the memory of an idle daemon. Child processes inherit this setting.
 pub(crate) fn disable_huge_pages() -> io::Result<()> {
     Ok(rustix::thread::disable_transparent_huge_pages(true)?)
 }

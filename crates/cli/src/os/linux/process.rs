@@ -24,18 +24,18 @@ pub(super) struct Process {
     pub(super) is_zombie: bool,
     /// The id for system calls. `None` if `/proc` belongs to an outer pid namespace.
     pid: Option<Pid>,
-    /// The process is in another session than this one: it or an ancestor has called `setsid`.
+    /// The process is in a different session from this one: it or an ancestor has called `setsid`.
     pub(super) is_daemon: bool,
     /// The process runs under a nested `leasehold`, which forwards signals to it.
     pub(super) is_nested: bool,
 }
 
-/// Lists the descendants of this process, except `strangers` and their descendants. `None` without
+/// Lists the descendants of this process, except `excluded` and their descendants. `None` without
 /// `/proc`.
 ///
 /// The list can miss a process that starts or changes its parent meanwhile. But the list is not
 /// empty while a descendant runs, because it has all children of this process, even the zombies.
-pub(super) fn descendants(strangers: &[Process]) -> Option<Vec<Process>> {
+pub(super) fn descendants(excluded: &[Process]) -> Option<Vec<Process>> {
     let own = Process::read("self")?;
     let has_own_ids = own.id == getpid().as_raw_nonzero().get();
     // Some kernels do not list children. Reading all processes is slower.
@@ -56,9 +56,9 @@ pub(super) fn descendants(strangers: &[Process]) -> Option<Vec<Process>> {
             let process = Process::read(id).or_else(|| Process::hidden(pid?, parent));
             let unknown = Process { id, parent, session: own.session, ..Process::default() };
             let Some(process) = process.or((parent == own.id).then_some(unknown)) else { continue };
-            let is_stranger = strangers.iter().any(|it| it.is_same(&process));
+            let is_excluded = excluded.iter().any(|it| it.is_same(&process));
             // If the parent is not a descendant, another process has taken the id.
-            if is_stranger || !seen.contains(&process.parent) || !seen.insert(id) {
+            if is_excluded || !seen.contains(&process.parent) || !seen.insert(id) {
                 continue;
             }
             let forwards = is_nested || process.name == own.name;
@@ -139,14 +139,14 @@ impl Process {
 
     /// Sends a signal, but not to a later process with the same id.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Errno> {
-        // An open directory in `/proc` is a pidfd: it refers to one process for good.
+        // An open directory in `/proc` is a pidfd: it is immune to pid reuse.
         if self.started.is_some() {
             let directory = fs::File::open(format!("/proc/{}", self.id));
             if !Self::read(self.id).is_some_and(|now| now.is_same(self)) {
                 return Err(Errno::SRCH);
             }
-            // After other errors the signal goes by the id, because kernels before 5.1 and some
-            // sandboxes lack this call.
+            // On other errors, fall back to `kill`, because kernels before 5.1 and some sandboxes
+            // lack this call.
             let sent = directory.map(|it| rustix::process::pidfd_send_signal(it, signal));
             if let Ok(sent @ (Ok(()) | Err(Errno::SRCH))) = sent {
                 return sent;
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_hides_a_process() {
+    fn stat_is_parsed_for_any_process_name() {
         for name in [&b"sleep"[..], b"a) Z (b", b"cut \xc3", b""] {
             let Process { id, parent, group, session, started, .. } = parsed(name, "S", 1);
             assert_eq!((id, parent, group, session, started), (7, 1, 42, 43, Some(999)));

@@ -1,4 +1,4 @@
-//! Ends a claim: repeats a Release or Cancel until there is a definite answer, or until the claim
+//! Ends a claim: retries a Release or Cancel until there is a definite response, or until the claim
 //! must have expired.
 
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_types::{FencingToken, LeaseKind};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{Claim, ClaimEvent, Ending, Phase, Step, Then};
+use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step};
 
 impl Claim {
     /// Releases the lease, because the application has said that its work has stopped.
@@ -20,17 +20,17 @@ impl Claim {
     /// Releases or cancels the claim, because the application no longer needs it.
     pub(crate) fn give_up(&mut self, step: &mut Step<'_>) {
         self.has_reported = true;
-        let until = self.surely_ended_at(step);
+        let until = self.latest_expiry(step);
         match &mut self.phase {
-            Phase::Asking if self.first_sent.is_none() => self.over(Ok(false), step),
-            Phase::Asking | Phase::Accepted => self.cancel_then(Then::Forget, step),
+            Phase::Acquiring if self.first_sent.is_none() => self.terminate(Ok(false), step),
+            Phase::Acquiring | Phase::Accepted => self.cancel_then(AfterEnd::Forget, step),
             Phase::Held { token } => {
                 let token = *token;
                 step.events.push(ClaimEvent::Lost(LostReason::Released));
-                self.release(token, Then::Report, step);
+                self.release(token, AfterEnd::Report, step);
             }
             Phase::Ending(ending) => {
-                ending.then = Then::Forget;
+                ending.then = AfterEnd::Forget;
                 ending.until = until;
             }
             Phase::Over => {}
@@ -40,16 +40,16 @@ impl Claim {
     /// Forgets the claim without ending it, because another process takes over the lease.
     pub(crate) fn leave(&mut self, step: &mut Step<'_>) {
         self.has_reported = true;
-        self.over(Ok(false), step);
+        self.terminate(Ok(false), step);
     }
 
-    pub(super) fn release(&mut self, token: FencingToken, then: Then, step: &Step<'_>) {
-        // Other leases can have the token of a shared one.
+    pub(super) fn release(&mut self, token: FencingToken, then: AfterEnd, step: &Step<'_>) {
+        // Shared leases have a common token, so the token does not identify this one.
         let token = Some(token).filter(|_| self.acquire.terms.kind != LeaseKind::Shared);
         self.end(token, then, step);
     }
 
-    pub(super) fn cancel_then(&mut self, then: Then, step: &Step<'_>) {
+    pub(super) fn cancel_then(&mut self, then: AfterEnd, step: &Step<'_>) {
         self.end(None, then, step);
     }
 
@@ -59,39 +59,40 @@ impl Claim {
         let refusal = refusal.into();
         if self.unsettled == 0 {
             self.fail(refusal, step);
-            self.over(Ok(false), step);
+            self.terminate(Ok(false), step);
         } else {
-            self.cancel_then(Then::Refuse(refusal), step);
+            self.cancel_then(AfterEnd::Refuse(refusal), step);
         }
     }
 
-    /// Ends the claim with this error, unless its first Acquire was sent.
+    /// Fails the claim with this error if no Acquire has been sent yet.
     pub(crate) fn refuse_unsent(&mut self, refusal: &Error, step: &mut Step<'_>) {
-        if matches!(self.phase, Phase::Asking) && self.first_sent.is_none() {
+        if matches!(self.phase, Phase::Acquiring) && self.first_sent.is_none() {
             self.refuse(refusal.clone(), step);
         }
     }
 
     /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel may
     /// have ended it.
-    pub(super) fn ended(&mut self, ended_now: bool, step: &mut Step<'_>) {
+    pub(super) fn on_end_confirmed(&mut self, ended_now: bool, step: &mut Step<'_>) {
         let Phase::Ending(Ending { then, .. }) = std::mem::replace(&mut self.phase, Phase::Over)
         else {
-            return self.over(Ok(ended_now), step);
+            return self.terminate(Ok(ended_now), step);
         };
         match then {
-            Then::Forget | Then::Report | Then::ReportCause => self.over(Ok(ended_now), step),
-            Then::Refuse(refusal) => {
-                self.fail(refusal, step);
-                self.over(Ok(ended_now), step);
+            AfterEnd::Forget | AfterEnd::Report | AfterEnd::ReportCause => {
+                self.terminate(Ok(ended_now), step)
             }
-            Then::AskAgain => self.ask_again(step),
+            AfterEnd::Refuse(refusal) => {
+                self.fail(refusal, step);
+                self.terminate(Ok(ended_now), step);
+            }
+            AfterEnd::Reacquire => self.reacquire(step),
         }
     }
 
     /// Ends the lease by its request id, because the cluster refused the token. That happens if
-    /// this client has proven another name since the lease was granted, for example with a new
-    /// certificate.
+    /// this client has changed its principal since the grant, for example with a new certificate.
     pub(super) fn end_by_request_id(&mut self, step: &Step<'_>) {
         if let Phase::Ending(ending) = &mut self.phase {
             ending.token = None;
@@ -99,8 +100,8 @@ impl Claim {
         }
     }
 
-    fn end(&mut self, token: Option<FencingToken>, then: Then, step: &Step<'_>) {
-        let until = self.surely_ended_at(step);
+    fn end(&mut self, token: Option<FencingToken>, then: AfterEnd, step: &Step<'_>) {
+        let until = self.latest_expiry(step);
         self.phase = Phase::Ending(Ending { token, then, until, unsettled: 0 });
         self.in_flight = None;
         self.send_at = step.at;
@@ -110,7 +111,7 @@ impl Claim {
 
     /// When the claim must have expired: after its ttl, plus the request timeout in case there is
     /// no leader for a while.
-    fn surely_ended_at(&self, step: &Step<'_>) -> Duration {
+    fn latest_expiry(&self, step: &Step<'_>) -> Duration {
         let ttl = self.ttl().max(self.acquire.ttl.as_duration());
         step.at + ttl + step.settings.request_timeout
     }

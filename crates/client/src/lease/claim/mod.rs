@@ -1,38 +1,38 @@
 //! The state machine of one claim. A claim is a request for a resource. It waits in the queue until
 //! it is granted, and is then called a lease.
 //!
-//! The state machine decides what to send next, what an answer means, and when a lease is lost. It
+//! The state machine decides what to send next, what a response means, and when a lease is lost. It
 //! does no IO: time and randomness are arguments, messages and events are results.
 //!
 //! ```text
-//! Asking --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --> Over
-//!    |                    |                                                      ^
-//!    +--given up, refused while an attempt is unanswered, or request id too old--+
+//! Acquiring --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --> Over
+//!    |                       |                                                      ^
+//!    +--given up, refused while an attempt is unanswered, or request id too old-----+
 //! ```
 //!
 //! Rules and reasons:
-//! * A timeout means "unknown". So the claim repeats the same request id, because a new id could
-//!   create a second claim (as in ZOOKEEPER-1262).
+//! * A timeout means "unknown". So the claim retries with the same request id, because a new id
+//!   could create a second claim (as in ZOOKEEPER-1262).
 //! * The cluster remembers the request id of an ended claim for a limited time. If an Acquire is
 //!   still unanswered after half of that time, the claim cancels its id and takes a new one.
 //!   Otherwise the cluster could forget the id, and a repeated Acquire would count as a new
 //!   request.
-//! * Renewals begin only after the Acquire was answered. Before that, the answer "unknown id" could
-//!   also mean that the Acquire has not arrived yet.
-//! * A granted claim becomes `Held` only when an answer shows that at least half of the ttl is
-//!   left. For a pushed grant, this is an answer from the time in the queue. If less is left, the
-//!   claim is renewed first. An answer that has lost so much time on its way causes only one
-//!   renewal, because the link may always be so slow.
+//! * Renewals begin only after the Acquire was answered. Before that, the response "unknown id"
+//!   could also mean that the Acquire has not arrived yet.
+//! * A granted claim becomes `Held` only when a response shows that at least half of the ttl is
+//!   left. For a pushed grant, the last response received while queued counts. If less is left, the
+//!   claim is renewed first. If the cause is network delay, the claim is renewed only once, because
+//!   the link may always be this slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
 //!   acquire of this program need not wait for it to expire.
 //! * Only the application knows whether its work has stopped. So a lease that the client itself
-//!   gives up keeps its lock-delay, and one that the application never got has none.
+//!   gives up keeps its lock-delay, and one that the application never received has none.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
 //!   unanswered, the claim first cancels its request id.
 
-mod answers;
 mod ending;
+mod responses;
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ use crate::error::{Error, LostReason, outcome_unknown};
 use crate::lease::message::Command;
 use crate::lease::validity::{Moment, Validity};
 use crate::random::Random;
-use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
+use crate::transport::backoff::{Backoff, MAX_DELAY};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
 /// it.
@@ -57,7 +57,7 @@ const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
 /// Settings shared by all claims of a client.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Time limit for a definite answer, not counting the wait in the queue.
+    /// Time limit for a definite response, not counting the wait in the queue.
     pub request_timeout: Duration,
     /// How long the cluster remembers the request id of an ended claim.
     pub request_memory: Duration,
@@ -75,7 +75,7 @@ pub(crate) struct Step<'a> {
     pub(crate) settings: &'a Settings,
     /// Source of request ids and jitter.
     pub(crate) random: &'a dyn Random,
-    /// Why no node can be reached, if that is so.
+    /// The last connection error, if no node is reachable.
     pub(crate) unreachable: Option<&'a Fault>,
     /// Events to report to the application, in order.
     pub(crate) events: &'a mut Vec<ClaimEvent>,
@@ -105,14 +105,14 @@ pub enum ClaimEvent {
     /// The lease is lost.
     Lost(LostReason),
     /// The claim is over and can be removed: `true` if our Release or Cancel may have ended it,
-    /// `false` if not, and a fault if there was no answer in time.
+    /// `false` if not, and a fault if there was no response in time.
     Over(Result<bool, Fault>),
 }
 
 /// The kind of message that a claim sends next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ToSend {
-    /// The Acquire, for the first time or repeated.
+pub(crate) enum MessageKind {
+    /// The Acquire, or a retry of it.
     Acquire,
     /// A renewal by request id. Renewals of several claims share one message.
     Renew,
@@ -127,13 +127,13 @@ pub(crate) struct Claim {
     asked_at: Duration,
     /// The application has its result, or no longer waits for one.
     has_reported: bool,
-    /// The application has got the lease, and has not said that its work has stopped.
+    /// The application received the lease, and has not reported that its work has stopped.
     may_work: bool,
     phase: Phase,
-    /// The ttl that the cluster applies. Until the first answer, the requested one.
+    /// The ttl that the cluster applies. Until the first response, the requested one.
     ttl: LeaseTtl,
     validity: Option<Validity>,
-    /// Notice is due when this much of the validity is left. Zero after it was reported.
+    /// How long before expiry the holder gets notice. Zero once notice was given.
     notice: Duration,
     renewals: Renewals,
     /// When a grant first arrived with less than half of its ttl left.
@@ -142,22 +142,22 @@ pub(crate) struct Claim {
     first_sent: Option<Duration>,
     /// Number of Acquires with the current request id that may still be applied.
     unsettled: u32,
-    /// The last Acquire failed because a member of the cluster is too old for it.
-    met_old_member: bool,
-    /// The log has said that this claim waits for the end of a grace period.
-    met_grace_period: bool,
-    /// The attempt under way. Nothing else is sent until it is answered or times out.
+    /// The last Acquire failed because a member runs a version that does not support it.
+    saw_old_member: bool,
+    /// Whether the wait for a grace period has been logged.
+    logged_grace_period: bool,
+    /// The attempt in flight. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
-    /// An event was pushed or a stream was opened since the last attempt, so the next answer can be
-    /// outdated.
-    must_ask_again: bool,
+    /// Whether to renew again immediately. Set if an event or a new stream may have made the
+    /// pending response stale.
+    must_renew_again: bool,
     send_at: Duration,
     /// Earliest time of the next message, which limits the message rate.
     not_before: Duration,
     backoff: Backoff,
 }
 
-/// For how long a lease is renewed.
+/// How long the client keeps renewing a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Renewals {
     Unlimited,
@@ -168,7 +168,7 @@ enum Renewals {
 #[derive(Debug)]
 pub(super) enum Phase {
     /// The Acquire is not answered yet.
-    Asking,
+    Acquiring,
     /// The cluster has the claim: it waits, or it is granted but must be renewed before it counts
     /// as held.
     Accepted,
@@ -179,37 +179,37 @@ pub(super) enum Phase {
     Over,
 }
 
-/// A Release or Cancel under way.
+/// A Release or Cancel in flight.
 #[derive(Debug)]
 pub(super) struct Ending {
     /// The token of the lease to release. `None`: cancel the claim by its request id.
     token: Option<FencingToken>,
-    /// What to do after a definite answer.
-    then: Then,
-    /// When to stop repeating the message, if the application already has its result.
+    /// What to do after a definite response.
+    then: AfterEnd,
+    /// When to stop retrying, if the application already has its result.
     until: Duration,
     /// Number of attempts that may have ended the claim.
     unsettled: u32,
 }
 
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum AfterEnd {
     /// Remove the claim: the application has its result.
     Forget,
     /// Report whether the release has ended the lease.
     Report,
-    /// The same, after a retry has found no lease. A renewal is sent in place of the release,
-    /// because its refusal says what has ended the lease.
+    /// A retried release found no lease. Send a renewal, whose refusal contains the end reason, and
+    /// then report.
     ReportCause,
     /// Report this refusal, which was held back until no attempt can be granted any more.
     Refuse(Error),
     /// Acquire again with a new request id.
-    AskAgain,
+    Reacquire,
 }
 
 impl Ending {
-    /// Whether an unanswered attempt may have ended a claim that has ended for this reason. The
-    /// cluster also says "expired" if it has forgotten the claim.
+    /// Whether one of our unanswered attempts could explain the end reason `why`. The cluster also
+    /// reports "expired" for a claim that it has forgotten.
     fn may_have_caused(&self, why: EndReason) -> bool {
         let own = if self.token.is_some() { EndReason::Released } else { EndReason::Cancelled };
         self.unsettled > 0 && (why == own || why == EndReason::Expired)
@@ -226,13 +226,13 @@ impl Ending {
 }
 
 impl Claim {
-    /// Creates a claim whose Acquire is due at once.
+    /// Creates a claim whose Acquire is due immediately.
     pub(crate) fn new(acquire: Acquire, notice: Duration, step: &Step<'_>) -> Self {
         Self {
             asked_at: step.at,
             has_reported: false,
             may_work: false,
-            phase: Phase::Asking,
+            phase: Phase::Acquiring,
             ttl: acquire.ttl,
             acquire,
             validity: None,
@@ -241,13 +241,13 @@ impl Claim {
             aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
-            met_old_member: false,
-            met_grace_period: false,
+            saw_old_member: false,
+            logged_grace_period: false,
             in_flight: None,
-            must_ask_again: false,
+            must_renew_again: false,
             send_at: step.at,
             not_before: step.at,
-            backoff: Backoff::up_to(PAUSE_LONGEST),
+            backoff: Backoff::up_to(MAX_DELAY),
         }
     }
 
@@ -256,7 +256,7 @@ impl Claim {
         self.acquire.request
     }
 
-    /// The ttl that the cluster applies. Until the first answer, the requested one.
+    /// The ttl that the cluster applies. Until the first response, the requested one.
     pub(crate) const fn ttl(&self) -> Duration {
         self.ttl.as_duration()
     }
@@ -271,18 +271,18 @@ impl Claim {
         matches!(self.phase, Phase::Accepted)
     }
 
-    /// Until when the claim is valid. `None` before the first answer.
+    /// The claim's validity. `None` before the first response.
     pub(crate) const fn validity(&self) -> Option<&Validity> {
         self.validity.as_ref()
     }
 
     /// The message to send next. `None` when the claim is over.
-    pub(crate) const fn to_send(&self) -> Option<ToSend> {
+    pub(crate) const fn to_send(&self) -> Option<MessageKind> {
         match self.phase {
-            Phase::Asking => Some(ToSend::Acquire),
-            Phase::Accepted | Phase::Held { .. } => Some(ToSend::Renew),
-            Phase::Ending(Ending { then: Then::ReportCause, .. }) => Some(ToSend::Renew),
-            Phase::Ending(_) => Some(ToSend::End),
+            Phase::Acquiring => Some(MessageKind::Acquire),
+            Phase::Accepted | Phase::Held { .. } => Some(MessageKind::Renew),
+            Phase::Ending(Ending { then: AfterEnd::ReportCause, .. }) => Some(MessageKind::Renew),
+            Phase::Ending(_) => Some(MessageKind::End),
             Phase::Over => None,
         }
     }
@@ -299,13 +299,13 @@ impl Claim {
     /// Records that the next message is now sent, with the number `attempt`. Returns the message,
     /// or `None` for a renewal, because `Claims` combines the renewals of many claims into one
     /// message.
-    pub(crate) fn sending(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
+    pub(crate) fn begin_attempt(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
-        self.must_ask_again = false;
+        self.must_renew_again = false;
         self.send_at = step.at;
         self.not_before = step.at + GAP_MIN;
         match &mut self.phase {
-            Phase::Asking => {
+            Phase::Acquiring => {
                 self.first_sent.get_or_insert(step.at);
                 self.unsettled = self.unsettled.saturating_add(1);
                 Some(Command::Acquire(Acquire {
@@ -313,7 +313,7 @@ impl Claim {
                     ..self.acquire.clone()
                 }))
             }
-            Phase::Ending(Ending { then: Then::ReportCause, .. }) => None,
+            Phase::Ending(Ending { then: AfterEnd::ReportCause, .. }) => None,
             Phase::Ending(ending) => {
                 ending.unsettled = ending.unsettled.saturating_add(1);
                 Some(ending.command(&self.acquire, !self.may_work))
@@ -324,7 +324,7 @@ impl Claim {
 
     /// Whether the next renewal may be sent a little early, together with others. False while the
     /// claim backs off after a failure.
-    pub(crate) const fn may_ride_along(&self) -> bool {
+    pub(crate) const fn may_renew_early(&self) -> bool {
         self.backoff.is_reset()
     }
 
@@ -332,10 +332,10 @@ impl Claim {
     pub(crate) fn tick_at(&self, step: &Step<'_>) -> Option<Duration> {
         let timeout_at = (!self.has_reported).then(|| self.times_out_at(step.settings));
         let own = match &self.phase {
-            Phase::Asking => self.id_too_old_at(step.settings),
+            Phase::Acquiring => self.id_too_old_at(step.settings),
             Phase::Accepted => None,
             Phase::Held { .. } => self.validity.map(|validity| {
-                let next = match validity.is_doubted() {
+                let next = match validity.is_uncertain() {
                     true => validity.bound().remaining(&step.now).saturating_sub(self.notice),
                     false => validity.overdue_at().remaining(&step.now),
                 };
@@ -353,19 +353,21 @@ impl Claim {
     /// Handles deadlines that have passed: reports a lease as lost when it is no longer valid, and
     /// gives up a request that took too long.
     pub(crate) fn tick(&mut self, step: &mut Step<'_>) {
-        self.lose_past_bound(step);
-        self.doubt_overdue(step);
+        self.expire_if_due(step);
+        self.mark_uncertain_if_overdue(step);
         self.report_notice(step);
         if !self.has_reported && step.at >= self.times_out_at(step.settings) {
-            self.fail(self.unanswered(step).into(), step);
+            self.fail(self.timeout_fault(step).into(), step);
             self.give_up(step);
         }
         match &self.phase {
-            Phase::Asking if self.id_too_old_at(step.settings).is_some_and(|at| step.at >= at) => {
-                self.cancel_then(Then::AskAgain, step);
+            Phase::Acquiring
+                if self.id_too_old_at(step.settings).is_some_and(|at| step.at >= at) =>
+            {
+                self.cancel_then(AfterEnd::Reacquire, step);
             }
             Phase::Ending(ending) if self.has_reported && step.at >= ending.until => {
-                self.over(Err(self.unanswered(step)), step);
+                self.terminate(Err(self.timeout_fault(step)), step);
             }
             _ => {}
         }
@@ -373,33 +375,38 @@ impl Claim {
 
     /// Handles an attempt that timed out or whose stream broke. With `in_doubt` the lease becomes
     /// uncertain.
-    pub(crate) fn unanswered_attempt(&mut self, attempt: u64, in_doubt: bool, step: &mut Step<'_>) {
+    pub(crate) fn on_attempt_unanswered(
+        &mut self,
+        attempt: u64,
+        in_doubt: bool,
+        step: &mut Step<'_>,
+    ) {
         if self.in_flight != Some(attempt) {
             return;
         }
         self.in_flight = None;
         if in_doubt {
-            self.doubt(step);
+            self.mark_uncertain(step);
         }
     }
 
     /// Renews the claim as soon as possible, because the node has pushed an event about it or a new
     /// stream was opened.
-    pub(crate) fn ask_soon(&mut self, step: &Step<'_>) {
+    pub(crate) fn renew_soon(&mut self, step: &Step<'_>) {
         let is_accepted = matches!(self.phase, Phase::Accepted | Phase::Held { .. });
         if is_accepted {
             self.send_at = self.send_at.min(step.at);
         }
-        self.must_ask_again = is_accepted || self.in_flight.is_none();
+        self.must_renew_again = is_accepted || self.in_flight.is_none();
     }
 
-    /// Gives the lease to the application, unless it must be renewed first. `sent` is from the
-    /// attempt that was answered.
+    /// Gives the lease to the application, unless it must be renewed first. `sent` is the send time
+    /// of the answered attempt.
     fn hold(&mut self, token: FencingToken, slot: Option<u32>, sent: Reading, step: &mut Step<'_>) {
         let Some(validity) = self.validity else { return };
         let left = validity.bound().remaining(&step.now);
         let is_aged = left < self.ttl() / 2 && {
-            // An attempt from after the first aged grant is its renewal.
+            // Renew a delayed grant only once: accept any attempt that was sent after it arrived.
             let aged_at = self.aged_grant_at.get_or_insert(step.now);
             aged_at.holder_elapsed_since(&sent) > Duration::ZERO
         };
@@ -413,12 +420,12 @@ impl Claim {
         step.events.push(ClaimEvent::Granted { token, slot, request, ttl, validity });
     }
 
-    fn lose_past_bound(&mut self, step: &mut Step<'_>) {
+    fn expire_if_due(&mut self, step: &mut Step<'_>) {
         let passed = self.validity.is_none_or(|validity| validity.bound().has_come(&step.now));
         if let (Phase::Held { token }, true) = (&self.phase, passed) {
             let token = *token;
             step.events.push(ClaimEvent::Lost(LostReason::BoundPassed));
-            self.release(token, Then::Forget, step);
+            self.release(token, AfterEnd::Forget, step);
         }
     }
 
@@ -427,7 +434,7 @@ impl Claim {
         self.renewals = Renewals::Until(end);
     }
 
-    /// Wakes the application if notice is due. The guard decides that by the clock, too.
+    /// Wakes the application if notice is due. The guard also checks this on every read.
     fn report_notice(&mut self, step: &mut Step<'_>) {
         let Some(validity) = self.validity.filter(|_| self.is_held()) else { return };
         if matches!(self.renewals, Renewals::Until(end) if end.has_come(&step.now)) {
@@ -439,26 +446,26 @@ impl Claim {
         step.events.push(ClaimEvent::Proven(validity));
     }
 
-    fn doubt_overdue(&mut self, step: &mut Step<'_>) {
+    fn mark_uncertain_if_overdue(&mut self, step: &mut Step<'_>) {
         if self.validity.is_some_and(|validity| validity.overdue_at().has_come(&step.now)) {
-            self.doubt(step);
+            self.mark_uncertain(step);
         }
     }
 
-    fn doubt(&mut self, step: &mut Step<'_>) {
-        let Some(validity) = self.validity.as_mut().filter(|validity| !validity.is_doubted())
+    fn mark_uncertain(&mut self, step: &mut Step<'_>) {
+        let Some(validity) = self.validity.as_mut().filter(|validity| !validity.is_uncertain())
         else {
             return;
         };
-        validity.doubt();
+        validity.mark_uncertain();
         if matches!(self.phase, Phase::Held { .. }) {
             step.events.push(ClaimEvent::Proven(*validity));
         }
     }
 
-    /// Schedules the next renewal: a third of the ttl after the last successful one, minus a random
-    /// part. If that time has already passed, schedules the renewal after a backoff.
-    fn plan_renewal(&mut self, step: &Step<'_>) {
+    /// Schedules the next renewal: a third of the ttl after the last successful one, minus jitter.
+    /// If that time has already passed, schedules the renewal after a backoff.
+    fn schedule_renewal(&mut self, step: &Step<'_>) {
         let Some(validity) = self.validity else { return };
         let due = validity.renew_at().remaining(&step.now);
         let pause = if due.is_zero() {
@@ -466,38 +473,38 @@ impl Claim {
         } else {
             self.backoff.reset();
             let most = u64::try_from((self.ttl() / 30).as_nanos()).unwrap_or(u64::MAX);
-            // The request id is random, too, and needs no system call.
+            // Derive the jitter from the random request id, which saves a system call.
             let jitter = u128::from_le_bytes(*self.acquire.request.as_bytes()) as u64 % most.max(1);
             due.saturating_sub(Duration::from_nanos(jitter))
         };
-        self.send_at = if self.must_ask_again { step.at } else { step.at + pause };
-        let wait_over = self.asked_at + wait_of(&self.acquire) + WAIT_OVER_MARGIN;
+        self.send_at = if self.must_renew_again { step.at } else { step.at + pause };
+        let wait_over = self.asked_at + requested_wait(&self.acquire) + WAIT_OVER_MARGIN;
         if matches!(self.phase, Phase::Accepted) && step.at < wait_over {
             self.send_at = self.send_at.min(wait_over);
         }
     }
 
     /// Schedules a retry after an exponential backoff.
-    fn plan_retry(&mut self, retry_after: Option<Duration>, step: &Step<'_>) {
+    fn schedule_retry(&mut self, retry_after: Option<Duration>, step: &Step<'_>) {
         let pause = self.backoff.pause(step.random).max(retry_after.unwrap_or_default());
-        self.send_at = step.at + pause.min(PAUSE_LONGEST).min(self.ttl() / 8);
+        self.send_at = step.at + pause.min(MAX_DELAY).min(self.ttl() / 8);
     }
 
-    fn ask_again(&mut self, step: &mut Step<'_>) {
+    fn reacquire(&mut self, step: &mut Step<'_>) {
         if !self.acquire.wait.is_none() && self.wait_is_over(step.at) {
             self.fail(Refusal::WaitOver.into(), step);
-            self.over(Ok(false), step);
+            self.terminate(Ok(false), step);
             return;
         }
         self.acquire.request = RequestId::from_bytes(step.random.draw());
-        self.phase = Phase::Asking;
+        self.phase = Phase::Acquiring;
         self.ttl = self.acquire.ttl;
         self.validity = None;
         self.aged_grant_at = None;
         self.first_sent = None;
         self.unsettled = 0;
         self.in_flight = None;
-        self.plan_retry(None, step);
+        self.schedule_retry(None, step);
     }
 
     fn fail(&mut self, error: Error, step: &mut Step<'_>) {
@@ -507,25 +514,25 @@ impl Claim {
         }
     }
 
-    fn over(&mut self, outcome: Result<bool, Fault>, step: &mut Step<'_>) {
+    fn terminate(&mut self, outcome: Result<bool, Fault>, step: &mut Step<'_>) {
         self.phase = Phase::Over;
         step.events.push(ClaimEvent::Over(outcome));
     }
 
     /// The fault to report when the time limit has passed.
-    fn unanswered(&self, step: &Step<'_>) -> Fault {
+    fn timeout_fault(&self, step: &Step<'_>) -> Fault {
         match self.first_sent {
-            Some(_) if self.met_old_member && self.unsettled == 0 => Fault::OldMember,
+            Some(_) if self.saw_old_member && self.unsettled == 0 => Fault::OldMember,
             Some(_) => outcome_unknown("no definite answer within the time limit"),
             None => step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
         }
     }
 
     fn wait_is_over(&self, at: Duration) -> bool {
-        at >= self.asked_at + wait_of(&self.acquire)
+        at >= self.asked_at + requested_wait(&self.acquire)
     }
 
-    /// The rest of the wait limit: at least 1 ms, because 0 means "do not wait".
+    /// The remaining wait: at least 1 ms, because 0 means "do not wait".
     fn wait_left(&self, at: Duration) -> WaitLimit {
         let gone = u64::try_from(at.saturating_sub(self.asked_at).as_millis()).unwrap_or(u64::MAX);
         match self.acquire.wait.as_ms() {
@@ -537,7 +544,7 @@ impl Claim {
     }
 
     fn times_out_at(&self, settings: &Settings) -> Duration {
-        self.asked_at + wait_of(&self.acquire) + settings.request_timeout
+        self.asked_at + requested_wait(&self.acquire) + settings.request_timeout
     }
 
     fn id_too_old_at(&self, settings: &Settings) -> Option<Duration> {
@@ -545,6 +552,6 @@ impl Claim {
     }
 }
 
-fn wait_of(acquire: &Acquire) -> Duration {
+fn requested_wait(acquire: &Acquire) -> Duration {
     Duration::from_millis(acquire.wait.as_ms())
 }

@@ -17,11 +17,11 @@ use super::{Shard, ShardsBuilder};
 use crate::error::Error;
 use crate::lease::guard::LeaseGuard;
 
-/// The most claims that a worker has in the queue. A hand-over takes a round for each such batch.
+/// Maximum number of queued claims per worker. A larger hand-over takes several rounds.
 const WAITING_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// How long a failure counts after the end of its backoff.
+/// How long a failure is remembered after its backoff ends.
 const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 
 /// The last failure of a shard's work.
@@ -33,15 +33,16 @@ struct Failure {
 pub(super) struct Balancer<'a> {
     options: &'a ShardsBuilder,
     granted: mpsc::UnboundedSender<Shard>,
-    /// Until when the other workers should queue for this worker's share.
+    /// The worker advertises itself as failing until this time, so that others take over its share.
     failing_until: &'a watch::Sender<Instant>,
-    /// The shards without notice. Only they count towards the share.
+    /// The shards that were not asked to stop. Only these count towards the worker's share.
     active: BTreeMap<FencingToken, Arc<LeaseGuard>>,
-    /// Each yields the token of a shard that has got notice, or has ended.
+    /// One future per shard, which yields the token when the shard gets notice or ends.
     notices: FuturesUnordered<BoxFuture<'static, FencingToken>>,
-    /// Each waits for work or for a backoff. It yields the lease if the shard needs a backoff.
+    /// Futures that wait for a shard's work or backoff. They yield the lease if a backoff is
+    /// needed.
     supervisors: FuturesUnordered<BoxFuture<'a, Option<Arc<LeaseGuard>>>>,
-    /// By slot.
+    /// Recent failures, keyed by slot.
     failures: HashMap<Option<u32>, Failure>,
 }
 
@@ -59,7 +60,8 @@ impl<'a> Balancer<'a> {
         &*self.options.client().config().runtime
     }
 
-    /// Follows the share. Dropping the future cancels the waiting claims.
+    /// Acquires and stops shards as the share changes. Dropping the future cancels the waiting
+    /// claims.
     pub(super) async fn run(
         &mut self,
         mut shares: watch::Receiver<usize>,
@@ -74,7 +76,7 @@ impl<'a> Balancer<'a> {
             let share = *shares.borrow_and_update();
             // Dropping a claim cancels it, or releases it if it has just been granted.
             waiting.resize_with(share.saturating_sub(self.active.len()).min(WAITING_MAX), claim);
-            self.stop_above(share);
+            self.stop_excess_shards(share);
             let is_waiting = !waiting.is_empty();
             let grant = async {
                 let (lease, index, _) = select_all(&mut waiting).await;
@@ -95,12 +97,12 @@ impl<'a> Balancer<'a> {
 
     /// Stops all shards, and waits for their work.
     pub(super) async fn drain(mut self) {
-        self.stop_above(0);
+        self.stop_excess_shards(0);
         while self.supervisors.next().await.is_some() {}
     }
 
     /// Gives notice to the newest shards.
-    fn stop_above(&mut self, share: usize) {
+    fn stop_excess_shards(&mut self, share: usize) {
         while self.active.len() > share
             && let Some((_, lease)) = self.active.pop_last()
         {
@@ -120,7 +122,8 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// Abandons a shard only after a backoff, because the next claim would get it again at once.
+    /// Abandons a shard only after a backoff, because the next claim would get it again
+    /// immediately.
     fn back_off(&mut self, lease: Arc<LeaseGuard>) {
         let (runtime, now) = (self.runtime(), self.runtime().now());
         self.failures.retain(|_, failure| failure.counts_until > now);
@@ -151,7 +154,8 @@ fn notice(lease: &LeaseGuard) -> impl Future<Output = ()> + use<> {
     async move { _ = changes.wait_for(|state| state.should_stop()).await }
 }
 
-/// Waits for the work of a shard, and then ends its lease. Returns the lease if it has no notice.
+/// Waits for the work of a shard, and then ends its lease. Returns the lease instead if the work
+/// ended without being asked to stop.
 async fn supervise(
     runtime: &dyn Runtime,
     lease: Arc<LeaseGuard>,
@@ -172,7 +176,8 @@ async fn supervise(
     if !lease.should_stop() {
         return Some(lease);
     }
-    // The client completes a release in the background. The work has seen a loss by itself.
+    // The release completes in the background. Its result is ignored, because the work checks for a
+    // loss itself.
     drop(lease.end(has_finished));
     None
 }

@@ -1,7 +1,7 @@
 //! The workers of a group, and their shares.
 //!
-//! A worker can leave others out of its computation, and then queues for their shards. The workers
-//! need not agree on that: it only raises a share, so the shares still cover all shards.
+//! A worker may exclude failing or flapping workers when it computes its share. Workers need not
+//! agree on the exclusions: an exclusion only raises a share, so all shards remain covered.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::lease::watch::{WatchEvent, WatchEventKind};
 
 /// A worker flaps if its lease has expired twice within this many ttls.
 const FLAP_WINDOW_TTLS: u32 = 10;
-/// The others ignore the next lease of a flapping worker for this many ttls.
+/// Other workers ignore the next lease of a flapping worker for this many ttls.
 const DAMPING_TTLS: u32 = 4;
 
 /// The note of a worker's lease, such as `shards=64 at_most=8 failing`.
@@ -27,7 +27,7 @@ pub(super) struct WorkerNote {
 }
 
 impl WorkerNote {
-    /// `None` if the note has no count. Ignores unknown words.
+    /// Parses a note. Returns `None` if it has no shard count. Ignores unknown words.
     pub(super) fn parse(note: &str) -> Option<Self> {
         let number = |key| note.split(' ').find_map(|word| word.strip_prefix(key)?.parse().ok());
         let is_failing = note.split(' ').any(|word| word == "failing");
@@ -48,11 +48,11 @@ impl fmt::Display for WorkerNote {
 /// A group, as one of its workers sees it.
 ///
 /// It damps flapping workers, because a worker in a crash loop would otherwise get its shards back
-/// at each expiry, and they would stay idle for ever.
+/// at each expiry, and they would stay idle forever.
 pub(super) struct Group {
     own: FencingToken,
     ttl: Duration,
-    /// The notes by the tokens of their leases.
+    /// Each worker's note, keyed by the token of its lease.
     pub(super) workers: BTreeMap<FencingToken, WorkerNote>,
     expiries: Vec<(ResourceName, Instant)>,
     damped_until: BTreeMap<FencingToken, Instant>,
@@ -82,7 +82,7 @@ impl Group {
                 self.expiries.push((event.resource, now));
                 (token, None)
             }
-            // The event of a worker that waits.
+            // Ignore events of queued claims.
             _ => return,
         };
         self.workers.remove(&token);
@@ -98,7 +98,7 @@ impl Group {
     /// raises the share of another worker, and a departure never lowers it.
     pub(super) fn share(&self, now: Instant) -> usize {
         let Some(own) = self.workers.get(&self.own) else { return 0 };
-        // Failing workers count each other, so that shares stay even while all work fails.
+        // A failing worker includes other failing workers, so that shares stay even if all fail.
         let counted = self.workers.iter().filter(|(token, note)| {
             let is_damped = self.damped_until.get(token).is_some_and(|until| *until > now);
             note.count == own.count && !is_damped && (own.is_failing || !note.is_failing)
@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn shares_are_as_if_the_shards_were_dealt_one_by_one(
+        fn shares_match_a_round_robin_assignment(
             count in 1..80_u32,
             workers in prop::collection::vec((prop::option::of(1..20_u32), 0..6), 1..9),
             own: prop::sample::Index,

@@ -1,4 +1,4 @@
-//! Holds the worker's own lease, follows the other workers, and computes this worker's share.
+//! Holds the worker's own lease, watches the other workers, and computes this worker's share.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -27,7 +27,7 @@ impl Membership<'_> {
     /// Joins the group, and joins again after each loss.
     pub(super) async fn run(&self) -> Result<Infallible, Error> {
         let (options, name) = (self.options, &self.options.membership.target);
-        // The first check comes before the join, so that a wrong worker disturbs no other.
+        // Check before joining, so that a misconfigured worker does not disturb the group.
         while let Err(error) = self.check_count(None).await {
             if !error.is_outage() {
                 return Err(error);
@@ -40,7 +40,7 @@ impl Membership<'_> {
                 biased;
                 () = lease.notice() => self.share.send_replace(0),
                 failure = self.announce_failures(&lease) => return failure,
-                failure = self.take_part(&lease) => return failure,
+                failure = self.track_group(&lease) => return failure,
             };
             if options.client().is_closed() {
                 return Err(Error::Closed);
@@ -54,7 +54,7 @@ impl Membership<'_> {
         WorkerNote { count, at_most, is_failing }.to_string()
     }
 
-    /// Keeps the word `failing` in the note as long as the balancer says so.
+    /// Keeps the word `failing` in the worker's note until `failing_until` passes.
     async fn announce_failures(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
         let runtime = &self.options.client().config().runtime;
         let (mut changes, mut until) = (self.failing_until.subscribe(), None);
@@ -81,12 +81,13 @@ impl Membership<'_> {
         }
         tracing::warn!(
             "{name} was not acquired within {limit:?}; unless the cluster is unavailable or full, \
-             two live workers have one name, so rename one of them"
+             two live workers have the same name, so rename one of them"
         );
         lease.await
     }
 
-    /// Lists the workers. Fails if an older worker or the holder of a shard has another count.
+    /// Lists the workers. Fails if an older worker or the holder of a shard uses a different shard
+    /// count.
     async fn check_count(&self, own: Option<FencingToken>) -> Result<Listing, Error> {
         let ShardsBuilder { slot, prefix, count, .. } = self.options;
         let listing = slot.client.list(prefix).await?;
@@ -109,8 +110,9 @@ impl Membership<'_> {
         Ok(listing)
     }
 
-    /// Keeps the last share during an outage, because the shards have leases of their own.
-    async fn take_part(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
+    /// Tracks the group. Keeps the last share during an outage, because each shard has its own
+    /// lease.
+    async fn track_group(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
         let (options, mut group) = (self.options, Group::new(lease.token(), lease.ttl()));
         let mut listing = options.retry(|| self.check_count(Some(lease.token()))).await?;
         loop {
@@ -125,7 +127,8 @@ impl Membership<'_> {
     async fn follow(&self, group: &mut Group, listing: &Listing) -> Result<(), Error> {
         let (client, runtime) = (self.options.client(), &self.options.client().config().runtime);
         group.workers = workers(listing).map(|(token, _, note)| (token, note)).collect();
-        // The other workers have begun to release this share, so it must not wait for the watch.
+        // Publish the share before the watch starts, because other workers are already releasing
+        // shards.
         self.share.send_replace(group.share(runtime.now()));
         let mut events = client.watch(&self.options.prefix, Some(listing.revision)).await?;
         loop {
@@ -137,7 +140,7 @@ impl Membership<'_> {
                 () = runtime.sleep_until_some(group.next_change(now)) => continue,
             };
             match event {
-                // A new request decides, because the client may have a newer bearer token by now.
+                // Retry with a new request, because the bearer token may have been rotated.
                 None | Some(Err(Error::Denied(_))) => return Ok(()),
                 Some(event) => group.apply(event?, runtime.now()),
             }

@@ -17,7 +17,7 @@ use leasehold_types::{BadField, Refusal};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::error::{Error, shut_down};
+use crate::error::{Error, shutdown_error};
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
@@ -29,12 +29,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Prepares a worker of `group`, which spreads `count` shards evenly over its workers. All of
-    /// them must name the same count: 1 to 1,000,000.
+    /// them must use the same count: 1 to 1,000,000.
     ///
-    /// `worker` must be unique in the group. It should stay the same after a restart, because each
-    /// dead name keeps its share for a ttl. The client needs the permissions `hold` and `inspect`
-    /// for `GROUP` and `GROUP/workers/`.
+    /// `worker` must be unique in the group. It should stay the same after a restart, because a
+    /// dead worker's name keeps its share for a ttl. The client needs the permissions `hold` and
+    /// `inspect` for `GROUP` and `GROUP/workers/`.
     ///
+    /// # Examples
     /// ```no_run
     /// # async fn run(client: leasehold_client::Client) -> Result<(), leasehold_client::Error> {
     /// # async fn next_step(_: u32) {}
@@ -102,8 +103,8 @@ impl ShardsBuilder {
         Self { slot: self.slot.note(note), ..self }
     }
 
-    /// The most shards for this worker: 1 or more. Shards stay idle if all workers are at their
-    /// limits. Default: no limit, so the first worker gets all shards.
+    /// Maximum number of shards for this worker: 1 or more. Shards stay idle if all workers are at
+    /// their limits. Default: no limit, so the first worker gets all shards.
     pub fn at_most(self, shards: u32) -> Self {
         Self { at_most: Some(shards), ..self }
     }
@@ -153,8 +154,8 @@ impl ShardsBuilder {
         let failing_until = &watch::Sender::new(self.client().config().runtime.now());
         let membership = Membership { options: self, share, failing_until };
         let mut balancer = Balancer::new(self, granted, failing_until);
-        // The end of this statement cancels the waiting claims, and releases the worker's lease. So
-        // the other workers queue while the shards stop.
+        // Leaving the `select!` cancels the waiting claims and releases the worker's lease. Other
+        // workers can then queue while the shards drain.
         let result = tokio::select! {
             biased;
             () = leave.notified() => Ok(()),
@@ -173,7 +174,7 @@ impl ShardsBuilder {
         &self.slot.client
     }
 
-    /// Logs a temporary error, and pauses. Returns any other error.
+    /// Logs a transient error and sleeps. Returns any other error.
     async fn pause_after(&self, error: Error) -> Result<(), Error> {
         match error {
             _ if self.client().is_closed() => return Err(Error::Closed),
@@ -195,7 +196,7 @@ impl ShardsBuilder {
         let (now, mut warned_at) = (self.client().config().runtime.now(), self.warned_at.lock());
         if warned_at.is_none_or(|at| now - at >= RETRY_PAUSE) {
             *warned_at = Some(now);
-            tracing::warn!("{} retries a request: {error}", self.membership.target);
+            tracing::warn!("{} is retrying a request: {error}", self.membership.target);
         }
     }
 
@@ -222,13 +223,15 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// Waits for the next shard that this worker gets, also through outages. Start its work in a
+    /// Waits for the next shard that this worker gets, even during outages. Start its work in a
     /// task, and call again. Returns `None` after the worker has left. Cancel safe.
     ///
     /// # Errors
-    /// An error comes after the worker has left, and all its work has ended.
-    /// * [`Error::BadField`] if the group has another number of shards.
-    /// * A lasting refusal, such as [`Error::Denied`], or [`Error::Closed`].
+    /// An error is returned only after the worker has left and all its work has ended.
+    /// * [`Error::BadField`] if the group uses a different shard count.
+    /// * [`Error::Denied`] if the client lacks the `hold` or `inspect` permission.
+    /// * [`Error::Refused`] if a retry cannot help, for example because the ttl is too long.
+    /// * [`Error::Closed`] after [`Client::close`].
     pub async fn next(&self) -> Result<Option<Shard>, Error> {
         while let Some(shard) = self.granted.lock().await.recv().await {
             if !shard.should_stop() {
@@ -236,14 +239,14 @@ impl Shards {
             }
             shard.finish();
         }
-        self.result.clone().await.unwrap_or_else(|_| Err(shut_down())).map(|()| None)
+        self.result.clone().await.unwrap_or_else(|_| Err(shutdown_error())).map(|()| None)
     }
 
-    /// Leaves the group: all shards get notice, and each is released when its work has ended. This
-    /// call begins to leave, and the future waits for the end. Then the process may exit.
+    /// Leaves the group: all shards get notice, and each is released when its work has ended.
+    /// Leaving starts immediately. The process may exit once the future completes.
     ///
     /// # Errors
-    /// That of [`next`](Self::next), if the worker had failed before.
+    /// If the worker had already failed, the same error as [`next`](Self::next).
     pub fn leave(&self) -> impl Future<Output = Result<(), Error>> {
         self.leave.notify_one();
         async {
@@ -269,11 +272,11 @@ impl Drop for Shards {
 /// One shard and its lease. The client renews the lease as long as this value exists.
 ///
 /// The lease gets [notice](LeaseGuard::notice) when the shard should move to another worker. Then
-/// save the state of the work, and call [`finish`](Self::finish). Dropping the shard says that its
-/// work has failed, so the lock-delay applies.
+/// save the state of the work, and call [`finish`](Self::finish). Dropping the shard signals that
+/// its work has failed, so the lock-delay applies.
 ///
 /// If the work ends without notice, the worker keeps the lease for a backoff of 1 to 30 s, because
-/// it would get the same shard again at once. If all its work fails, healthy workers take over.
+/// it would get the same shard again immediately. If all its work fails, healthy workers take over.
 #[derive(Debug)]
 #[must_use = "dropping the shard says that its work has failed"]
 pub struct Shard {
@@ -292,10 +295,10 @@ impl Shard {
         &self.lease
     }
 
-    /// Says that the work has stopped without an error. After notice, the client then releases the
-    /// lease in the background, without a lock-delay.
+    /// Signals that the work has stopped without an error. After notice, the client then releases
+    /// the lease in the background, without a lock-delay.
     pub fn finish(self) {
-        // The receiver ends only with the runtime.
+        // Fails only if the runtime has shut down.
         _ = self.finished.send(());
     }
 

@@ -34,15 +34,15 @@ pub const CLUSTER_ID: &str = "test-cluster";
 pub struct Faults {
     /// Neither applies nor answers requests.
     pub mute: bool,
-    /// Applies requests, but sends their answers only after this fault has ended.
+    /// Applies requests, but sends their responses only after this fault has ended.
     pub slow: bool,
-    /// The number of answers to lose. Their commands are applied.
+    /// The number of responses to lose. Their commands are applied.
     pub answers_to_lose: u32,
-    /// The number of Acquires to hold back until [`FakeCluster::wake_held_back`] applies them.
+    /// The number of Acquires to hold back until [`FakeCluster::apply_held_back`] applies them.
     pub acquires_to_hold_back: u32,
     /// Answers every request with "outcome unknown", like a leader that cannot reach a majority.
     pub cut_off: bool,
-    /// Sends every answer twice.
+    /// Sends every response twice.
     pub twice: bool,
     /// Refuses requests if another node leads, and names that leader.
     pub does_not_forward: bool,
@@ -54,7 +54,7 @@ pub struct Faults {
 
 /// A command, and the node that received it.
 #[derive(Clone, Debug)]
-pub struct Logged {
+pub struct ReceivedCommand {
     pub node: u64,
     pub command: Command,
 }
@@ -63,12 +63,12 @@ pub struct Logged {
 struct Shared {
     resources: BTreeMap<String, Model>,
     by_request: BTreeMap<RequestId, String>,
-    log: Vec<Logged>,
+    log: Vec<ReceivedCommand>,
     leader: u64,
     nodes: BTreeMap<u64, Node>,
     held_back: Vec<Command>,
     /// Reported as the leader's address, instead of the true one.
-    said_address: Option<String>,
+    advertised_leader: Option<String>,
     watches: VecDeque<Vec<Result<pb::WatchResponse, Status>>>,
     watched: Vec<pb::WatchRequest>,
     notes: Vec<(String, u64)>,
@@ -92,11 +92,11 @@ pub struct FakeCluster {
 impl FakeCluster {
     pub async fn start(nodes: u64) -> (Self, Arc<ManualClock>) {
         let clock = Arc::new(ManualClock::default());
-        (Self::of(CLUSTER_ID, nodes, &clock).await, clock)
+        (Self::start_with_id(CLUSTER_ID, nodes, &clock).await, clock)
     }
 
     /// Starts a cluster with this id. Node 1 leads.
-    pub async fn of(cluster_id: &str, nodes: u64, clock: &Arc<ManualClock>) -> Self {
+    pub async fn start_with_id(cluster_id: &str, nodes: u64, clock: &Arc<ManualClock>) -> Self {
         let shared = Shared { leader: 1, ..Shared::default() };
         let cluster = Self {
             clock: clock.clone(),
@@ -125,8 +125,8 @@ impl FakeCluster {
         self.shared.lock().nodes[&node].address.clone()
     }
 
-    pub fn harm(&self, node: u64, harm: impl FnOnce(&mut Faults)) {
-        harm(&mut self.shared.lock().nodes.get_mut(&node).expect("a node").faults);
+    pub fn inject_fault(&self, node: u64, inject_fault: impl FnOnce(&mut Faults)) {
+        inject_fault(&mut self.shared.lock().nodes.get_mut(&node).expect("a node").faults);
     }
 
     /// Ends all streams of a node, as a crash does.
@@ -147,12 +147,12 @@ impl FakeCluster {
     }
 
     /// Makes all nodes report this address as the leader's.
-    pub fn say_leader_is_at(&self, address: &str) {
-        self.shared.lock().said_address = Some(address.into());
+    pub fn advertise_leader(&self, address: &str) {
+        self.shared.lock().advertised_leader = Some(address.into());
     }
 
     /// Applies the Acquires that were held back, like a paused node that runs again.
-    pub fn wake_held_back(&self) -> Vec<Reply> {
+    pub fn apply_held_back(&self) -> Vec<Reply> {
         let held_back = std::mem::take(&mut self.shared.lock().held_back);
         held_back.iter().map(|command| self.apply(command)).collect()
     }
@@ -177,7 +177,7 @@ impl FakeCluster {
         self.shared.lock().notes.clone()
     }
 
-    pub fn log(&self) -> Vec<Logged> {
+    pub fn log(&self) -> Vec<ReceivedCommand> {
         self.shared.lock().log.clone()
     }
 
@@ -212,7 +212,7 @@ impl FakeCluster {
     pub fn holder(&self, resource: &str) -> Option<u64> {
         let mut shared = self.shared.lock();
         let model = shared.resources.get_mut(resource)?;
-        model.move_to(self.now());
+        model.advance_to(self.now());
         model.holder().map(leasehold_types::FencingToken::get)
     }
 
@@ -238,7 +238,7 @@ impl FakeCluster {
             cluster_id: self.cluster_id.clone(),
             node_id: node,
             leader_id: shared.leader,
-            leader_address: shared.said_address.clone().or(address).unwrap_or_default(),
+            leader_address: shared.advertised_leader.clone().or(address).unwrap_or_default(),
             request_memory: Some(duration_from_ms(60_000)),
             member_addresses: Vec::new(),
         };
@@ -252,7 +252,7 @@ impl FakeCluster {
     fn take(&self, node: u64, command: Command) -> Option<Reply> {
         let now = self.now();
         let mut shared = self.shared.lock();
-        shared.log.push(Logged { node, command: command.clone() });
+        shared.log.push(ReceivedCommand { node, command: command.clone() });
         let leader = shared.leader;
         let address = |node: &Node| Address::new("address", &node.address).expect("a good one");
         let leader_address = shared.nodes.get(&leader).map(address);
@@ -283,7 +283,7 @@ impl FakeCluster {
 impl Shared {
     fn apply(&mut self, command: &Command, now: u64) -> Reply {
         for model in self.resources.values_mut() {
-            model.move_to(now);
+            model.advance_to(now);
         }
         let answer = match command {
             Command::Renew(requests) => {
@@ -305,7 +305,7 @@ impl Shared {
 
     fn model(&mut self, resource: &str, now: u64) -> &mut Model {
         let model = self.resources.entry(resource.to_owned()).or_default();
-        model.move_to(now);
+        model.advance_to(now);
         model
     }
 

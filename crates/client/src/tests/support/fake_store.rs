@@ -18,32 +18,32 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// A fault to simulate for one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// The write is applied, but the answer is "outcome unknown".
+pub enum WriteFault {
+    /// The write is applied, but the response is "outcome unknown".
     AppliedAnswerLost,
     /// Like [`Self::AppliedAnswerLost`], and then the mark rises to the next token.
     AppliedAnswerLostThenOvertaken,
-    /// The write is not applied, and the answer is "outcome unknown".
-    LostUnknown,
-    /// The write is not applied, and the answer says so.
+    /// The write is not applied, and the response is "outcome unknown".
+    NotAppliedOutcomeUnknown,
+    /// The write is not applied, and the response says so.
     NotApplied,
     /// Like [`Self::NotApplied`], and then the mark rises to the next token.
     NotAppliedThenOvertaken,
-    /// The write is applied, but there is no answer.
+    /// The write is applied, but there is no response.
     AppliedThenSilence,
-    /// The write is applied, and the stream breaks before any answer that is not sent yet.
+    /// The write is applied, and the stream breaks before any response that is not sent yet.
     AppliedThenStreamBreaks,
-    /// The write is applied. It is answered together with the next write that the stream brings.
+    /// The write is applied. It is answered together with the next write on the stream.
     AnsweredWithNext,
     /// The write is refused, because the bearer token of its stream is no longer accepted.
     NotAuthenticated,
 }
 
-impl Fate {
+impl WriteFault {
     fn applies(self) -> bool {
         !matches!(
             self,
-            Self::LostUnknown
+            Self::NotAppliedOutcomeUnknown
                 | Self::NotApplied
                 | Self::NotAppliedThenOvertaken
                 | Self::NotAuthenticated
@@ -62,7 +62,7 @@ struct Shared {
     revision: u64,
     last: pb::WriteResponse,
     log: Vec<pb::WriteRequest>,
-    fates: VecDeque<Fate>,
+    faults: VecDeque<WriteFault>,
     database_id: u64,
     streams: usize,
 }
@@ -85,15 +85,15 @@ impl FakeStore {
         (store, address)
     }
 
-    pub fn meets(&self, fates: impl IntoIterator<Item = Fate>) {
-        self.shared.lock().fates.extend(fates);
+    pub fn inject_faults(&self, faults: impl IntoIterator<Item = WriteFault>) {
+        self.shared.lock().faults.extend(faults);
     }
 
     pub fn raise_mark(&self, token: u64) {
         self.shared.lock().mark = (token, 0);
     }
 
-    pub fn has_database(&self, id: u64) {
+    pub fn set_database_id(&self, id: u64) {
         self.shared.lock().database_id = id;
     }
 
@@ -166,28 +166,30 @@ fn mark((token, sequence): (u64, u64)) -> pb::Mark {
 }
 
 impl FakeStore {
-    fn write_with_fate(
+    fn write_with_fault(
         &self,
         write: pb::WriteRequest,
-    ) -> (Option<Fate>, Result<pb::WriteResponse, Problem>) {
+    ) -> (Option<WriteFault>, Result<pb::WriteResponse, Problem>) {
         let mut shared = self.shared.lock();
         shared.log.push(write.clone());
-        let fate = shared.fates.pop_front();
-        let outcome = fate.is_none_or(Fate::applies).then(|| shared.write(&write));
-        if fate.is_some_and(Fate::overtakes) {
+        let fault = shared.faults.pop_front();
+        let outcome = fault.is_none_or(WriteFault::applies).then(|| shared.write(&write));
+        if fault.is_some_and(WriteFault::overtakes) {
             shared.mark = (write.token + 1, 0);
         }
-        let answer = match (fate, outcome) {
-            (None | Some(Fate::AnsweredWithNext), Some(outcome)) => outcome.map_err(Problem::from),
-            (Some(Fate::NotApplied | Fate::NotAppliedThenOvertaken), _) => {
+        let answer = match (fault, outcome) {
+            (None | Some(WriteFault::AnsweredWithNext), Some(outcome)) => {
+                outcome.map_err(Problem::from)
+            }
+            (Some(WriteFault::NotApplied | WriteFault::NotAppliedThenOvertaken), _) => {
                 Err(Fault::Database { why: "it is busy".into() }.into())
             }
-            (Some(Fate::NotAuthenticated), _) => {
+            (Some(WriteFault::NotAuthenticated), _) => {
                 Err(AccessRefusal::NotAuthenticated { why: "it was replaced".into() }.into())
             }
             _ => Err(Fault::OutcomeUnknown { why: "the answer was lost".into() }.into()),
         };
-        (fate, answer)
+        (fault, answer)
     }
 }
 
@@ -203,7 +205,7 @@ impl StoreService for FakeStore {
         Err(Status::unimplemented("the library writes only on streams"))
     }
 
-    /// As in a real store, all writes behind a fault fail too.
+    /// As in a real store, all writes after a fault fail too.
     async fn write_stream(
         &self,
         request: Request<Streaming<pb::WriteStreamRequest>>,
@@ -214,18 +216,18 @@ impl StoreService for FakeStore {
         tokio::spawn(async move {
             let (mut unsent, mut has_failed) = (Vec::new(), false);
             while let Some(Ok(pb::WriteStreamRequest { attempt, write })) = requests.next().await {
-                let (fate, answer) = match has_failed {
+                let (fault, answer) = match has_failed {
                     true => (None, Err(Fault::Database { why: "an earlier write".into() }.into())),
-                    false => store.write_with_fate(write.expect("a write")),
+                    false => store.write_with_fault(write.expect("a write")),
                 };
                 has_failed = matches!(answer, Err(Problem::Fault(_)));
                 let failed = |problem| Answer::Failed(Failure::from(&problem).into());
                 let result = Some(answer.map_or_else(failed, Answer::Written));
                 unsent.push(pb::WriteStreamResponse { attempt, result });
-                match fate {
-                    Some(Fate::AppliedThenSilence) => std::future::pending().await,
-                    Some(Fate::AppliedThenStreamBreaks) => return,
-                    Some(Fate::AnsweredWithNext) => {}
+                match fault {
+                    Some(WriteFault::AppliedThenSilence) => std::future::pending().await,
+                    Some(WriteFault::AppliedThenStreamBreaks) => return,
+                    Some(WriteFault::AnsweredWithNext) => {}
                     _ => unsent.drain(..).for_each(|answer| _ = sender.send(Ok(answer))),
                 }
             }

@@ -1,6 +1,6 @@
 //! Helpers for the tests that use a network.
 
-#![allow(unreachable_pub, reason = "short")]
+#![allow(unreachable_pub, reason = "test helpers use plain `pub`")]
 
 pub mod fake_lease;
 pub mod fake_store;
@@ -20,18 +20,18 @@ pub async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(std::time::Instant::now() < deadline, "never seen: {what}");
+        assert!(std::time::Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(ms(2)).await;
     }
 }
 
-/// Waits for an answer. Panics after 30 s.
+/// Awaits a future. Panics after 30 s.
 pub async fn within<T>(answer: impl IntoFuture<Output = T>) -> T {
     let answer = tokio::time::timeout(Duration::from_secs(30), answer.into_future());
-    answer.await.expect("answered within the bound")
+    answer.await.expect("the future completes within 30 s")
 }
 
-/// Like [`until`], but advances the clock by `step` before each look.
+/// Like [`until`], but advances the clock by `step` before each poll.
 pub async fn until_as_time_passes<T>(
     what: &str,
     clock: &ManualClock,

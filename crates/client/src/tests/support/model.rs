@@ -9,7 +9,7 @@ use leasehold_types::{
 };
 
 #[derive(Clone, Debug)]
-struct Live {
+struct LiveClaim {
     ask: Acquire,
     token: Option<FencingToken>,
     deadline: u64,
@@ -22,7 +22,7 @@ struct Live {
 pub struct Model {
     now: u64,
     last_token: u64,
-    claims: Vec<Live>,
+    claims: Vec<LiveClaim>,
     ended: BTreeMap<RequestId, EndReason>,
     /// The request id of every grant, in order.
     pub granted: Vec<RequestId>,
@@ -30,9 +30,9 @@ pub struct Model {
 
 impl Model {
     /// Advances lease time and ends the claims that are due.
-    pub fn move_to(&mut self, now: u64) {
+    pub fn advance_to(&mut self, now: u64) {
         self.now = self.now.max(now);
-        let over = |claim: &Live| {
+        let over = |claim: &LiveClaim| {
             if claim.deadline <= self.now {
                 Some(EndReason::Expired)
             } else if claim.token.is_none() && claim.wait_until <= self.now {
@@ -92,7 +92,7 @@ impl Model {
                 };
                 return Err(Refusal::Held { resource: ask.resource.clone(), by: Some(by) });
             }
-            self.claims.push(Live {
+            self.claims.push(LiveClaim {
                 ask: ask.clone(),
                 token: None,
                 deadline: self.now + ask.ttl.as_ms(),

@@ -21,9 +21,9 @@ pub fn at(ms: u64) -> Reading {
 /// A counter as a source of random numbers. Every id is different, there is almost no jitter, and
 /// each run is the same.
 #[derive(Debug, Default)]
-pub struct Counting(AtomicU64);
+pub struct SequentialRandom(AtomicU64);
 
-impl Random for Counting {
+impl Random for SequentialRandom {
     fn draw(&self) -> [u8; 16] {
         u128::from(self.0.fetch_add(1, Ordering::Relaxed) + 1).to_le_bytes()
     }

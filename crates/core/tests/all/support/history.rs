@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_core::{
-    Answer, Applied, ClaimAnswer, Event, EventKind, LeaseState, Outcome, Settings,
+    Answer, ApplyResult, ClaimAnswer, Event, EventKind, LeaseState, Outcome, Settings,
 };
 use leasehold_types::{
     EndReason, FencingToken, LeaseKind, LeaseTime, RequestId, ResourceName, Revision,
@@ -20,12 +20,11 @@ pub(crate) struct History {
     left: BTreeSet<ResourceName>,
     queues: BTreeMap<ResourceName, Vec<RequestId>>,
     granted: BTreeMap<RequestId, LeaseTime>,
-    /// With the time of each end, and the settings before it. They may change later, but what is
-    /// forgotten stays forgotten.
+    /// The ended ids, each with its end time and the settings in force then.
     ended: Vec<(RequestId, LeaseTime, Settings)>,
     /// The settings after the last batch.
     settings: Option<Settings>,
-    /// When the memory of ended ids was full for the last time.
+    /// When the table of ended ids was last full.
     was_full: Option<LeaseTime>,
     /// For each live claim, the latest deadline that an answer has promised.
     promised: BTreeMap<RequestId, LeaseTime>,
@@ -40,8 +39,8 @@ struct Lease {
 }
 
 impl Lease {
-    /// Whether it can be granted while `other` is held.
-    fn stands_beside(&self, other: &Self) -> bool {
+    /// Whether this lease can be granted while `other` is held.
+    fn is_compatible_with(&self, other: &Self) -> bool {
         match (self.kind, other.kind) {
             (LeaseKind::Shared, LeaseKind::Shared) => self.token == other.token,
             (LeaseKind::Slot { .. }, LeaseKind::Slot { .. }) => {
@@ -54,8 +53,8 @@ impl Lease {
 
 impl History {
     /// Checks one batch. `state` is the state after this batch.
-    pub(crate) fn watch(&mut self, applied: &Applied, state: &LeaseState) {
-        self.watch_revisions(applied, state);
+    pub(crate) fn watch(&mut self, applied: &ApplyResult, state: &LeaseState) {
+        self.check_revisions(applied, state);
         // This also counts ids that were cancelled before their Acquire arrived, which have no
         // events.
         let settings = self.settings.as_ref().unwrap_or(state.settings());
@@ -68,18 +67,18 @@ impl History {
         for event in &applied.events {
             while let Some(outcome) = outcomes.next_if(|outcome| outcome.revision < event.revision)
             {
-                self.watch_promises(outcome);
+                self.record_deadlines(outcome);
             }
-            self.watch_event(event, state);
+            self.check_event(event, state);
         }
-        outcomes.for_each(|outcome| self.watch_promises(outcome));
+        outcomes.for_each(|outcome| self.record_deadlines(outcome));
         assert!(self.next_token <= Some(state.next_token()), "I2: next_token only grows");
         assert!(self.last_token < Some(state.next_token()), "I2: issued tokens are below it");
         self.next_token = Some(state.next_token());
         self.settings = Some(state.settings().clone());
     }
 
-    fn watch_revisions(&mut self, applied: &Applied, state: &LeaseState) {
+    fn check_revisions(&mut self, applied: &ApplyResult, state: &LeaseState) {
         let of_events = applied.events.iter().map(|event| event.revision);
         let ordered = std::iter::once(self.revision).chain(of_events.clone());
         assert!(ordered.is_sorted_by(|a, b| a < b), "every event has a revision of its own");
@@ -88,7 +87,7 @@ impl History {
         self.revision = state.revision();
     }
 
-    fn watch_promises(&mut self, outcome: &Outcome) {
+    fn record_deadlines(&mut self, outcome: &Outcome) {
         let claims: Vec<&ClaimAnswer> = match &outcome.answer {
             Answer::Claim(claim) => vec![claim],
             Answer::Renewed(items) => items.iter().flatten().collect(),
@@ -100,7 +99,7 @@ impl History {
         }
     }
 
-    fn watch_event(&mut self, event: &Event, state: &LeaseState) {
+    fn check_event(&mut self, event: &Event, state: &LeaseState) {
         let queue = self.queues.entry(event.resource.clone()).or_default();
         match &event.kind {
             EventKind::Queued { place, .. } => {
@@ -109,18 +108,18 @@ impl History {
                 let is_held = self.leases.get(&event.resource).is_some_and(|held| !held.is_empty());
                 assert!(
                     is_held || self.left.contains(&event.resource),
-                    "nobody waits for what is free"
+                    "no claim waits for a free resource"
                 );
             }
             EventKind::Granted { token, deadline, .. } => {
                 let first = if queue.is_empty() { event.request } else { queue.remove(0) };
                 assert_eq!(event.request, first, "I7: grants come in order of arrival");
-                assert!(*deadline > event.at, "nothing dead is granted");
+                assert!(*deadline > event.at, "no overdue claim is granted");
                 let (request, kind, slot) = (event.request, event.lease_kind, event.slot);
                 let lease = Lease { request, kind, slot, token: *token };
                 let held = self.leases.entry(event.resource.clone()).or_default();
                 assert!(
-                    held.iter().all(|other| lease.stands_beside(other)),
+                    held.iter().all(|other| lease.is_compatible_with(other)),
                     "I6: {lease:?} {held:?}"
                 );
                 let joins = kind == LeaseKind::Shared && !held.is_empty();
@@ -136,7 +135,7 @@ impl History {
                 }
                 self.last_token = self.last_token.max(Some(*token));
                 held.push(lease);
-                self.watch_grant_of_id(event);
+                self.check_granted_once(event);
             }
             EventKind::NoteSet { .. } => {}
             EventKind::Ended { token, why } => {
@@ -144,7 +143,7 @@ impl History {
                     Some(_) => {
                         let held = self.leases.entry(event.resource.clone()).or_default();
                         let index = held.iter().position(|lease| lease.request == event.request);
-                        held.remove(index.expect("only what is held ends as a lease"));
+                        held.remove(index.expect("the ended lease was held"));
                         self.left.insert(event.resource.clone());
                     }
                     None => queue.retain(|request| *request != event.request),
@@ -152,7 +151,10 @@ impl History {
                 let promised = self.promised.remove(&event.request).unwrap_or_default();
                 // A waiting claim can expire early, after a disconnect.
                 if *why == EndReason::Expired && token.is_some() {
-                    assert!(promised <= event.at, "C1: no lease expires before any answer said");
+                    assert!(
+                        promised <= event.at,
+                        "C1: no lease expires before its promised deadline"
+                    );
                 }
                 let settings = self.settings.as_ref().unwrap_or(state.settings()).clone();
                 self.ended.push((event.request, event.at, settings));
@@ -160,13 +162,13 @@ impl History {
         }
     }
 
-    fn watch_grant_of_id(&mut self, event: &Event) {
+    fn check_granted_once(&mut self, event: &Event) {
         if self.granted.insert(event.request, event.at).is_none() {
             return;
         }
         let ended = self.ended.iter().rfind(|(request, ..)| *request == event.request);
         let (_, at, settings) =
-            ended.expect("I4: what was granted must have ended before it is granted again");
+            ended.expect("I4: an id is granted again only after its claim has ended");
         let forgotten_by_time = event.at.since_ms(*at) >= settings.ended_memory_ms;
         let forgotten_by_number = self.was_full >= Some(*at);
         assert!(

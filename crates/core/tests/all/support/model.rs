@@ -2,12 +2,12 @@
 //! not the code of the crate, so that the same mistake is unlikely in both.
 
 use leasehold_core::{
-    Acquire, Answer, Applied, ClaimAnswer, Command, Event, EventDetails, EventKind, LeaseState,
+    Acquire, Answer, ApplyResult, ClaimAnswer, Command, Event, EventDetails, EventKind, LeaseState,
     Outcome, Renew, Renewals, Settings, Standing,
 };
 use leasehold_types::{
-    Caller, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl,
-    LimitReached, Note, Refusal, RequestId, ResourceName, Revision, Terms,
+    Caller, ClaimOptions, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind,
+    LeaseTime, LeaseTtl, LimitReached, Note, Refusal, RequestId, ResourceName, Revision,
 };
 
 #[derive(Clone, Debug)]
@@ -17,13 +17,13 @@ pub(crate) struct Model {
     pub(crate) revision: u64,
     pub(crate) next_token: u64,
     grace_period_end: u64,
-    /// In order of arrival.
+    /// The claims, in order of arrival.
     pub(crate) claims: Vec<ModelClaim>,
-    /// In order of end.
+    /// The ended request ids, oldest first.
     pub(crate) ended: Vec<ModelEnd>,
-    /// Resources on which a claim has ended, and whose waiters have not been looked at since.
+    /// Resources on which a claim has ended, and whose waiters have not been checked since.
     left: Vec<ResourceName>,
-    /// Those of the present batch.
+    /// The renewals of the current batch.
     renewals: Renewals,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct ModelEnd {
     request: RequestId,
     why: EndReason,
     at: u64,
-    /// The caller, and whether there was a claim.
+    /// The eviction group: the caller, and whether the id belonged to a claim.
     share: (Caller, bool),
     connection: ConnectionTag,
 }
@@ -47,14 +47,14 @@ pub(crate) struct ModelClaim {
     pub(crate) ttl_asked: LeaseTtl,
     ttl: u64,
     deadline: u64,
-    /// The last renewal, or else the grant.
+    /// Lease time of the last renewal, or of the grant if there was no renewal.
     renewed: u64,
     joined: u64,
     wait: u64,
     last_contact: u64,
     /// Token and lease time of the grant.
     pub(crate) lease: Option<(u64, u64)>,
-    terms: Terms,
+    terms: ClaimOptions,
     slot: Option<u32>,
     note_sequences: Vec<u64>,
     /// The lease has ended, and this is when its lock-delay ends.
@@ -74,7 +74,7 @@ impl ModelClaim {
 
 impl Model {
     /// Creates a model of `state`, which must not have claims.
-    pub(crate) fn of(state: &LeaseState, grace_period_ms: u64) -> Self {
+    pub(crate) fn from_state(state: &LeaseState, grace_period_ms: u64) -> Self {
         assert_eq!(state.claims_len(), 0);
         Self {
             settings: state.settings().clone(),
@@ -93,7 +93,7 @@ impl Model {
         self.claims.iter().map(due).min().map(LeaseTime)
     }
 
-    pub(crate) fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> Applied {
+    pub(crate) fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> ApplyResult {
         let (mut outcomes, mut events) = (vec![None; batch.len()], Vec::new());
         let most = (self.claims.len() + batch.len()) as u128;
         let beyond = |counter: u64, more: u128| u128::from(counter) + more > u128::from(u64::MAX);
@@ -102,7 +102,7 @@ impl Model {
             || beyond(self.revision, 2 * most + batch.len() as u128)
         {
             let refused = self.outcome(Answer::Refused(Refusal::Exhausted));
-            return Applied { outcomes: vec![refused; batch.len()], ..Applied::default() };
+            return ApplyResult { outcomes: vec![refused; batch.len()], ..ApplyResult::default() };
         }
         self.now = self.now.max(at.0);
         let (now, memory_ms) = (self.now, self.settings.ended_memory_ms);
@@ -114,18 +114,18 @@ impl Model {
                 *outcome = Some(self.outcome(answer));
             }
         }
-        self.end_due(&mut events);
+        self.expire_overdue(&mut events);
         for (outcome, command) in outcomes.iter_mut().zip(batch) {
             if outcome.is_none() {
-                self.end_what_it_meets(command, &mut events);
+                self.expire_affected_claims(command, &mut events);
                 self.revision += 1;
                 let answer = self.execute(command, &mut events);
-                self.hand_over_what_was_left(&mut events);
+                self.grant_freed_resources(&mut events);
                 *outcome = Some(self.outcome(answer));
             }
         }
         let renewals = std::mem::take(&mut self.renewals);
-        Applied { outcomes: outcomes.into_iter().flatten().collect(), events, renewals }
+        ApplyResult { outcomes: outcomes.into_iter().flatten().collect(), events, renewals }
     }
 
     fn outcome(&self, answer: Answer) -> Outcome {
@@ -164,7 +164,7 @@ impl Model {
         Answer::Renewed(items)
     }
 
-    /// The same name, or no name on both sides.
+    /// Whether `caller` owns the claim. A claim without a principal belongs to every caller.
     fn owns(&self, index: usize, caller: Caller) -> bool {
         let owner = self.claims[index].caller;
         owner.number() >> 62 != 1 || owner == caller
@@ -179,44 +179,44 @@ impl Model {
             }
         }
         claim.renewed = self.now;
-        claim.deadline = claim.deadline.max(self.now + ttl_now(claim));
+        claim.deadline = claim.deadline.max(self.now + current_ttl(claim));
         self.answer(index)
     }
 
-    fn end_due(&mut self, events: &mut Vec<Event>) {
+    fn expire_overdue(&mut self, events: &mut Vec<Event>) {
         for _ in 0..self.settings.ends_per_entry {
             let first = self.claims.iter().map(due).min();
             let Some(first) = first.filter(|due| *due <= self.now) else { break };
             let index = self.claims.iter().position(|claim| due(claim) == first);
-            self.end_as_due(index.expect("it is the smallest"), events);
+            self.expire(index.expect("it is the smallest"), events);
         }
-        self.hand_over_what_was_left(events);
+        self.grant_freed_resources(events);
     }
 
-    fn end_as_due(&mut self, index: usize, events: &mut Vec<Event>) {
+    fn expire(&mut self, index: usize, events: &mut Vec<Event>) {
         let claim = &self.claims[index];
         if claim.closed_until.is_some() {
             let claim = self.claims.remove(index);
             self.revision += 1;
-            return self.has_left(&claim.resource);
+            return self.mark_freed(&claim.resource);
         }
         let waited = claim.lease.is_none() && claim.joined + claim.wait <= claim.deadline;
         let why = if waited { EndReason::WaitOver } else { EndReason::Expired };
         self.end(index, why, false, events);
     }
 
-    fn has_left(&mut self, resource: &ResourceName) {
-        let is_held_alone = self
+    fn mark_freed(&mut self, resource: &ResourceName) {
+        let is_held_exclusively = self
             .holder_of(resource)
             .is_some_and(|index| self.claims[index].terms.kind == LeaseKind::Exclusive);
-        if !is_held_alone && !self.queue_of(resource).is_empty() {
+        if !is_held_exclusively && !self.queue_of(resource).is_empty() {
             self.left.push(resource.clone());
         }
     }
 
     /// Ends overdue claims that concern this command, in case the per-entry limit has left them to
     /// a later entry.
-    fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
+    fn expire_affected_claims(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
             Command::Cancel { request, .. }
@@ -227,16 +227,16 @@ impl Model {
             }
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
-        self.end_if_due(named, events);
+        self.expire_if_due(named, events);
         if let Command::Acquire(acquire) = command {
-            self.end_if_due(self.oldest_of(&acquire.resource), events);
+            self.expire_if_due(self.oldest_of(&acquire.resource), events);
         }
     }
 
-    fn end_if_due(&mut self, index: Option<usize>, events: &mut Vec<Event>) {
+    fn expire_if_due(&mut self, index: Option<usize>, events: &mut Vec<Event>) {
         if let Some(index) = index.filter(|index| due(&self.claims[*index]) <= self.now) {
-            self.end_as_due(index, events);
-            self.hand_over_what_was_left(events);
+            self.expire(index, events);
+            self.grant_freed_resources(events);
         }
     }
 
@@ -244,7 +244,7 @@ impl Model {
         let claim = self.claims.remove(index);
         self.remember(claim.request, why, (claim.caller, true), claim.connection);
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
-        self.has_left(&claim.resource);
+        self.mark_freed(&claim.resource);
         let held_until =
             claim.lease.map_or(0, |(_, since)| since + claim.terms.hold_at_least.as_ms());
         let lock_delay = held_until.max(self.now + claim.terms.lock_delay.as_ms()) - self.now;
@@ -257,7 +257,7 @@ impl Model {
             };
         }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
-            let terms = Terms { note: Note::default(), ..claim.terms.clone() };
+            let terms = ClaimOptions { note: Note::default(), ..claim.terms.clone() };
             let closed_until = Some(self.now + lock_delay);
             let closed_by = token_of(&claim);
             self.claims.push(ModelClaim { lease: None, closed_until, closed_by, terms, ..claim });
@@ -281,7 +281,7 @@ impl Model {
             let (_, largest) = largest.expect("it is full");
             let own =
                 || self.ended.iter().filter(|end| end.share == largest).map(|it| it.connection);
-            // Of several largest ones, this is the last.
+            // On a tie, `max_by_key` returns the last connection.
             let loser = own().max_by_key(|one| own().filter(|other| other == one).count());
             let oldest = self
                 .ended
@@ -292,14 +292,15 @@ impl Model {
         self.ended.push(ModelEnd { request, why, at: self.now, share, connection });
     }
 
-    fn hand_over_what_was_left(&mut self, events: &mut Vec<Event>) {
+    fn grant_freed_resources(&mut self, events: &mut Vec<Event>) {
         for resource in std::mem::take(&mut self.left) {
             self.hand_over(&resource, events);
         }
         self.left.clear();
     }
 
-    /// Grants to the waiters in order, until one must wait on. An overdue waiter loses its place.
+    /// Grants to the waiters in order, until one cannot be granted. An overdue waiter loses its
+    /// place.
     fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         let first = |model: &Self| {
             model.claims.iter().position(|claim| claim.resource == *resource && claim.waits())
@@ -310,7 +311,7 @@ impl Model {
                 return;
             }
             if due(&self.claims[index]) <= self.now {
-                self.end_as_due(index, events);
+                self.expire(index, events);
             } else if self.fits(resource, self.claims[index].terms.kind) {
                 self.grant(index, events);
                 details(events).lasted_ms = Some(self.now - self.claims[index].joined);
@@ -320,24 +321,24 @@ impl Model {
         }
     }
 
-    /// Everything that takes the resource or a part of it: leases, and what is in lock-delay.
-    fn takers(&self, resource: &ResourceName) -> impl Iterator<Item = &ModelClaim> {
+    /// The claims that occupy the resource or a slot: leases and lock-delays.
+    fn occupants(&self, resource: &ResourceName) -> impl Iterator<Item = &ModelClaim> {
         self.claims.iter().filter(move |claim| claim.resource == *resource && !claim.waits())
     }
 
     fn fits(&self, resource: &ResourceName, kind: LeaseKind) -> bool {
         match kind {
-            LeaseKind::Exclusive => self.takers(resource).count() == 0,
+            LeaseKind::Exclusive => self.occupants(resource).count() == 0,
             LeaseKind::Shared => {
-                self.takers(resource).all(|claim| claim.terms.kind == LeaseKind::Shared)
+                self.occupants(resource).all(|claim| claim.terms.kind == LeaseKind::Shared)
             }
-            LeaseKind::Slot { of } => self.takers(resource).count() < of.get() as usize,
+            LeaseKind::Slot { of } => self.occupants(resource).count() < of.get() as usize,
         }
     }
 
     fn grant(&mut self, index: usize, events: &mut Vec<Event>) {
         let (resource, kind) = (self.claims[index].resource.clone(), self.claims[index].terms.kind);
-        let group = self.takers(&resource).find_map(|claim| claim.lease).map(|(token, _)| token);
+        let group = self.occupants(&resource).find_map(|claim| claim.lease).map(|(token, _)| token);
         let token = match (kind, group) {
             (LeaseKind::Shared, Some(token)) => token,
             _ => {
@@ -347,7 +348,7 @@ impl Model {
         };
         if kind.is_slot() {
             let free =
-                (0..).find(|slot| self.takers(&resource).all(|claim| claim.slot != Some(*slot)));
+                (0..).find(|slot| self.occupants(&resource).all(|claim| claim.slot != Some(*slot)));
             self.claims[index].slot = free;
         }
         self.claims[index].lease = Some((token, self.now));
@@ -394,7 +395,7 @@ impl Model {
                     return answer;
                 }
                 self.claims.retain(|claim| !opens(claim));
-                self.has_left(resource);
+                self.mark_freed(resource);
                 Answer::Released { was_held: true }
             }
             Command::Cancel { request, caller, work_stopped, connection } => {
@@ -455,7 +456,8 @@ impl Model {
             for (field, same) in [
                 (
                     "principal",
-                    claim.caller.lets(acquire.caller) && acquire.caller.lets(claim.caller),
+                    claim.caller.allows_token_use_by(acquire.caller)
+                        && acquire.caller.allows_token_use_by(claim.caller),
                 ),
                 ("resource", claim.resource == acquire.resource),
                 ("holder", claim.holder == acquire.holder),
@@ -642,7 +644,7 @@ impl Model {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
             request: claim.request,
-            ttl: LeaseTtl::from_ms(ttl_now(claim)).expect("a ttl"),
+            ttl: LeaseTtl::from_ms(current_ttl(claim)).expect("a ttl"),
             kind: claim.terms.kind,
             slot: claim.slot,
             standing: match (token_of(claim), place) {
@@ -672,7 +674,7 @@ impl Model {
 
 /// The ttl of a claim in its current state. While a claim waits, this is at most 30 s, so that dead
 /// clients leave the queue soon.
-fn ttl_now(claim: &ModelClaim) -> u64 {
+fn current_ttl(claim: &ModelClaim) -> u64 {
     match claim.lease {
         Some(_) => claim.ttl,
         None => claim.ttl.min(30_000),
@@ -695,7 +697,7 @@ pub(crate) fn token_of(claim: &ModelClaim) -> Option<FencingToken> {
     claim.lease.and_then(|(token, _)| FencingToken::new(token))
 }
 
-/// The limit for all callers if it is reached, or else the smaller one of the two for one caller.
+/// The limit that was reached: the global one, or else the smaller of the two per-caller limits.
 fn reached(
     [(name, max), (own_name, own_max)]: [(&'static str, u64); 2],
     [all, own]: [u64; 2],

@@ -1,7 +1,7 @@
 //! Helpers for the tests of the record stream.
 
 pub(crate) mod damage;
-pub(crate) mod story;
+pub(crate) mod model;
 
 use leasehold_disk::{
     DiskId, GroupPosition, OpenError, OpenReport, OwnedRecord, Record, RecordRef, RecordStream,
@@ -19,7 +19,7 @@ pub(crate) fn small() -> StreamOptions {
 }
 
 /// As [`small`], but each segment is allocated as a whole, so that an append does not allocate.
-pub(crate) fn roomy() -> StreamOptions {
+pub(crate) fn preallocated() -> StreamOptions {
     StreamOptions { step_bytes: 32_768, ..small() }
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn open(disk: &FakeDisk) -> (RecordStream, Vec<Record>, OpenReport) {
     try_open(disk).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Appends records of kind 7, without records for the start of a new segment.
+/// Appends records of kind 7, without a segment summary.
 pub(crate) fn append(stream: &mut RecordStream, payloads: &[&str], seal: bool) -> GroupPosition {
     let records: Vec<RecordRef<'_>> =
         payloads.iter().map(|text| RecordRef { kind: 7, payload: text.as_bytes() }).collect();

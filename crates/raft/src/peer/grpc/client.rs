@@ -23,9 +23,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::handshake::{Challenge, Handshake, nonce};
-use super::{
-    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, NOT_BELIEVED, PROOF, STOPPING, get, put,
-};
+use super::{CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, PROOF, REJECTED, STOPPING, get, put};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
 use crate::identity::ClusterIdentity;
@@ -73,13 +71,13 @@ impl Transport for GrpcTransport {
 type Client = PeerServiceClient<Channel>;
 type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, PeerFault>>>;
 
-/// One HTTP/2 connection. It is no channel of tonic, because that would reconnect silently, and
-/// perhaps to a stranger.
+/// One HTTP/2 connection. A tonic channel is not used, because it would silently reconnect,
+/// possibly to an unauthenticated peer.
 struct Connection {
     client: Client,
     sender: http2::SendRequest<Body>,
     closed: Shared<BoxFuture<'static, ()>>,
-    /// `None` if the listener has proven nothing.
+    /// `None` if the listener is not authenticated.
     challenge: Option<Challenge>,
 }
 
@@ -114,15 +112,18 @@ impl GrpcTransport {
         Ok(Connection { client, sender, closed, challenge: None })
     }
 
-    /// Opens a connection, and lets the listener prove itself.
-    async fn open_proven(self, handshake: Arc<Handshake>) -> Result<Arc<Connection>, PeerFault> {
+    /// Opens a connection, and authenticates the listener.
+    async fn open_authenticated(
+        self,
+        handshake: Arc<Handshake>,
+    ) -> Result<Arc<Connection>, PeerFault> {
         let mut open = self.open(&handshake.listener.peer_address).await?;
         let (hello, mut request) =
             (pb::Hello { nonce: nonce() }, Request::new(pb::IntroduceRequest::default()));
         put(request.metadata_mut(), HELLO, &hello);
         let answer = tokio::time::timeout(self.answer_max, open.client.introduce(request)).await;
         let greeting = match answer.map_err(not_delivered)? {
-            // Only the status of a broken connection has a source.
+            // `Status::source` is set only for transport errors.
             Err(status) if status.source().is_some() => {
                 return Err(PeerFault::NotDelivered { why: status_text(&status) });
             }
@@ -147,7 +148,7 @@ impl fmt::Debug for GrpcLink {
 
 impl GrpcLink {
     /// The connection for a call. An empty call only asks which node listens, so it gets an
-    /// unproven connection of its own.
+    /// unauthenticated connection of its own.
     fn connection(&self, call: &pb::Call) -> Connecting {
         if call.from.is_none() {
             let (transport, to) = (self.transport.clone(), self.handshake.listener.clone());
@@ -160,8 +161,8 @@ impl GrpcLink {
         current.take_if(|it| it.peek().is_some_and(|it| !it.as_ref().is_ok_and(is_open)));
         let open = || {
             let opening =
-                self.transport.clone().open_proven(self.handshake.clone()).boxed().shared();
-            // A task, because a slow opening must go on after its first call has timed out.
+                self.transport.clone().open_authenticated(self.handshake.clone()).boxed().shared();
+            // Spawned, so that a slow connect continues after the first call has timed out.
             tokio::spawn(opening.clone().map(drop));
             opening
         };
@@ -190,7 +191,9 @@ impl GrpcLink {
                 let proof = MetadataValue::from_bytes(&handshake.prove(challenge));
                 request.metadata_mut().insert_bin(PROOF, proof);
             }
-            make(connection.client.clone(), request).await.map_err(|status| fault_of(&status))
+            make(connection.client.clone(), request)
+                .await
+                .map_err(|status| status_to_fault(&status))
         };
         async move {
             let late = |_| PeerFault::NoAnswer { why: format!("timeout after {within:?}") };
@@ -261,16 +264,16 @@ impl PeerLink for GrpcLink {
 }
 
 fn replies<T: Send + 'static>(replies: Streaming<T>) -> Replies<T> {
-    replies.map(|reply| reply.map_err(|status| fault_of(&status))).boxed()
+    replies.map(|reply| reply.map_err(|status| status_to_fault(&status))).boxed()
 }
 
 /// Converts the status of a failed call. Only the `FAULT` metadata proves that the peer's handler
 /// refused the call. A status code such as `UNAVAILABLE` does not, because gRPC itself also
 /// produces it, sometimes after the call has arrived.
-fn fault_of(status: &Status) -> PeerFault {
+fn status_to_fault(status: &Status) -> PeerFault {
     let why = status.message().to_owned();
     match status.metadata().get(FAULT).and_then(|word| word.to_str().ok()) {
-        Some(NOT_BELIEVED) => PeerFault::Rejected { why },
+        Some(REJECTED) => PeerFault::Rejected { why },
         Some(MALFORMED) => PeerFault::Malformed { why },
         Some(STOPPING) => PeerFault::Stopping { why },
         _ => PeerFault::NoAnswer { why: format!("{:?}: {why}", status.code()) },

@@ -1,11 +1,11 @@
 //! Mutual challenge-response authentication, with one round trip for each connection.
 //!
 //! The caller sends a random nonce and nothing else. The listener proves its id and its address for
-//! this nonce, and names a challenge. Each later call has a proof for this challenge, valid
-//! only on this connection. So no recorded message is of use anywhere else.
+//! this nonce, and returns a challenge. Each later call has a proof for this challenge, valid only
+//! on this connection. This prevents replay attacks.
 //!
-//! The key is the cluster's secret. A listener that belongs to no cluster yet uses the id of its
-//! disk, which an operator has given to the caller. It gets the secret with the log.
+//! The key is the cluster's secret. A listener that belongs to no cluster yet uses its disk id,
+//! which an operator has given to the caller. It gets the secret with the log.
 
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
@@ -22,7 +22,7 @@ const PROOF_BYTES: usize = 32;
 /// 16 unpredictable bytes. A simulator need not control them, because no decision depends on their
 /// value.
 pub(super) fn nonce() -> Bytes {
-    ClusterSecret::draw::<crate::TokioRuntime>().to_bytes()
+    ClusterSecret::generate::<crate::TokioRuntime>().to_bytes()
 }
 
 /// The bytes that a proof covers.
@@ -60,14 +60,14 @@ impl Statement {
 #[derive(Debug)]
 pub(super) struct Handshake {
     pub(super) listener: Member,
-    /// The cluster of this side.
+    /// The cluster of the local node.
     pub(super) cluster: ClusterIdentity,
 }
 
-/// A connection whose listener has proven itself, as its caller knows it.
+/// The caller's handshake state after it has authenticated the listener.
 pub(super) struct Challenge {
     statement: Statement,
-    /// The id of the listener's disk, if that was its key.
+    /// The listener's disk id, if the listener authenticated with it.
     disk_key: Option<[u8; 16]>,
 }
 
@@ -76,7 +76,7 @@ impl Handshake {
         self.cluster.secret().unwrap_or(self.listener.disk_id.0)
     }
 
-    /// Step 1: the listener proves itself.
+    /// Step 1: the listener proves its identity.
     pub(super) fn greet(&self, hello: &pb::Hello, challenge: Bytes) -> pb::Greeting {
         let peer_address = self.listener.peer_address.to_string();
         let node_id = self.listener.node_id().0;
@@ -103,15 +103,16 @@ impl Handshake {
             );
             return Err(PeerFault::Rejected { why });
         };
-        // The address counts too, because a stranger at an old one could relay to the member.
+        // Check the address too, because an attacker at a member's old address could relay the
+        // handshake.
         if greeting.node_id != disk_id.node_id().0 || address != *peer_address {
             return Err(PeerFault::Misdirected { node_id: NodeId(greeting.node_id), address });
         }
         Ok(Challenge { statement: Statement::call(&self.listener, &greeting.challenge), disk_key })
     }
 
-    /// Step 3: the caller proves itself. A listener without a cluster gets a proof for each key,
-    /// because it may join at any moment.
+    /// Step 3: the caller proves its identity. A listener without a cluster gets a proof for each
+    /// key, because it may join at any moment.
     pub(super) fn prove(&self, challenge: &Challenge) -> Vec<u8> {
         let keys = self.cluster.secret().into_iter().chain(challenge.disk_key);
         keys.flat_map(|key| challenge.statement.prove(key)).collect()

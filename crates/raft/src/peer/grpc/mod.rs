@@ -35,7 +35,7 @@ const FAULT: &str = "leasehold-peer-fault";
 /// The error message for every caller without the cluster's secret. It gives no reason, because a
 /// reason would help an attacker.
 const REFUSAL: &str = "the call was refused; the reason is in the log of the node that was called";
-const NOT_BELIEVED: &str = "NOT_BELIEVED";
+const REJECTED: &str = "NOT_BELIEVED";
 const MALFORMED: &str = "MALFORMED";
 const STOPPING: &str = "STOPPING";
 

@@ -15,15 +15,14 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::handshake::{Handshake, nonce};
 use super::{
-    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, NOT_BELIEVED, PROOF, REFUSAL, STOPPING, get,
-    put,
+    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, PROOF, REFUSAL, REJECTED, STOPPING, get, put,
 };
 use crate::config::Limits;
 use crate::node::Node;
 use crate::peer::transport::{PeerFault, PeerHandler, Replies, Rpc, rpc};
 
 /// Creates the gRPC service for the peer port. Serve it with [`leasehold_host::serve()`], because
-/// proofs are bound to the numbers of its connections.
+/// proofs are bound to the connection ids that it assigns.
 pub fn peer_service(
     node: &Node,
     limits: &Limits,
@@ -42,7 +41,7 @@ pub fn peer_service(
 pub struct GrpcPeers {
     handler: Arc<dyn PeerHandler>,
     handshake: Arc<Handshake>,
-    /// Makes the challenges of this process differ from those of all others.
+    /// Makes the challenges unique to this process.
     salt: Bytes,
 }
 
@@ -61,7 +60,8 @@ impl Interceptor for GrpcPeers {
         let Source { caller, connection } = CallInfo::of(&request).source;
         let challenge = [&self.salt[..], &connection.to_le_bytes()].concat();
         if request.metadata().contains_key(HELLO) {
-            // In a refusal, because the port protects each connection with an accepted call.
+            // The greeting is sent in an error status, because a successful call would protect this
+            // unauthenticated connection from eviction.
             let (hello, mut answer) =
                 (get(request.metadata(), HELLO).unwrap_or_default(), refusal());
             put(answer.metadata_mut(), GREETING, &self.handshake.greet(&hello, challenge.into()));
@@ -95,7 +95,7 @@ impl GrpcPeers {
         let answer = self.handler.answer(call, rpc(message)).await;
         let mut response = answer.map(Response::new).map_err(|fault| {
             log_refusal(caller, &fault);
-            if is_member { status_of(fault) } else { refusal() }
+            if is_member { fault_to_status(fault) } else { refusal() }
         })?;
         put(response.metadata_mut(), FACTS, &self.handler.facts());
         Ok(response)
@@ -107,13 +107,13 @@ fn log_refusal(caller: Caller, fault: &PeerFault) {
 }
 
 fn refusal() -> Status {
-    status(Code::PermissionDenied, NOT_BELIEVED, REFUSAL)
+    status(Code::PermissionDenied, REJECTED, REFUSAL)
 }
 
-fn status_of(fault: PeerFault) -> Status {
+fn fault_to_status(fault: PeerFault) -> Status {
     let why = fault.to_string();
     let (code, word) = match fault {
-        PeerFault::Rejected { .. } => (Code::FailedPrecondition, NOT_BELIEVED),
+        PeerFault::Rejected { .. } => (Code::FailedPrecondition, REJECTED),
         PeerFault::Malformed { .. } => (Code::InvalidArgument, MALFORMED),
         PeerFault::Stopping { .. } => (Code::Unavailable, STOPPING),
         // Handlers do not return these faults, which describe calls that this node makes itself. If
@@ -134,8 +134,10 @@ fn status(code: Code, word: &'static str, why: &str) -> Status {
     status
 }
 
-fn with_statuses<T: Send + 'static>(replies: Replies<T>) -> BoxStream<'static, Result<T, Status>> {
-    replies.map(|reply| reply.map_err(status_of)).boxed()
+fn map_errors_to_status<T: Send + 'static>(
+    replies: Replies<T>,
+) -> BoxStream<'static, Result<T, Status>> {
+    replies.map(|reply| reply.map_err(fault_to_status)).boxed()
 }
 
 #[tonic::async_trait]
@@ -158,7 +160,7 @@ impl PeerService for GrpcPeers {
             // A read error ends the stream, because the caller is gone.
             rpc::StreamAppend(requests.scan((), |(), read| future::ready(read.ok())).boxed())
         };
-        Ok(self.answer(request, rpc).await?.map(with_statuses))
+        Ok(self.answer(request, rpc).await?.map(map_errors_to_status))
     }
 
     async fn append(&self, request: Request<pb::AppendRequest>) -> RpcResult<pb::AppendReply> {
@@ -195,7 +197,7 @@ impl PeerService for GrpcPeers {
         &self,
         request: Request<pb::ForwardRequest>,
     ) -> RpcResult<Self::ForwardStream> {
-        Ok(self.answer(request, rpc::Forward).await?.map(with_statuses))
+        Ok(self.answer(request, rpc::Forward).await?.map(map_errors_to_status))
     }
 
     async fn read_index(

@@ -1,15 +1,15 @@
-//! Converts between a start of a node and the message that describes it.
+//! Converts between a node's [`Start`] and the identity message that it sends to peers.
 
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
-use leasehold_disk::{BootId, Past, Start};
+use leasehold_disk::{BootId, Start, StartHistory};
 use leasehold_types::NodeId;
 
 use crate::peer::transport::PeerFault;
 
-/// Whether both come from the same start of a node, at the same addresses. They may differ in how
-/// far the log is synced.
-pub(crate) fn is_same(one: &pb::Facts, other: &pb::Facts) -> bool {
+/// Whether both messages come from the same start of a node, at the same addresses. They may differ
+/// in how far the log is synced.
+pub(crate) fn is_same_start(one: &pb::Facts, other: &pb::Facts) -> bool {
     let pb::Facts {
         node_id,
         name,
@@ -29,7 +29,7 @@ pub(crate) fn is_same(one: &pb::Facts, other: &pb::Facts) -> bool {
             == (&other.name, &other.client_address, &other.peer_address)
 }
 
-pub(crate) fn facts_of(node_id: NodeId, start: &Start, reached: u64) -> pb::Facts {
+pub(crate) fn start_to_facts(node_id: NodeId, start: &Start, reached: u64) -> pb::Facts {
     pb::Facts {
         node_id: node_id.0,
         incarnation: start.incarnation,
@@ -41,12 +41,12 @@ pub(crate) fn facts_of(node_id: NodeId, start: &Start, reached: u64) -> pb::Fact
     }
 }
 
-pub(crate) fn start_in(facts: &pb::Facts) -> Result<Start, PeerFault> {
+pub(crate) fn parse_start(facts: &pb::Facts) -> Result<Start, PeerFault> {
     let (incarnation, past) = (facts.incarnation, &facts.past);
     let boot_id = facts.boot_id[..].try_into().map(BootId).map_err(|_| {
         malformed("facts.boot_id", &format!("{} bytes, not 16", facts.boot_id.len()))
     })?;
-    let past = Past::read(incarnation, past).ok_or_else(|| {
+    let past = StartHistory::read(incarnation, past).ok_or_else(|| {
         malformed("facts.past", &format!("{} bytes for incarnation {incarnation}", past.len()))
     })?;
     let recovered = facts.recovered;

@@ -1,17 +1,17 @@
 //! Detects a node that runs on an old copy of its disk (a rollback).
 //!
 //! Such a node may have lost votes and log entries. It must not vote, and its log must not count
-//! towards a majority. So every call and every answer names the sender's run (one execution of the
-//! process) and incarnation (how many times the disk has been started). The receiver compares them
-//! with the last start that it remembers ([`PeerMemory`]): an old copy has a smaller incarnation.
-//! If the copy was started so often that its incarnation caught up, its list of earlier runs
-//! differs. If the copy was made while the node ran, its log is shorter. An emptied disk is another
-//! node with another id, so it needs no check.
+//! towards a majority. So every call and every response names the sender's run (one execution of
+//! the process) and incarnation (how many times the disk has been started). The receiver compares
+//! them with the last start that it remembers ([`PeerMemory`]): an old copy has a smaller
+//! incarnation. If the copy was started so often that its incarnation caught up, its list of
+//! earlier runs differs. If the copy was made while the node ran, its log is shorter. A wiped disk
+//! is another node with another id, so it needs no check.
 //!
 //! With its heartbeats, a leader sends the starts that it knows. So a follower can refuse an old
 //! copy even if it never talked to that node before. One gap remains: a node accepts an old copy of
-//! a disk if it has heard of nothing that the copy lacks. This is so until a leader reports it, for
-//! example right after a vote, or after the node was down. `PeerMemory` explains why.
+//! a disk until it learns of a start or a write that the copy lacks. This can happen right after a
+//! vote, or after the node was down. `PeerMemory` explains why.
 //!
 //! How far a peer's log is synced grows with every sync, so an atomic counter holds this number. It
 //! is written to disk each time it has grown by [`crate::Limits::groups_unsaved_max`].
@@ -27,42 +27,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
-use leasehold_disk::{AdmitError, Admitted, DiskFault, PeerMemory, Reached, Start, check_start};
+use leasehold_disk::{
+    Admission, AdmitError, DiskFault, PeerMemory, Start, SyncedGroup, check_start,
+};
 use leasehold_types::{Address, BadField, Name, NodeId};
 use parking_lot::Mutex;
 
-use self::facts::{facts_of, is_same, start_in};
+use self::facts::{is_same_start, parse_start, start_to_facts};
 use super::directory::Directory;
 use super::transport::PeerFault;
 use crate::config::Member;
 use crate::status::{Failure, NodeFailure};
 
-/// Remembers the starts of the other nodes, and refuses a node that has gone back in time.
+/// Tracks the starts of the other nodes, and refuses a node whose disk was rolled back.
 #[derive(Debug)]
 pub(crate) struct RollbackDetector {
     own: Member,
-    known: Mutex<Known>,
+    known: Mutex<PeerStarts>,
     /// The last accepted start of each peer, and how far its log is synced. It is a cache: while a
     /// peer presents the same start, `known` need not check it again.
-    accepted: Mutex<BTreeMap<NodeId, (pb::Facts, Reached)>>,
+    accepted: Mutex<BTreeMap<NodeId, (pb::Facts, SyncedGroup)>>,
     pub(super) directory: Directory,
     failure: Failure,
     save_every: u64,
 }
 
 #[derive(Debug)]
-struct Known {
+struct PeerStarts {
     memory: PeerMemory,
     /// The version of `memory`. It starts at 1 and grows each time this node learns that a peer was
     /// started.
-    edition: u64,
+    starts_version: u64,
 }
 
-impl Known {
+impl PeerStarts {
     /// The latest start of each peer except `to`, and how far its log is synced.
     fn others(&self, to: NodeId) -> impl Iterator<Item = (NodeId, &Start, u64)> {
         let others = self.memory.seen().filter(move |(id, _)| *id != to);
-        others.map(|(id, start)| (id, start, self.memory.reached(id).map_or(0, Reached::get)))
+        others.map(|(id, start)| (id, start, self.memory.reached(id).map_or(0, SyncedGroup::get)))
     }
 }
 
@@ -74,36 +76,39 @@ impl RollbackDetector {
         failure: Failure,
         save_every: u64,
     ) -> Self {
-        directory.hear(own.node_id(), own.clone(), DataVersion::NEWEST);
-        let known = Mutex::new(Known { memory, edition: 1 });
+        directory.record_advertised(own.node_id(), own.clone(), DataVersion::NEWEST);
+        let known = Mutex::new(PeerStarts { memory, starts_version: 1 });
         Self { own, known, accepted: Mutex::default(), directory, failure, save_every }
     }
 
     /// A counter that says how far the log of `peer` is synced. A stream of appends raises it.
-    pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
+    pub(crate) fn synced_group_counter(&self, peer: NodeId) -> SyncedGroup {
         self.accepted.lock().get(&peer).map(|(_, reached)| reached.clone()).unwrap_or_default()
     }
 
     /// Whether this start of a peer was accepted before.
     pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
-        self.accepted.lock().get(&NodeId(facts.node_id)).is_some_and(|(old, _)| is_same(old, facts))
+        self.accepted
+            .lock()
+            .get(&NodeId(facts.node_id))
+            .is_some_and(|(old, _)| is_same_start(old, facts))
     }
 
-    /// Like [`Self::verify`], but remembers none of the facts.
+    /// Like [`Self::verify`], but does not store the peer's identity.
     pub(crate) fn check(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
         if self.recognises(facts) {
             return Ok(());
         }
-        let (own, peer, start) = (self.own.node_id(), NodeId(facts.node_id), start_in(facts)?);
+        let (own, peer, start) = (self.own.node_id(), NodeId(facts.node_id), parse_start(facts)?);
         let is_old = self.known.lock().others(own).any(|(id, seen, reached)| {
             id == peer && *seen != start && check_start(id, seen, reached, &start).is_err()
         });
-        // `verify` refuses such a node, and makes the reason durable.
+        // `verify` refuses a node on a copied disk, and persists the evidence.
         if is_old || peer == own { self.verify(facts) } else { Ok(()) }
     }
 
-    /// Refuses a node on a copy of a disk, and puts any other node into the directory. May write to
-    /// the disk, unless [`Self::recognises`] the node.
+    /// Refuses a node on a copy of a disk, and adds any other node to the directory. May write to
+    /// the disk, unless [`Self::recognises`] returns true.
     pub(crate) fn verify(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
         let node_id = NodeId(facts.node_id);
         if node_id == self.own.node_id() {
@@ -111,14 +116,15 @@ impl RollbackDetector {
             return Err(PeerFault::Rejected { why: why.to_owned() });
         }
         if let Some((old, reached)) = self.accepted.lock().get(&node_id)
-            && is_same(old, facts)
+            && is_same_start(old, facts)
         {
             reached.raise(facts.reached);
             return Ok(());
         }
-        let (mut known, start) = (self.known.lock(), start_in(facts)?);
-        let member =
-            self.described(facts).map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
+        let (mut known, start) = (self.known.lock(), parse_start(facts)?);
+        let member = self
+            .advertised_member(facts)
+            .map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
         // If this start of the peer is new, `admit` writes a small file to disk before it returns.
         let admitted = known.memory.admit(node_id, start).map_err(|error| {
             let why = leasehold_types::with_causes(&error);
@@ -127,17 +133,21 @@ impl RollbackDetector {
             }
             PeerFault::Rejected { why }
         })?;
-        known.edition += u64::from(admitted == Admitted::Remembered);
+        known.starts_version += u64::from(admitted == Admission::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
             reached.raise(facts.reached);
             self.accepted.lock().insert(node_id, (facts.clone(), reached));
         }
-        self.directory.hear(node_id, member, DataVersion::shared_with(facts.data_version));
+        self.directory.record_advertised(
+            node_id,
+            member,
+            DataVersion::shared_with(facts.data_version),
+        );
         Ok(())
     }
 
-    /// The name and the addresses of a peer. A peer does not tell the id of its disk.
-    fn described(&self, facts: &pb::Facts) -> Result<Member, BadField> {
+    /// The name and the addresses of a peer. Peers do not send their disk id.
+    fn advertised_member(&self, facts: &pb::Facts) -> Result<Member, BadField> {
         Ok(Member {
             disk_id: self.own.disk_id,
             name: Name::new("facts.name", &facts.name)?,
@@ -149,10 +159,13 @@ impl RollbackDetector {
     /// Whether the log of a peer has grown so much that [`Self::save`] should be called.
     pub(crate) fn is_save_due(&self) -> bool {
         let Some(known) = self.known.try_lock() else { return false };
-        known.memory.seen().any(|(node_id, _)| known.memory.is_due(node_id, self.save_every))
+        known
+            .memory
+            .seen()
+            .any(|(node_id, _)| known.memory.is_persist_due(node_id, self.save_every))
     }
 
-    /// Writes to the disk how far the logs of the peers are synced.
+    /// Persists the synced log positions of the peers.
     pub(crate) fn save(&self) -> Result<(), PeerFault> {
         self.known.lock().memory.persist().map_err(|fault| self.fail(&fault))
     }
@@ -164,23 +177,24 @@ impl RollbackDetector {
         PeerFault::Stopping { why }
     }
 
-    /// Forgets the starts of all nodes that are not members.
-    pub(crate) fn forget_all_but(&self, members: &BTreeSet<NodeId>) {
+    /// Drops the start history of nodes that are not members.
+    pub(crate) fn retain_members(&self, members: &BTreeSet<NodeId>) {
         let Some(mut known) = self.known.try_lock() else { return };
-        known.memory.forget_all_but(members);
+        known.memory.retain_members(members);
         self.accepted.lock().retain(|node_id, _| members.contains(node_id));
     }
 
-    /// The latest starts of the other members, for a heartbeat to the peer `to`, and the edition of
-    /// this list. `None` if that peer has this edition already (`sent`).
+    /// The latest starts of the other members, for a heartbeat to the peer `to`, and the version of
+    /// this list. `None` if that peer has this version already (`sent`).
     pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::Facts>)> {
-        let known = self.known.try_lock().filter(|known| known.edition != sent)?;
-        let starts = known.others(to).map(|(id, start, reached)| facts_of(id, start, reached));
-        Some((known.edition, starts.collect()))
+        let known = self.known.try_lock().filter(|known| known.starts_version != sent)?;
+        let starts =
+            known.others(to).map(|(id, start, reached)| start_to_facts(id, start, reached));
+        Some((known.starts_version, starts.collect()))
     }
 
     /// How far the logs of the other members are synced, for a heartbeat to the peer `to`.
-    pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
+    pub(crate) fn peer_positions(&self, to: NodeId) -> Vec<pb::PeerReach> {
         let Some(known) = self.known.try_lock() else { return Vec::new() };
         let reach = known.others(to).map(|(id, start, reached)| {
             let boot_id = Bytes::copy_from_slice(&start.boot_id.0);
@@ -191,7 +205,7 @@ impl RollbackDetector {
 
     /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a
     /// report about an unknown run, because that run may have used another disk.
-    pub(crate) fn hear_reach(&self, reported: &[pb::PeerReach]) {
+    pub(crate) fn record_positions(&self, reported: &[pb::PeerReach]) {
         let Some(known) = self.known.try_lock() else { return };
         for pb::PeerReach { node_id, boot_id, reached } in reported {
             let node_id = NodeId(*node_id);
@@ -204,7 +218,7 @@ impl RollbackDetector {
         }
     }
 
-    /// Whether [`Self::hear_starts`] may have to write, or to wait for another write.
+    /// Whether [`Self::record_starts`] may have to write, or to wait for another write.
     pub(crate) fn has_new_start(&self, reported: &[pb::Facts]) -> bool {
         reported.iter().any(|facts| {
             let Some(known) = self.known.try_lock() else { return true };
@@ -215,15 +229,15 @@ impl RollbackDetector {
 
     /// Writes to disk what a leader knows about the latest starts of the other members. So this
     /// node can refuse an old copy of a member's disk even if it never talked to that member.
-    pub(crate) fn hear_starts(&self, reported: &[pb::Facts]) -> Result<(), PeerFault> {
+    pub(crate) fn record_starts(&self, reported: &[pb::Facts]) -> Result<(), PeerFault> {
         for facts in reported.iter().filter(|facts| facts.node_id != self.own.node_id().0) {
-            let start = start_in(facts)?;
+            let start = parse_start(facts)?;
             let mut known = self.known.lock();
-            let heard = known.memory.hear(NodeId(facts.node_id), start);
+            let heard = known.memory.record_reported_start(NodeId(facts.node_id), start);
             if heard.map_err(|fault| self.fail(&fault))? {
-                known.edition += 1;
+                known.starts_version += 1;
                 self.accepted.lock().remove(&NodeId(facts.node_id));
-                self.directory.restarted(NodeId(facts.node_id));
+                self.directory.record_restart(NodeId(facts.node_id));
             }
         }
         Ok(())

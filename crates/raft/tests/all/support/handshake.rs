@@ -10,7 +10,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 /// Opens a connection, and returns the listener's greeting for this nonce.
-pub async fn greeted(
+pub async fn connect_and_greet(
     address: &Address,
     nonce: &[u8],
 ) -> (PeerServiceClient<Channel>, pb::Greeting) {

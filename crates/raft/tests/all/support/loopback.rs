@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-use super::{BOUND, Options, address_of, config, disk_id, init, next_boot, until};
+use super::{Options, WAIT_TIMEOUT, address_of, config, disk_id, init, next_boot, until};
 
 pub struct Running {
     pub node: Node,
@@ -97,7 +97,7 @@ impl Loopback {
     /// Kills a node, as SIGKILL does: it no longer answers calls, and later writes to its disk are
     /// lost.
     pub async fn kill(&mut self, id: u64) {
-        let Running { node, stop, served } = self.running.remove(&id).expect("it runs");
+        let Running { node, stop, served } = self.running.remove(&id).expect("the node runs");
         served.abort();
         drop((stop, served.await));
         self.disks[&id].kill_process();
@@ -120,14 +120,14 @@ impl Loopback {
             })
         })
         .await;
-        status.leader.expect("waited for").node_id().0
+        status.leader.expect("a leader is known").node_id().0
     }
 
     pub async fn shutdown(mut self) {
         for (_, Running { node, stop, served }) in std::mem::take(&mut self.running) {
             node.shutdown().await;
             drop(stop);
-            let ended = tokio::time::timeout(BOUND, served).await;
+            let ended = tokio::time::timeout(WAIT_TIMEOUT, served).await;
             assert!(matches!(ended, Ok(Ok(Ok(())))), "{ended:?}");
         }
     }

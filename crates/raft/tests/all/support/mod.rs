@@ -1,6 +1,6 @@
 //! A cluster in one process, with fake disks, an in-memory network and the machine's clock.
-#![allow(dead_code, unreachable_pub, reason = "the fuzz targets use a part")]
-#![allow(missing_docs, reason = "helpers of tests")]
+#![allow(dead_code, unreachable_pub, reason = "the fuzz targets use only some helpers")]
+#![allow(missing_docs, reason = "test helpers")]
 
 pub mod handshake;
 pub mod loopback;
@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use net::Net;
 
 /// The timeout for every wait. A wait that succeeds takes much less time.
-pub const BOUND: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NEXT_BOOT: AtomicU64 = AtomicU64::new(1);
 static NEXT_REQUEST: AtomicU64 = AtomicU64::new(1);
@@ -65,8 +65,8 @@ pub struct Cluster {
     pub disks: BTreeMap<u64, FakeDisk>,
     pub nodes: BTreeMap<u64, Node>,
     options: Options,
-    /// Added to the id of every node on an empty disk. It grows with each emptied disk, because ids
-    /// are never reused.
+    /// The offset for the ids of nodes that start on an empty disk. It grows with each wiped disk,
+    /// because ids are never reused.
     ids_from: u64,
 }
 
@@ -105,7 +105,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Empties the disk of a stopped node. The next start on this host makes another node.
+    /// Wipes the disk of a stopped node. The next start on this host gets a new node id.
     pub fn empty_disk(&mut self, id: u64) {
         self.ids_from += 100;
         self.disks.insert(id, FakeDisk::new(self.ids_from + id));
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Stops a node gracefully.
     pub async fn stop(&mut self, id: u64) {
-        let node = self.nodes.remove(&id).expect("it runs");
+        let node = self.nodes.remove(&id).expect("the node runs");
         node.shutdown().await;
         self.net.detach(id);
     }
@@ -129,14 +129,14 @@ impl Cluster {
             self.net.cut(id, *other);
         }
         self.disks[&id].kill_process();
-        let node = self.nodes.remove(&id).expect("it runs");
+        let node = self.nodes.remove(&id).expect("the node runs");
         node.shutdown().await;
         self.net.heal();
     }
 
     /// Waits for a leader that serves requests and that a majority follows. Returns its host.
     pub async fn leader(&self) -> u64 {
-        let found = timeout(BOUND, async {
+        let found = timeout(WAIT_TIMEOUT, async {
             loop {
                 if let Some(leader) = self.agreed_leader() {
                     return leader;
@@ -180,7 +180,7 @@ impl Cluster {
 
     /// Waits until every running node has applied the same last entry, and returns its index.
     pub async fn settle(&self) -> u64 {
-        let settled = timeout(BOUND, async {
+        let settled = timeout(WAIT_TIMEOUT, async {
             loop {
                 let ends: Vec<_> = self
                     .statuses()
@@ -211,7 +211,7 @@ pub fn next_boot() -> BootId {
     BootId(u128::from(NEXT_BOOT.fetch_add(1, Ordering::Relaxed)).to_le_bytes())
 }
 
-/// The id of a disk that gives its node this id.
+/// A disk id from which `node_id` is derived.
 pub fn disk_id(node_id: u64) -> DiskId {
     let key = u128::from(node_id.wrapping_mul(0x9E37_79B9_7F4A_7C15));
     DiskId((key << 64 | u128::from(node_id)).to_le_bytes())
@@ -262,17 +262,17 @@ pub fn config(id: u64, options: &Options) -> NodeConfig {
 
 /// A clock that stands still until the test advances it.
 #[derive(Clone, Debug, Default)]
-pub struct HandClock {
+pub struct ManualClock {
     ms: Arc<AtomicU64>,
 }
 
-impl HandClock {
+impl ManualClock {
     pub fn advance(&self, ms: u64) {
         self.ms.fetch_add(ms, Ordering::Relaxed);
     }
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn read(&self) -> Reading {
         let now = Duration::from_millis(self.ms.load(Ordering::Relaxed));
         Reading { monotonic: now, raw: now, boot: now }
@@ -308,10 +308,10 @@ pub fn release(resource: &str, token: FencingToken) -> Command {
     }
 }
 
-/// Proposes a command, and repeats it after a fault until there is an outcome. An Acquire keeps its
+/// Proposes a command, and retries it after a fault until there is an outcome. An Acquire keeps its
 /// request id, so it is not applied twice.
 pub async fn ask(node: &Node, command: Command) -> Outcome {
-    let asked = timeout(BOUND, async {
+    let asked = timeout(WAIT_TIMEOUT, async {
         loop {
             match try_ask(node, command.clone()).await {
                 Ok(outcome) => return outcome,
@@ -350,9 +350,9 @@ pub fn token(outcome: &Outcome) -> Option<FencingToken> {
 /// Waits until the node's status satisfies `wanted`.
 pub async fn until(node: &Node, what: &str, wanted: impl Fn(&NodeStatus) -> bool) -> NodeStatus {
     let mut status = node.watch_status();
-    let reached = timeout(BOUND, status.wait_for(|status| wanted(status))).await;
+    let reached = timeout(WAIT_TIMEOUT, status.wait_for(|status| wanted(status))).await;
     match reached {
         Ok(Ok(status)) => status.clone(),
-        _ => panic!("{what} did not come: {:#?}", node.status()),
+        _ => panic!("timed out waiting for {what}: {:#?}", node.status()),
     }
 }

@@ -62,13 +62,13 @@ impl Net {
         self.cuts.send_if_modified(|cuts| cuts.insert((from, to)));
     }
 
-    /// Holds back the calls of `from` to `to`, as a firewall does. Calls of `to` are still answered.
+    /// Blocks calls from `from` to `to`, like a firewall. Calls in the other direction still work.
     pub fn block_calls(&self, from: u64, to: u64) {
         self.cut(CALLER + from, to);
     }
 
-    /// Ends [`Net::cut`] for this path.
-    pub fn mend(&self, from: u64, to: u64) {
+    /// Undoes [`Net::cut`] for this path.
+    pub fn heal_path(&self, from: u64, to: u64) {
         self.cuts.send_if_modified(|cuts| cuts.remove(&(from, to)));
     }
 
@@ -77,7 +77,7 @@ impl Net {
         self.cut(ENTRIES, to);
     }
 
-    /// Ends [`Net::hold_entries`] for this node.
+    /// Undoes [`Net::hold_entries`] for this node.
     pub fn pass_entries(&self, to: u64) {
         self.cuts.send_if_modified(|cuts| cuts.remove(&(ENTRIES, to)));
     }
@@ -103,9 +103,9 @@ impl Net {
     }
 }
 
-/// Stands for the sender of all log entries. No host has this number.
+/// A pseudo host that sends all log entries, so that they can be blocked separately.
 const ENTRIES: u64 = 0;
-/// Added to the number of a host, it stands for the calls of this host.
+/// `CALLER + host` is a pseudo host for the outgoing calls of `host`.
 const CALLER: u64 = 1 << 32;
 
 struct Port<RT> {

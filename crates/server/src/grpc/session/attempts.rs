@@ -1,4 +1,4 @@
-//! The requests of one session that are not answered yet.
+//! The in-flight requests of one session.
 //!
 //! Renewals have a separate limit, so that a client that floods its stream with acquires can still
 //! renew what it holds.
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::pipeline::renewed_by_token;
 
-/// Makes the answer to a request from its outcome.
+/// Builds the response to a request from its outcome.
 pub(super) type Encode = fn(&Outcome) -> Result<Message, Problem>;
 
 /// A request whose command was proposed.
@@ -23,18 +23,18 @@ pub(super) struct Attempt {
     /// The client's number for the request.
     pub(super) number: u64,
     pub(super) encode: Encode,
-    /// The call that the request counts as, and when the request was read.
+    /// The RPC and the start time, for metrics.
     pub(super) counted: (&'static Rpc, Instant),
     /// See [`renewed_by_token`].
     pub(super) by_token: usize,
-    /// See [`released_by`].
+    /// See [`token_released_by`].
     pub(super) releases: Option<FencingToken>,
-    /// See [`renewed_by`].
+    /// See [`renewed_claim_count`].
     claims: usize,
 }
 
 /// How many claims a command renews.
-fn renewed_by(command: &Command) -> usize {
+fn renewed_claim_count(command: &Command) -> usize {
     match command {
         Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
         _ => 0,
@@ -42,7 +42,7 @@ fn renewed_by(command: &Command) -> usize {
 }
 
 /// The token of the lease that a command releases.
-pub(super) fn released_by(command: &Command) -> Option<FencingToken> {
+pub(super) fn token_released_by(command: &Command) -> Option<FencingToken> {
     if let Command::Release { token, .. } = command { Some(*token) } else { None }
 }
 
@@ -75,7 +75,7 @@ impl Attempts {
     /// Proposes a request's command, if the limit for this kind of request allows another one.
     ///
     /// # Errors
-    /// [`Fault::QueueFull`], and those of [`Node::propose`].
+    /// [`Fault::QueueFull`], and the errors of [`Node::propose`].
     pub(super) fn begin(
         &mut self,
         node: &Node,
@@ -85,8 +85,8 @@ impl Attempts {
         encode: Encode,
         counted: (&'static Rpc, Instant),
     ) -> Result<(), Fault> {
-        let (claims, by_token) = (renewed_by(&command), renewed_by_token(&command));
-        let releases = released_by(&command);
+        let (claims, by_token) = (renewed_claim_count(&command), renewed_by_token(&command));
+        let releases = token_released_by(&command);
         self.admit(claims > 0)?;
         let entry = self.in_flight.vacant_entry();
         node.propose_into(source, command, &self.outcomes, entry.key())?;
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_is_taken_in_beside_as_many_acquires_as_may_be() {
+    fn a_renewal_is_admitted_when_acquires_are_at_their_limit() {
         let limits = NodeLimits { session_attempts_max: 1, ..NodeLimits::default() };
         let mut attempts = Attempts::new(Outcomes::default(), &limits);
         let encode: Encode = |_| unreachable!("it gets no outcome");

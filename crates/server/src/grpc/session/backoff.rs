@@ -2,7 +2,7 @@
 //! a short time.
 //!
 //! Refusing a request costs the node more than sending it costs the client. During the pause,
-//! HTTP/2 flow control stops a client that goes on sending. Answers and pushed events continue.
+//! HTTP/2 flow control stops a client that keeps sending. Responses and pushed events continue.
 
 use std::time::Duration;
 

@@ -1,17 +1,17 @@
-//! The Session call: all requests, answers and pushed events of one client on one stream.
+//! The Session call: all requests, responses and pushed events of one client on one stream.
 //!
-//! Each stream has one task. It never waits for the client or for the log, because renewals must go
-//! on meanwhile.
+//! Each stream has one task. It never waits for the client or for the log, because renewals must
+//! continue meanwhile.
 //!
-//! The task reads requests even while the client does not read its answers. After it has refused a
-//! request with `QUEUE_FULL`, it reads nothing for a moment ([`Backoff`]). When an error has ended
-//! the session, it discards the remaining requests.
+//! The task reads requests even while the client does not read its responses. After it has refused
+//! a request with `QUEUE_FULL`, it reads nothing for a moment ([`Backoff`]). When an error has
+//! ended the session, it discards the remaining requests.
 //!
 //! A full node refuses no session, because the new one may be a holder's. It evicts sessions
 //! without a live claim. An evicted session still answers the requests that it has read.
 //!
-//! The client numbers its requests (`attempt`), and each answer has the number of its request. The
-//! node does not check whether a number was used before.
+//! The client numbers its requests (`attempt`), and each response has the number of its request.
+//! The node does not check whether a number was used before.
 
 mod attempts;
 mod backoff;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
-use leasehold_access::Right;
+use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Request;
@@ -43,10 +43,10 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use crate::disconnects::withdraw_later;
-use crate::hub::{Follower, Following, is_end};
+use crate::hub::{EventReceiver, Subscriber, is_end};
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, encode};
-use attempts::{Attempt, Attempts, Completion, Encode, released_by};
+use attempts::{Attempt, Attempts, Completion, Encode, token_released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
 use replies::Replies;
@@ -54,10 +54,11 @@ pub(crate) use replies::ReplyStream;
 
 /// After this many commands and renewed claims, the session lets other tasks run, because a client
 /// that renews thousands of leases at a time must not delay other clients.
-const TOGETHER: usize = 256;
+const ITEMS_PER_TURN: usize = 256;
 
-/// A session takes this many subscriptions from the quota at a time. The first ones are free.
-const SUBSCRIPTIONS_TOGETHER: usize = 16;
+/// A session takes this many subscriptions from the quota at a time. The first batch needs no
+/// permit.
+const SUBSCRIPTIONS_PER_PERMIT: usize = 16;
 
 type Inbound = Streaming<pb::SessionRequest>;
 
@@ -76,7 +77,7 @@ impl Call for Inbound {
         // A node never changes its cluster, so one check is enough for all requests.
         context.expected_cluster = None;
         let (replies, stream) = replies::replies(context.call.clone());
-        let (follower, following) = Follower::new();
+        let (subscriber, event_receiver) = Subscriber::new();
         let mut session = Session {
             permit: pipeline.admission.permit_session(&context)?,
             subscriptions: Subscriptions::default(),
@@ -87,8 +88,8 @@ impl Call for Inbound {
             has_disconnected: false,
             backoff: Backoff::default(),
             attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.admission.limits),
-            follower,
-            following,
+            subscriber,
+            event_receiver,
             released_tokens: ReleasedTokens::default(),
             cluster: pipeline.cluster.clone(),
         };
@@ -112,14 +113,14 @@ impl Call for Inbound {
 struct Session {
     pipeline: Arc<Pipeline>,
     context: Context,
-    /// False after the client's last or an unreadable request, and when the node is stopping.
+    /// False after the request stream has ended or failed, and during shutdown.
     is_reading: bool,
     /// Whether the client has ended the stream before this node did.
     has_disconnected: bool,
     backoff: Backoff,
     attempts: Attempts,
-    follower: Follower,
-    following: Following,
+    subscriber: Subscriber,
+    event_receiver: EventReceiver,
     subscriptions: Subscriptions,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
@@ -131,18 +132,18 @@ struct Session {
 /// The claims whose events the client gets.
 #[derive(Default)]
 struct Subscriptions {
-    claims: HashMap<RequestId, Followed>,
-    /// The session keeps them until the map shrinks.
+    claims: HashMap<RequestId, Subscription>,
+    /// Quota permits for the subscriptions, held until the map shrinks.
     permits: Vec<QuotaPermit>,
 }
 
 /// A claim whose events the client gets.
 #[derive(Debug, Default)]
-struct Followed {
+struct Subscription {
     /// Whether the client has presented the request id on this stream. It has not if it only
     /// renewed the lease by its token.
     is_known: bool,
-    /// The resource and the revision of the last answer, as long as the claim waits.
+    /// The resource and the revision of the last response, as long as the claim waits.
     waits_for: Option<(ResourceName, Revision)>,
 }
 
@@ -156,11 +157,12 @@ impl Subscriptions {
         revision: Revision,
         is_known: bool,
     ) -> bool {
-        let (before, room) = (self.claims.len(), (self.permits.len() + 1) * SUBSCRIPTIONS_TOGETHER);
+        let (before, room) =
+            (self.claims.len(), (self.permits.len() + 1) * SUBSCRIPTIONS_PER_PERMIT);
         if before >= room && !self.claims.contains_key(&claim.request) {
-            match context.take(quota, SUBSCRIPTIONS_TOGETHER) {
+            match context.take(quota, SUBSCRIPTIONS_PER_PERMIT) {
                 Ok(permit) => self.permits.push(permit),
-                // Events are only hints. The answer to the next renewal has the claim's state.
+                // Events are only hints. The response to the next renewal has the claim's state.
                 Err(_) => return false,
             }
         }
@@ -172,16 +174,16 @@ impl Subscriptions {
     }
 
     /// Forgets a claim that has ended. Gives memory and quota back when most of the map is empty.
-    fn remove(&mut self, request: &RequestId) -> Option<Followed> {
-        let needed = self.claims.len().div_ceil(SUBSCRIPTIONS_TOGETHER) + 1;
+    fn remove(&mut self, request: &RequestId) -> Option<Subscription> {
+        let needed = self.claims.len().div_ceil(SUBSCRIPTIONS_PER_PERMIT) + 1;
         if self.permits.len() > 4 * needed {
             self.permits.truncate(needed);
-            self.claims.shrink_to(needed * SUBSCRIPTIONS_TOGETHER);
+            self.claims.shrink_to(needed * SUBSCRIPTIONS_PER_PERMIT);
         }
         self.claims.remove(request)
     }
 
-    /// The claims that wait. They are sorted, because a simulation must be repeatable.
+    /// The waiting claims, sorted to keep simulations deterministic.
     fn waiting(&self) -> BTreeMap<RequestId, &(ResourceName, Revision)> {
         self.claims.iter().filter_map(|(id, it)| Some((*id, it.waits_for.as_ref()?))).collect()
     }
@@ -202,7 +204,7 @@ impl Session {
             tokio::select! {
                 biased;
                 first = self.attempts.next() => items = self.on_completions(first, replies).await?,
-                Some(first) = self.following.events.recv() => {
+                Some(first) = self.event_receiver.events.recv() => {
                     items = self.on_events(&first, replies)?;
                 }
                 Ok(full) = &mut self.permit.evicted, if self.is_reading => {
@@ -219,19 +221,22 @@ impl Session {
                 Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
                 () = self.context.rules_changed() => {
                     self.withdraw_forbidden();
-                    // The client keeps its leases, because it may come back with a new token.
+                    // The client keeps its leases, because it may come back with a new bearer
+                    // token.
                     if let Err(revoked) = self.context.authenticate() {
                         (self.is_reading, end) = (false, Err(revoked.into()));
                     }
                 }
-                () = self.pipeline.stopping.cancelled(), if self.is_reading => self.is_reading = false,
+                () = self.pipeline.stopping.cancelled(), if self.is_reading => {
+                    self.is_reading = false
+                }
                 () = replies.closed() => {
                     self.has_disconnected |= self.is_reading;
                     return Ok(());
                 }
             }
             self.permit.set_holder(!self.subscriptions.claims.is_empty());
-            if self.has_done_enough(items) {
+            if self.should_yield(items) {
                 tokio::task::yield_now().await;
             }
         }
@@ -240,20 +245,21 @@ impl Session {
     }
 
     /// Whether the session must let other tasks run after `items`. It does so earlier while its
-    /// address is bursting, because thousands of sessions could each do [`TOGETHER`] items at once.
-    fn has_done_enough(&self, items: usize) -> bool {
-        items >= TOGETHER || items >= BURST_ITEMS.value && self.context.call.is_bursting()
+    /// address is over its work budget, because thousands of sessions could each do
+    /// [`ITEMS_PER_TURN`] items at once.
+    fn should_yield(&self, items: usize) -> bool {
+        items >= ITEMS_PER_TURN || items >= BURST_ITEMS.value && self.context.call.is_bursting()
     }
 
-    /// Handles this request and others that have arrived, up to [`TOGETHER`] items. Returns their
-    /// number. `first` is an error if the message is too large or the connection broke.
+    /// Handles this request and others that have arrived, up to [`ITEMS_PER_TURN`] items. Returns
+    /// their number. `first` is an error if the message is too large or the connection broke.
     fn on_requests(
         &mut self,
         first: Result<Option<pb::SessionRequest>, Status>,
         inbound: &mut Inbound,
         replies: &Replies,
     ) -> Result<usize, Problem> {
-        // One reading serves all requests that are handled together, because it is not cheap.
+        // Reads the clock once for the whole batch of requests, because it is not cheap.
         let (mut next, mut items, now) = (Some(first), 0, self.pipeline.node.runtime().now());
         while let Some(message) = next.take() {
             self.has_disconnected = !matches!(message, Ok(Some(_)));
@@ -261,13 +267,13 @@ impl Session {
                 self.is_reading = false;
                 break;
             };
-            items += items_in(&request);
+            items += item_count(&request);
             self.on_request(request, now, replies)?;
-            if !self.has_done_enough(items) && self.backoff.until.is_none() {
+            if !self.should_yield(items) && self.backoff.until.is_none() {
                 next = inbound.message().now_or_never();
             }
         }
-        self.context.call.add_work(items.min(TOGETHER));
+        self.context.call.add_work(items.min(ITEMS_PER_TURN));
         let bytes = self.attempts.bytes() + self.released_tokens.bytes();
         if bytes > self.overhead {
             self.context.call.add_overhead(bytes - self.overhead)?;
@@ -313,7 +319,7 @@ impl Session {
         if matches!(problem, Problem::Fault(Fault::QueueFull { .. })) {
             self.backoff.on_refusal(self.pipeline.node.runtime().now());
         }
-        replies.push(number, failed(&problem))
+        replies.push(number, failure_message(&problem))
     }
 
     fn begin<C: LeaseCommand>(
@@ -326,7 +332,7 @@ impl Session {
         let Self { pipeline, context, attempts, released_tokens, .. } = self;
         let rpc = const { &C::RPC };
         let begun = pipeline.before_log(context, request).and_then(|command| {
-            let released = released_by(&command);
+            let released = token_released_by(&command);
             attempts.begin(
                 &pipeline.node,
                 context.source(),
@@ -343,19 +349,19 @@ impl Session {
         begun.inspect_err(|problem| pipeline.monitor.count(rpc, context.client(), Some(problem)))
     }
 
-    /// Answers this request and others that are complete, up to [`TOGETHER`] items. Returns their
-    /// number. Subscribes to their claims with one message to the hub.
+    /// Answers this request and others that are complete, up to [`ITEMS_PER_TURN`] items. Returns
+    /// their number. Subscribes to their claims with one message to the hub.
     async fn on_completions(
         &mut self,
         first: Completion,
         replies: &Replies,
     ) -> Result<usize, Problem> {
-        if self.following.take_missed() {
-            while let Ok(event) = self.following.events.try_recv() {
+        if self.event_receiver.take_missed() {
+            while let Ok(event) = self.event_receiver.events.try_recv() {
                 self.on_event(&event, replies)?;
             }
-            // The old follower's subscriptions must end, because the quota no longer counts them.
-            (self.follower, self.following) = Follower::new();
+            // The old subscriber's subscriptions must end, because the quota no longer counts them.
+            (self.subscriber, self.event_receiver) = Subscriber::new();
             self.subscriptions.claims.clear();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
@@ -367,25 +373,25 @@ impl Session {
                 Ok(_) | Err(_) => 1,
             };
             items += claims;
-            // Earlier answers must not wait with a large renewal.
+            // Sends the earlier responses now, so that a throttled renewal does not delay them.
             if claims > 1 && self.context.call.is_bursting() {
                 replies.push_all(std::mem::take(&mut answers))?;
             }
             let answer = self.answer(&attempt, outcome, &mut new_claims).await;
             let (rpc, began) = attempt.counted;
             self.pipeline.count(&self.context, rpc, answer.as_ref().err(), now - began);
-            let message = Some(answer.unwrap_or_else(|problem| failed(&problem)));
+            let message = Some(answer.unwrap_or_else(|problem| failure_message(&problem)));
             answers.push(pb::SessionResponse { attempt: attempt.number, message });
-            next = if self.has_done_enough(items) { None } else { self.attempts.try_next() };
+            next = if self.should_yield(items) { None } else { self.attempts.try_next() };
         }
         replies.push_all(answers)?;
         if !new_claims.is_empty() {
-            self.pipeline.hub.follow(new_claims, &self.follower).await?;
+            self.pipeline.hub.follow(new_claims, &self.subscriber).await?;
         }
         Ok(items)
     }
 
-    /// Makes the answer to a request. Adds the claims that need a subscription to `new_claims`.
+    /// Builds the response to a request. Adds the claims that need a subscription to `new_claims`.
     async fn answer(
         &mut self,
         attempt: &Attempt,
@@ -430,12 +436,13 @@ impl Session {
         }
     }
 
-    /// Handles this event and others that have arrived, up to [`TOGETHER`]. Returns their number.
+    /// Handles this event and others that have arrived, up to [`ITEMS_PER_TURN`]. Returns their
+    /// number.
     fn on_events(&mut self, first: &Event, replies: &Replies) -> Result<usize, Problem> {
         self.on_event(first, replies)?;
         let mut items = 1;
-        while !self.has_done_enough(items)
-            && let Ok(event) = self.following.events.try_recv()
+        while !self.should_yield(items)
+            && let Ok(event) = self.event_receiver.events.try_recv()
         {
             self.on_event(&event, replies)?;
             items += 1;
@@ -465,15 +472,15 @@ impl Session {
                 let proof = protection.proof(node.cluster_id().as_ref(), fenced_as, token, kind);
                 pushed.proof = Some(proof.map(proof_to_wire).unwrap_or_default());
             }
-        } else if !self.context.may(Right::Inspect, &pushed.resource) {
+        } else if !self.context.may(Permission::Inspect, &pushed.resource) {
             (pushed.resource, pushed.holder) = (HIDDEN_NAME.into(), HIDDEN_NAME.into());
             pushed.note.clear();
         }
         replies.push(0, Message::Pushed(Box::new(pushed)))
     }
 
-    /// Sends the leader and the members to the client. Ends the session if this node is no member
-    /// any more, so that the client goes to another one at once.
+    /// Sends the leader and the members to the client. Ends the session if this node is no longer a
+    /// member, so that the client goes to another one immediately.
     async fn welcome(&mut self, replies: &Replies) -> Result<(), Problem> {
         let Pipeline { node, settings, .. } = &*self.pipeline;
         let memory_ms = node.query(|state| state.settings().ended_memory_ms).await;
@@ -498,36 +505,36 @@ impl Session {
     }
 }
 
-/// How much a request counts towards [`TOGETHER`].
-fn items_in(request: &pb::SessionRequest) -> usize {
+/// How much a request counts towards [`ITEMS_PER_TURN`].
+fn item_count(request: &pb::SessionRequest) -> usize {
     match &request.command {
         Some(Request::Renew(renew)) => (renew.tokens.len() + renew.request_ids.len()).max(1),
         _ => 1,
     }
 }
 
-/// Discards requests until the answer stream is closed, because unread ones would use up the
-/// flow-control window of the whole connection. Pauses after every [`TOGETHER`] items, because
-/// reading them takes time that other clients need.
+/// Discards requests until the response stream is closed, because unread ones would use up the
+/// flow-control window of the whole connection. Pauses after every [`ITEMS_PER_TURN`] items,
+/// because reading them takes time that other clients need.
 async fn discard(mut inbound: Inbound, replies: &Replies, runtime: &dyn Runtime) {
     let mut items = 0;
     loop {
         tokio::select! {
             biased;
             message = inbound.message() => match message {
-                Ok(Some(request)) => items += items_in(&request),
+                Ok(Some(request)) => items += item_count(&request),
                 Ok(None) | Err(_) => return,
             },
             () = replies.closed() => return,
         }
-        if items >= TOGETHER {
-            let pauses = u32::try_from(items / TOGETHER).unwrap_or(u32::MAX);
+        if items >= ITEMS_PER_TURN {
+            let pauses = u32::try_from(items / ITEMS_PER_TURN).unwrap_or(u32::MAX);
             runtime.sleep(backoff::SHORTEST.saturating_mul(pauses)).await;
             items = 0;
         }
     }
 }
 
-fn failed(problem: &Problem) -> Message {
+fn failure_message(problem: &Problem) -> Message {
     Message::Failed(Box::new(Failure::from(problem).into()))
 }

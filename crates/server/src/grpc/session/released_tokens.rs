@@ -1,8 +1,8 @@
 //! The leases that a session released itself.
 //!
-//! Their end events are not pushed, because the answer to the release says the same. Otherwise,
+//! Their end events are not pushed, because the response to the release says the same. Otherwise,
 //! every fifth message to a client that acquires and releases a lease would be redundant. If the
-//! answer is lost, the client repeats the release.
+//! response is lost, the client retries the release.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ pub(super) struct ReleasedTokens {
 }
 
 impl ReleasedTokens {
-    /// The memory for the tokens.
+    /// The memory used by the stored tokens, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.tokens.allocation_size() + self.order.capacity() * size_of::<FencingToken>()
     }
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_release_of_that_very_lease_is_its_own_end_and_once() {
+    fn only_the_release_event_of_the_same_lease_is_suppressed_and_only_once() {
         let mut released_tokens = ReleasedTokens::default();
         released_tokens.insert(token(1));
         assert!(!released_tokens.take(&ended(1, EndReason::Expired)));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_does_not_pile_up() {
+    fn tokens_without_an_end_event_do_not_accumulate() {
         let mut released_tokens = ReleasedTokens::default();
         (1..=20_000).for_each(|number| released_tokens.insert(token(number)));
         assert_eq!(

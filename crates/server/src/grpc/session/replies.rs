@@ -45,12 +45,13 @@ impl Replies {
     /// Adds a reply to the queue. `attempt` is 0 for a message that answers no request.
     ///
     /// # Errors
-    /// The problem to end the stream with, if the client does not read.
+    /// Fails if the client does not read its responses. End the stream with the returned error.
     pub(super) fn push(&self, attempt: u64, message: Message) -> Result<(), Problem> {
         self.push_all(vec![pb::SessionResponse { attempt, message: Some(message) }])
     }
 
-    /// Like [`Self::push`], for all of `replies`. They count against the limit as one.
+    /// Like [`Self::push`], for all of `replies`. They are charged to the memory limit as one
+    /// batch.
     pub(super) fn push_all(&self, replies: Vec<pb::SessionResponse>) -> Result<(), Problem> {
         let bytes =
             replies.iter().map(|it| it.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES);

@@ -43,10 +43,10 @@ pub(crate) struct Cluster {
 struct TestNode {
     client_port: u16,
     peer_port: u16,
-    running: Option<Running>,
+    running: Option<RunningNode>,
 }
 
-struct Running {
+struct RunningNode {
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Result<(), ServeError>>,
 }
@@ -95,7 +95,7 @@ impl Cluster {
             cluster.run(at, bound);
         }
         init((0..size).map(|at| cluster.channel(at)).collect()).await;
-        cluster.settled().await;
+        cluster.wait_for_leader().await;
         cluster
     }
 
@@ -113,14 +113,14 @@ impl Cluster {
             text += &format!("access = {:?}\n", self.access_file());
         }
         // The deadlines of calls follow from these times. A single node needs no quick election,
-        // and its tests repeat few calls.
+        // and its tests rarely retry.
         if self.nodes.len() == 1 {
             text += "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n";
         }
         text += "[cluster]\nttl_min = \"2400ms\"\nended_memory = \"7s\"\n";
-        let mut config = Config::parse(&text).expect("a good config");
+        let mut config = Config::parse(&text).expect("a valid config");
         config.cluster.stamp_interval_ms = 100;
-        // A test of limits can have too many watches for this rate.
+        // Tests with custom limits can open too many watches for such frequent progress messages.
         if self.limits == config.limits {
             config.timing.watch_progress = Duration::from_millis(100);
         }
@@ -142,10 +142,10 @@ impl Cluster {
             }
             end
         });
-        self.nodes[at].running = Some(Running { stop, ended });
+        self.nodes[at].running = Some(RunningNode { stop, ended });
     }
 
-    /// Stops a node without an error and returns the result of `serve`.
+    /// Stops a node gracefully and returns the result of `serve`.
     pub(crate) async fn stop(&mut self, at: usize) -> Result<(), ServeError> {
         let running = self.nodes[at].running.take().expect("the node runs");
         running.stop.send(()).expect("the node still runs");
@@ -155,7 +155,7 @@ impl Cluster {
     /// Restarts a stopped node on its old ports and disk.
     pub(crate) async fn restart(&mut self, at: usize) {
         self.begin(at).await;
-        self.settled().await;
+        self.wait_for_leader().await;
     }
 
     /// Restarts all nodes. All must be stopped.
@@ -163,7 +163,7 @@ impl Cluster {
         for at in 0..self.nodes.len() {
             self.begin(at).await;
         }
-        self.settled().await;
+        self.wait_for_leader().await;
     }
 
     async fn begin(&mut self, at: usize) {
@@ -172,7 +172,8 @@ impl Cluster {
         let client = bind(client).await.expect("the port is free again");
         let peer = bind(peer).await.expect("the port is free again");
         // The last tasks of the old node may still hold the lock on the data directory.
-        eventually("the disk is let go", async || MachineDisk::open(self.data_dir(at)).ok()).await;
+        eventually("the disk is unlocked", async || MachineDisk::open(self.data_dir(at)).ok())
+            .await;
         self.run(at, Listeners::tcp(client, peer));
     }
 
@@ -206,7 +207,7 @@ impl Cluster {
 
     /// Waits until all running nodes know the same leader and the leader answers. Returns the
     /// leader.
-    pub(crate) async fn settled(&self) -> usize {
+    pub(crate) async fn wait_for_leader(&self) -> usize {
         eventually("the nodes agree on a leader", async || {
             let mut leaders = Vec::new();
             for at in self.running() {
@@ -231,9 +232,9 @@ impl Cluster {
         self.lease(at).get(pb::GetRequest { resource: "any".into() }).await.is_ok()
     }
 
-    /// Returns a node that does not lead.
+    /// Returns the index of a follower.
     pub(crate) async fn follower(&self) -> usize {
-        let leader = self.settled().await;
+        let leader = self.wait_for_leader().await;
         self.running().find(|at| *at != leader).expect("more than one node")
     }
 }
@@ -313,9 +314,9 @@ pub(crate) fn reason(status: &tonic::Status) -> &'static str {
     problem(status).reason()
 }
 
-/// Repeats a call until its answer is not a fault. On a busy machine, an election can interrupt any
-/// call.
-pub(crate) async fn asked<T>(
+/// Retries a call until its response is not a fault. On a busy machine, an election can interrupt
+/// any call.
+pub(crate) async fn with_retries<T>(
     mut call: impl AsyncFnMut() -> Result<tonic::Response<T>, tonic::Status>,
 ) -> T {
     eventually("a definite answer", async || definite(call().await)).await
@@ -335,7 +336,7 @@ pub(crate) type Watch = tonic::Streaming<pb::WatchResponse>;
 
 /// Opens a watch. Retries while there is no leader or the outcome is unknown, and returns any other
 /// error.
-pub(crate) async fn watched(
+pub(crate) async fn open_watch(
     client: &mut Lease,
     request: pb::WatchRequest,
 ) -> Result<Watch, tonic::Status> {
@@ -346,17 +347,17 @@ pub(crate) async fn watched(
     .await
 }
 
-/// Acquires a resource, and retries after a fault.
-/// Initialises a cluster of these nodes, as soon as they answer.
+/// Initialises a cluster of these nodes as soon as they respond.
 pub(crate) async fn init(nodes: Vec<Channel>) {
     let mut admins: Vec<_> = nodes.into_iter().map(AdminServiceClient::new).collect();
     let mut members = Vec::new();
     for admin in &mut admins {
-        let info = asked(async || admin.clone().node_info(admin::NodeInfoRequest {}).await).await;
+        let info =
+            with_retries(async || admin.clone().node_info(admin::NodeInfoRequest {}).await).await;
         members.extend(info.node);
     }
     let request = admin::InitRequest { members, first_token: 1, ..Default::default() };
-    asked(async || admins[0].clone().init(request.clone()).await).await;
+    with_retries(async || admins[0].clone().init(request.clone()).await).await;
 }
 
 pub(crate) async fn granted(client: &mut Lease, request: pb::AcquireRequest) -> pb::Lease {
@@ -375,7 +376,7 @@ pub(crate) async fn granted(client: &mut Lease, request: pb::AcquireRequest) -> 
 
 pub(crate) async fn get(client: &mut Lease, resource: &str) -> pb::ResourceState {
     let request = pb::GetRequest { resource: resource.into() };
-    asked(async || client.get(request.clone()).await).await.state.expect("a state")
+    with_retries(async || client.get(request.clone()).await).await.state.expect("a state")
 }
 
 pub(crate) async fn release(client: &mut Lease, lease: &pb::Lease) -> pb::ReleaseResponse {
@@ -384,11 +385,11 @@ pub(crate) async fn release(client: &mut Lease, lease: &pb::Lease) -> pb::Releas
         token: lease.token,
         work_stopped: false,
     };
-    asked(async || client.release(request.clone()).await).await
+    with_retries(async || client.release(request.clone()).await).await
 }
 
 /// Waits until this number of claims is queued for the resource.
-pub(crate) async fn queue_is(client: &Lease, resource: &str, length: u64) {
+pub(crate) async fn wait_for_queue_length(client: &Lease, resource: &str, length: u64) {
     eventually("the queue has that length", async || {
         let state = get(&mut client.clone(), resource).await;
         (state.queue_length == length).then_some(())

@@ -14,13 +14,13 @@ use super::error::{ConnectError, TransactionError, explain};
 /// another application.
 ///
 /// * The owner of the database chooses the default search path, and its functions must not run with
-///   the rights of the store.
+///   the privileges of the store.
 /// * The wait for the standby must not depend on the user's settings, nor be cut short.
 /// * The tables have indexes for every statement, but the planner prefers to read small tables
 ///   whole, and would keep this plan when they have grown. JIT is off, because the estimated cost
 ///   of a disabled plan would trigger it.
 /// * Each statement is planned once, because its best plan does not depend on its arguments.
-/// * A transaction waits for a lock only if another one has just made the same resource, and must
+/// * A transaction waits for a lock only if another has just created the same resource, and must
 ///   not hold up all others.
 /// * A frozen store must not keep its locks, because the other stores need them.
 pub(super) const SETTINGS: &str = "
@@ -43,7 +43,7 @@ pub(super) type Connection = Arc<Session>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) sql: Statements,
-    /// How many warnings the server has sent. They come before the answer that they are about.
+    /// How many warnings the server has sent. They come before the response that they are about.
     pub(super) warnings: Arc<AtomicU64>,
     /// Whether `wait_for_mark` has begun the next transaction.
     pub(super) holds_mark: AtomicBool,
@@ -72,13 +72,15 @@ impl Session {
         found.map_err(|error| TransactionError::not_applied(explain(&error)))
     }
 
-    /// Checks that no restore has replaced the tables. `state` is the result of that statement.
+    /// Checks that no restore has replaced the tables. `state` is the result of the `state`
+    /// statement.
     pub(super) fn check_same_tables(&self, state: &Row) -> Result<(), ConnectError> {
         let is_same = number(state, "database_id") == self.database_id;
         if is_same { Ok(()) } else { Err(ConnectError::OtherDatabase) }
     }
 
-    /// Checks that a write is allowed and will last. `state` is the result of that statement.
+    /// Checks that a write is allowed and will be durable. `state` is the result of the `state`
+    /// statement.
     pub(super) fn check_writable(&self, state: &Row) -> Result<(), ConnectError> {
         self.check_same_tables(state)?;
         if state.get("is_read_only") {
@@ -138,7 +140,7 @@ statements! {
            where resource = any($1) order by resource for update skip locked";
     /// Waits for the lock on one mark.
     lock_one: "select from leasehold.mark where resource = $1 for update";
-    /// Waits for a transaction that makes the first mark of a resource.
+    /// Waits for a transaction that inserts the first mark of a resource.
     lock_name: "select pg_advisory_xact_lock(hashtextextended($1, 7300))";
     /// Reserves the names of new resources, and returns those that others have reserved. `fence`
     /// does the same.
@@ -157,16 +159,16 @@ statements! {
              and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
     /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
     standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
-    /// The versions and lengths of values. The limit forces one index look-up for each key, even if
+    /// The versions and lengths of values. The limit forces one index lookup for each key, even if
     /// the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
             from unnest($1::text[], $2::text[]) as u(resource, key), lateral (
               select * from leasehold.value where resource = u.resource and key = u.key limit 1) v";
-    /// Fails if another transaction has made one of them.
+    /// Inserts new marks. Fails if another transaction has inserted one of them.
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
                 select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
-    /// Changes marks ($1 to $5) and sets values ($6 to $10). `fence` counts its writes anew under
-    /// another token.
+    /// Changes marks ($1 to $5) and sets values ($6 to $10). A new token resets the sequence of
+    /// `fence`.
     ///
     /// It changes existing rows by upserts. An update would need a join, and the planner can choose
     /// a slow one.
@@ -189,8 +191,8 @@ statements! {
                lateral (select ctid from leasehold.value
                         where resource = d.resource and key = d.key limit 1) as found
              where v.ctid = found.ctid";
-    /// The keys of a resource from $2 on and after $3, up to $4, and its mark. At most $5 of them.
-    /// The values after the first $6 bytes are null.
+    /// Reads a resource's mark and at most $5 keys that are >= $2, > $3 and < $4. Values beyond the
+    /// first $6 bytes are null.
     read: "select m.token, m.store_sequence, v.key, v.version, v.token,
                   case when v.total <= $6 then v.bytes end
            from (select) as one left join leasehold.mark m on m.resource = $1
@@ -204,7 +206,7 @@ statements! {
                   where cluster_id is not distinct from $2";
     set_resets: "update leasehold.store set resets = $1 where resets = $2";
     raise_floor: "select setval('leasehold.floor', greatest($1, last_value)) from leasehold.floor";
-    /// Lets prunes take turns. Also tells whether `fence` knows the floors of prefixes.
+    /// Serializes prunes. Also reports whether the installed `fence` supports prefix floors.
     lock_store: "select cluster_id, exists (
                    select from pg_proc where pronamespace = 'leasehold'::regnamespace
                    and proname = 'fence' and strpos(prosrc, 'leasehold.last_prune') > 0)
@@ -219,14 +221,14 @@ statements! {
                            returning 1)
                          select setval('leasehold.last_prune', pg_current_xact_id()::text::int8)
                          from raised";
-    /// The first $4 marks from $1 on and after $2, up to $3.
+    /// The first $4 marks whose resource is >= $1, > $2 and < $3.
     examine: "select resource from leasehold.mark
               where resource >= $1 and resource > $2 and resource < $3 order by resource limit $4";
-    /// Locks those of these marks that are below $2, except those that others have locked.
+    /// Locks the marks in $1 whose token is below $2, skipping locked rows.
     lock_old: "select resource from leasehold.mark where resource = any($1) and token < $2
                for update skip locked";
-    /// Deletes those of these locked marks that guard no values, and returns their number. A later
-    /// write to such a resource repeats no version.
+    /// Deletes the locked marks whose resources have no values, and returns their count. Later
+    /// writes to these resources never reuse a version.
     delete_marks: "with deleted as (
                      delete from leasehold.mark m where resource = any($1) and not exists (
                        select from leasehold.value v where v.resource = m.resource)
@@ -234,7 +236,7 @@ statements! {
                    update leasehold.store set first_revision =
                      greatest(first_revision, (select max(revision) from deleted))
                    returning (select count(*) from deleted)";
-    /// No value has a larger token than the mark of its resource.
+    /// Keeps the invariant that no value has a larger token than its resource's mark.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
     /// The transactions that lock or change marks now, and those of them that are still open.
     writers: "select coalesce(array_agg(distinct virtualtransaction), '{}') from pg_locks
@@ -242,7 +244,7 @@ statements! {
                 and database = (select oid from pg_database where datname = current_database())
                 and mode not in ('AccessShareLock', 'ShareUpdateExclusiveLock')";
     still_open: "select 1 from pg_locks where virtualtransaction = any($1) limit 1";
-    /// Accepted writes, marks, the highest token, and values.
+    /// Counts accepted writes, marks and values, and finds the highest token.
     sizes: "select least(coalesce(sum(revision), 0), 9223372036854775807)::int8, count(*),
                    max(token), (select count(*) from leasehold.value) from leasehold.mark";
 }

@@ -1,4 +1,5 @@
-//! Finds the server to use among those of `postgres.url`, and checks that it is fit for the store.
+//! Finds the server to use among those of `postgres.url`, and checks that it meets the store's
+//! requirements.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -24,23 +25,23 @@ use super::tls::Tls;
 use crate::engine::PostgresConfig;
 
 /// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and
-/// a look-up.
+/// a DNS lookup.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 /// The shortest time between two attempts to connect to one server. A new attempt does not end the
 /// earlier ones.
 const ROUND: Duration = Duration::from_secs(3);
-/// Other servers get this long to show that a primary is an old one, plus a quarter of the time
-/// that the primary took.
+/// After a primary has responded, how long other servers get to show that it is stale. A quarter of
+/// the primary's connection time is added.
 const OTHERS_MAX: Duration = Duration::from_millis(300);
-/// After this time without an answer, the store looks whether another server has taken over.
+/// After this time without a response, the store checks whether another server has taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Limits on the probes for a pooler. The time limit spares a distant database most of them.
+/// Limits on the probes that detect a pooler. With high latency, the time limit skips most probes.
 const PROBES_MAX: usize = 20;
 const PROBING_MAX: Duration = Duration::from_millis(200);
 /// PostgreSQL 15 is the first that the statements are tested with.
 const VERSION_MIN: i32 = 150_000;
 
-/// Makes connections to the configured database.
+/// Opens connections to the configured database.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     servers: Arc<[Config]>,
@@ -50,7 +51,7 @@ pub(super) struct Connector {
     database_id: Arc<OnceLock<u64>>,
     /// The newest timeline of any connection.
     timeline: Arc<AtomicU64>,
-    /// For each server, whether it has passed [`keeps_statements`].
+    /// For each server, whether it has passed [`supports_prepared_statements`].
     is_checked: Arc<[AtomicBool]>,
 }
 
@@ -113,7 +114,7 @@ impl Connector {
                         best = Some(new);
                     }
                     Ok(_) => {}
-                    // The reason of a server that has answered is more useful.
+                    // Prefers the error from a server that did respond.
                     Err(ConnectError::Connect(_)) if failed.is_some() => {}
                     Err(error) => failed = Some(error),
                 }
@@ -122,7 +123,7 @@ impl Connector {
             if is_found || asked.is_empty() || began.elapsed() >= CONNECT_MAX {
                 break;
             }
-            warn!("a server of postgres.url has not answered for {:.1?}", began.elapsed());
+            warn!("a host in postgres.url has not answered for {:.1?}", began.elapsed());
         }
         let newest = self.timeline.load(Ordering::SeqCst);
         let Some(new) = best.filter(|new| !for_writes || new.timeline >= newest.max(1)) else {
@@ -161,21 +162,21 @@ impl Connector {
             self.open(at).await?
         } else {
             let (opened, (other, _)) = try_join(self.open(at), self.open(at)).await?;
-            if !keeps_statements(&opened.0, &other).await? {
+            if !supports_prepared_statements(&opened.0, &other).await? {
                 return Err(ConnectError::Pooler(None));
             }
             self.is_checked[at].store(true, Ordering::SeqCst);
             opened
         };
         begin(&client, READ_ONLY).await?;
-        let facts = client.query_typed_one(&facts_query(), &[]).await?;
+        let facts = client.query_typed_one(&server_info_query(), &[]).await?;
         let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
         if version < VERSION_MIN {
             let found = format!("version {}", version / 10_000);
-            return Err(ConnectError::Unfit(found, "PostgreSQL 15 or later"));
+            return Err(ConnectError::Unsupported(found, "PostgreSQL 15 or later"));
         }
         if encoding != "UTF8" {
-            return Err(ConnectError::Unfit(format!("the encoding {encoding}"), "UTF8"));
+            return Err(ConnectError::Unsupported(format!("the encoding {encoding}"), "UTF8"));
         }
         if let Some(owner) = facts.get(4) {
             return Err(ConnectError::Superuser(owner));
@@ -184,8 +185,8 @@ impl Connector {
         let (state, ()) =
             try_join(client.query_opt(&sql.state, &[]), client.batch_execute("commit")).await?;
         let state = state.ok_or(ConnectError::Tables(None))?;
-        // A dump copies the stored id. The numbers of the server and of the database tell the copy
-        // from its original.
+        // A dump copies the stored id. The identifiers of the server and of the database
+        // distinguish the copy from its original.
         let database_id = number(&state, "database_id");
         let found = database_id ^ facts.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
@@ -205,8 +206,8 @@ impl Connector {
         })
     }
 
-    /// Waits for what is done over a connection. A commit can wait for a standby for ever. But if
-    /// another server has taken over, nothing will come, and the result is an error.
+    /// Awaits an operation on a connection without a timeout, because a commit may wait
+    /// indefinitely for a standby. Fails if another server has taken over.
     pub(super) async fn watch<T>(
         &self,
         session: &Session,
@@ -224,7 +225,7 @@ impl Connector {
         }
     }
 
-    /// After a while, looks whether another server has taken over.
+    /// After a while, checks whether another server has taken over.
     async fn is_replaced(&self, session: &Session, began: Instant) -> bool {
         sleep(ANSWER_MAX).await;
         warn!(
@@ -243,8 +244,8 @@ impl Connector {
 }
 
 /// Asks for the server's version, its encoding, its timeline and a number that identifies the
-/// database. If the user is powerful, also asks for another role that owns a part of the fence.
-fn facts_query() -> String {
+/// database. If the user is privileged, also asks for another role that owns a part of the fence.
+fn server_info_query() -> String {
     let ownership = leasehold_fence::POSTGRESQL.split("-- <ownership query>").nth(1);
     let ownership = ownership.expect("the file has this line before and after the query");
     format!(
@@ -259,12 +260,13 @@ fn facts_query() -> String {
     )
 }
 
-/// Finds a pooler that shares sessions between two connections, but does not manage prepared
+/// Detects a pooler that shares sessions between two connections, but does not manage prepared
 /// statements. The store's statements would stay in these sessions, where they collide with those
 /// of other applications.
 ///
-/// A busy pooler can pass by chance. Then `explain` names it when a statement fails.
-async fn keeps_statements(client: &Client, other: &Client) -> Result<bool, Error> {
+/// A busy pooler can escape detection. In that case `explain` points to the pooler when a statement
+/// fails.
+async fn supports_prepared_statements(client: &Client, other: &Client) -> Result<bool, Error> {
     let (first, until) = (session_of(client).await?, Instant::now() + PROBING_MAX);
     for _ in 0..PROBES_MAX {
         if session_of(client).await? != first || session_of(other).await? == first {
@@ -289,7 +291,7 @@ async fn session_of(client: &Client) -> Result<i32, Error> {
     Ok(client.query_typed_one("select pg_catalog.pg_backend_pid()", &[]).await?.get(0))
 }
 
-/// Starts a task that moves the messages of a connection, and counts its warnings.
+/// Starts a task that drives a connection, and counts its warnings.
 fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     (client, mut connection): (Client, tokio_postgres::Connection<Socket, T>),
 ) -> (Client, Arc<AtomicU64>) {
@@ -309,7 +311,7 @@ fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
                 if notice.parsed_severity() == Some(Severity::Warning) {
                     count.fetch_add(1, Ordering::SeqCst);
                 }
-                warn!(%notice, "the database says");
+                warn!(%notice, "warning from the database");
             }
         }
     });

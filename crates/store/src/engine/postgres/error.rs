@@ -22,20 +22,20 @@ const GRANTS: &str = "`leasehold data install-sql` prints the grants that";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
     #[error(
-        "no server of postgres.url accepts writes: they are standbys, or another one has taken over"
+        "no host in postgres.url accepts writes: they are standbys, or another one has taken over"
     )]
     Standby,
     /// The primary has an older timeline than one that the store has used.
     #[error(
-        "a server of postgres.url was replaced in a failover, and its successor does not answer; \
+        "a host in postgres.url was replaced in a failover, and its successor does not answer; \
          {RESTORED}"
     )]
     Replaced,
-    #[error("the user in postgres.url lacks rights: {GRANTS} it needs")]
-    Rights(#[source] Error),
-    #[error("no server of postgres.url can be used: {}", explain_connect(.0))]
+    #[error("the user in postgres.url lacks privileges: {GRANTS} it needs")]
+    Permissions(#[source] Error),
+    #[error("no host in postgres.url can be used: {}", explain_connect(.0))]
     Connect(Error),
-    #[error("no server of postgres.url answers within {0:.1?}")]
+    #[error("no host in postgres.url answers within {0:.1?}")]
     Silence(Duration),
     #[error(
         "the database lacks the tables of the store, or they are emptied or of another version: \
@@ -59,20 +59,20 @@ pub(super) enum ConnectError {
     Pooler(#[source] Option<Error>),
     #[error(
         "the user in postgres.url is a superuser or can create roles, but the role {0} owns \
-         objects of the fence, and its code would run with these rights: use an ordinary user; \
+         objects of the fence, and its code would run with these privileges: use an ordinary user; \
          {GRANTS} it needs"
     )]
     Superuser(String),
-    /// The server is too old, or cannot store every name.
+    /// The server is too old, or its encoding is not UTF-8.
     #[error("the database has {0}, but the store needs {1}")]
-    Unfit(String, &'static str),
+    Unsupported(String, &'static str),
 }
 
 impl From<Error> for ConnectError {
     fn from(error: Error) -> Self {
         match error.code() {
             _ if is_from_pooler(&error) => Self::Pooler(Some(error)),
-            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Self::Rights(error),
+            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Self::Permissions(error),
             Some(
                 &SqlState::UNDEFINED_TABLE
                 | &SqlState::UNDEFINED_COLUMN
@@ -83,8 +83,8 @@ impl From<Error> for ConnectError {
     }
 }
 
-/// Whether the session has other prepared statements than this connection has made, or the pooler
-/// allows no transactions.
+/// Whether the error points to a pooler: the session's prepared statements are not this
+/// connection's, or transactions are not allowed.
 fn is_from_pooler(error: &Error) -> bool {
     error.as_db_error().is_some_and(|error| match *error.code() {
         SqlState::DUPLICATE_PSTATEMENT | SqlState::INVALID_SQL_STATEMENT_NAME => true,
@@ -95,8 +95,8 @@ fn is_from_pooler(error: &Error) -> bool {
     })
 }
 
-/// Why a connection was not made, with the options that can be the cause. The driver tells these
-/// errors apart only by their texts.
+/// Explains a connection failure, naming the options that may have caused it. The driver's errors
+/// differ only in their messages.
 fn explain_connect(error: &Error) -> String {
     let why = with_causes(error);
     let advice = if why.contains("invalid peer certificate") {
@@ -122,13 +122,13 @@ pub(super) fn explain(error: &Error) -> String {
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => format!("{why}; {GRANTS} the store needs"),
         Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => READ_ONLY.to_owned(),
         Some(&SqlState::LOCK_NOT_AVAILABLE) => format!(
-            "{why}; try again, or end the transaction that holds the lock (see pg_stat_activity)"
+            "{why}; retry, or end the transaction that holds the lock (see pg_stat_activity)"
         ),
         _ => why,
     }
 }
 
-/// Why no request of a transaction has an outcome.
+/// Why a whole transaction failed.
 #[derive(Debug)]
 pub(super) enum TransactionError {
     /// The database has refused the transaction. Nothing was applied. Another transaction can be
@@ -147,9 +147,10 @@ impl TransactionError {
         Self::Lost(Fault::OutcomeUnknown { why })
     }
 
-    /// For errors of statements before the commit. One that does not end the connection undoes the
-    /// transaction, even if the commit was sent already. `lost` converts the others.
-    pub(super) fn of_statement(error: &Error, lost: fn(String) -> Self) -> Self {
+    /// Classifies the error of a statement before the commit. If the connection survives, the
+    /// transaction was rolled back, even if the commit had already been sent. Otherwise `lost`
+    /// builds the error.
+    pub(super) fn from_statement_error(error: &Error, lost: fn(String) -> Self) -> Self {
         let severity = error.as_db_error().and_then(|error| error.parsed_severity());
         let why = format!("the database failed: {}", explain(error));
         match severity == Some(Severity::Error) {

@@ -1,15 +1,15 @@
-//! The engine "postgres": the data lives in a PostgreSQL database, and the store keeps nothing. So
+//! The engine "postgres": the data lives in a PostgreSQL database, and the store is stateless. So
 //! any number of stores can serve one database.
 //!
-//! `crates/fence/postgresql.sql` makes the tables. A transaction locks the high-water marks of its
-//! resources, then [`crate::rules`] decides about the requests, as for every engine. No decision
+//! `crates/fence/postgresql.sql` creates the tables. A transaction locks the high-water marks of
+//! its resources, then [`crate::rules`] evaluates the requests, as for every engine. No decision
 //! rests on what another transaction could still change or lose:
 //!
 //! * A mark is locked before anything else is read, and each statement sees what was committed
 //!   before it began.
 //! * Repeated writes and reads with a token lock the mark as well. So their answers wait until all
 //!   that they depend on is as durable as any commit.
-//! * A commit that brings a warning counts as unknown. PostgreSQL warns, but reports success, if
+//! * A commit that raises a warning counts as unknown. PostgreSQL warns, but reports success, if
 //!   the wait for the standby was cancelled. The store itself never cancels anything.
 
 mod connection;
@@ -35,7 +35,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tracing::warn;
 
 use crate::engine::health::Health;
-use crate::engine::queue::{self, Pending, StreamState};
+use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
 use crate::rules::{Page, Query, Request, WriteResult, check_cluster};
 use connection::{Connection, number};
@@ -48,14 +48,13 @@ use transaction::{
 
 /// Limit on concurrent reads of each kind. Each has a connection.
 const READS_MAX: usize = 8;
-/// How often a read is tried again after the database has refused it. Another transaction can be
-/// the reason.
+/// How many times a failed read is retried, because a concurrent transaction may be the cause.
 const ERRORS_MAX: u32 = 5;
-/// How often an adoption looks whether older transactions have ended: for about five seconds.
+/// How many times `adopt` polls for older transactions to end: about five seconds in total.
 const ADOPT_TRIES: u32 = 250;
-/// For how long the sizes of the tables are kept. They are counted row by row.
-const SIZES_KEPT: Duration = Duration::from_secs(1);
-/// How long a stopping store waits for the last commits. They can wait for ever if no standby
+/// How long table sizes are cached, because computing them scans every row.
+const SIZES_CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long a stopping store waits for the last commits. They can wait forever if no standby
 /// answers.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
@@ -67,7 +66,7 @@ struct Postgres {
     reads: FairSemaphore,
     /// Reads with a token have their own limit, because they may wait for a standby.
     fenced_reads: FairSemaphore,
-    /// Half of these reads may wait for a locked mark, so that reads of other resources go on.
+    /// Half of these reads may wait for a locked mark, so that reads of other resources continue.
     lock_waits: Arc<Semaphore>,
     sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
 }
@@ -80,7 +79,7 @@ pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
     servers::configure(config).map(drop)
 }
 
-/// Connects, to see whether the database is fit for the store, and starts the writer.
+/// Connects, checks that the database meets the store's requirements, and starts the writer.
 pub(crate) async fn open(
     config: &PostgresConfig,
     queue_max: usize,
@@ -127,7 +126,7 @@ impl Engine for Postgres {
         source: Source,
         request: Request,
         stream: &Arc<StreamState>,
-    ) -> Result<Pending, Problem> {
+    ) -> Result<PendingOutcome, Problem> {
         check_numbers(&request)?;
         Ok(self.queue.stream(source, request, stream).await?)
     }
@@ -172,7 +171,11 @@ impl Engine for Postgres {
             let mut sizes = sizes.lock().await;
             let [revision, resources, highest_token, keys] = match *sizes {
                 // A reset can lower the highest token.
-                Some((at, resets, it)) if at.elapsed() < SIZES_KEPT && resets == state.resets => it,
+                Some((at, resets, it))
+                    if at.elapsed() < SIZES_CACHE_TTL && resets == state.resets =>
+                {
+                    it
+                }
                 _ => {
                     let row = connection.read(client.query_one(&sql.sizes, &[])).await?;
                     let found = [0, 1, 2, 3].map(|column: usize| number(&row, column));
@@ -211,7 +214,7 @@ impl Engine for Postgres {
         vec![self.queue.usage()]
     }
 
-    fn makes_backups(&self) -> bool {
+    fn supports_backups(&self) -> bool {
         false
     }
 
@@ -221,7 +224,7 @@ impl Engine for Postgres {
 
     async fn stop(&self) {
         if tokio::time::timeout(STOP_MAX, self.queue.close()).await.is_err() {
-            warn!("the database does not answer; clients must repeat their last writes");
+            warn!("the database does not answer; clients must retry their last writes");
         }
     }
 }
@@ -264,7 +267,7 @@ impl Postgres {
 
     /// Runs `work` on a connection, in a task of its own. A client can give up while a commit waits
     /// for a standby, but its connection must not be closed then: the server would keep its
-    /// process, and repeated requests could use up all of them.
+    /// process, and repeated requests could exhaust its connection limit.
     async fn run<T: Send + 'static, F>(
         &self,
         source: Source,
@@ -292,7 +295,7 @@ impl Postgres {
     }
 }
 
-/// Makes the store follow another cluster. New transactions see the new floor at once. This waits
+/// Binds the store to another cluster. New transactions see the new floor immediately. This waits
 /// for those that have read the old one, without holding up others.
 async fn adopt(
     connection: Connection,
@@ -308,7 +311,7 @@ async fn adopt(
         }
         tokio::time::sleep(10 * BACKOFF).await;
     }
-    let why = "a transaction that has begun before is still open; end it, and repeat the call";
+    let why = "an older transaction is still open; end it, and retry the call";
     Err(TransactionError::not_applied(why.into()))
 }
 

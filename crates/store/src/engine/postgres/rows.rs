@@ -29,7 +29,7 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
 
 /// Limits on the entries and the bytes of a page.
 pub(super) type PageLimits = (usize, usize);
-/// The limits of the API.
+/// The largest page that the API allows.
 pub(super) const WHOLE_PAGE: PageLimits = (usize::MAX, PAGE_BYTES_MAX);
 
 /// Reads a page, and the mark of its resource.
@@ -40,7 +40,7 @@ pub(super) async fn read_page(
 ) -> Result<Page, Error> {
     let Query { resource, from, after, end, page_size, .. } = query;
     let page_size = entries_max.min(*page_size);
-    // One more shows whether the page is the last one.
+    // Fetches one extra row to detect whether another page follows.
     let (limit, bytes) = (page_size as i64 + 1, bytes_max as i64);
     let wanted: [&(dyn ToSql + Sync); 6] = [&resource.as_str(), from, after, end, &limit, &bytes];
     let rows = session.client.query(&session.sql.read, &wanted).await?;
@@ -114,7 +114,7 @@ impl Base for LockedRows {
     }
 }
 
-/// The changes of a transaction, by columns.
+/// The changes of a transaction, as one array per column.
 #[derive(Default)]
 pub(super) struct Columns<'a> {
     changed: Marks<'a>,
@@ -152,8 +152,9 @@ impl<'a> Columns<'a> {
         all
     }
 
-    /// Writes new high-water marks, and what [`Self::write`] cannot do.
-    pub(super) async fn write_rare(&self, session: &Session) -> Result<(), Error> {
+    /// Writes the less common changes that [`Self::write`] does not cover, such as new high-water
+    /// marks.
+    pub(super) async fn write_uncommon_changes(&self, session: &Session) -> Result<(), Error> {
         let (client, sql) = (&session.client, &session.sql);
         let Self { added: m, appended: v, deleted: d, .. } = self;
         if !m.0.is_empty() {
@@ -168,7 +169,7 @@ impl<'a> Columns<'a> {
         Ok(())
     }
 
-    /// Writes the other changes, in one statement.
+    /// Updates high-water marks and sets values, in one statement.
     pub(super) async fn write(&self, session: &Session) -> Result<(), Error> {
         let (m, v) = (&self.changed, &self.put);
         if m.0.is_empty() && v.0.is_empty() {

@@ -1,4 +1,4 @@
-//! Checks the section `[postgres]`, and makes the driver's config for each server.
+//! Checks the section `[postgres]`, and builds the driver's config for each server.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,17 +9,17 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, Host, SslMode, SslNegotiation};
 
 use super::tls::Tls;
-use super::url::{self, OF_DRIVER, Options, bad_url, not_a_url};
+use super::url::{self, DRIVER_OPTIONS, Options, bad_url, not_a_url};
 use crate::engine::PostgresConfig;
 
-/// A connection that was silent for so long is probed, every second, and is closed after four
+/// A connection that was silent for this long is probed, every second, and is closed after four
 /// probes without a reply.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Where Debian, Red Hat and macOS keep the CAs of the system.
 const SYSTEM_CAS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Returns one config for each server. With a common one, a server that accepts a connection but
+/// Returns one config for each server. With a shared config, a server that accepts a connection but
 /// does not answer would keep the driver from trying the next one.
 pub(super) fn configure(config: &PostgresConfig) -> Result<(Vec<Config>, Option<Tls>), BadField> {
     let options = url::parse(config.url.as_deref().ok_or_else(|| not_a_url("nothing"))?)?;
@@ -35,7 +35,7 @@ pub(super) fn configure(config: &PostgresConfig) -> Result<(Vec<Config>, Option<
 
 fn server(options: &Options, at: usize) -> Result<Config, BadField> {
     let mut text = String::from("application_name='leasehold store'");
-    for key in OF_DRIVER.split(' ') {
+    for key in DRIVER_OPTIONS.split(' ') {
         // TLS needs a host, even if the address is known.
         let value = options.get(key).or(options.get("hostaddr").filter(|_| key == "host"));
         let Some(mut value) = value.map(String::as_str) else { continue };
@@ -56,9 +56,9 @@ fn server(options: &Options, at: usize) -> Result<Config, BadField> {
     Ok(config)
 }
 
-/// Connections are plain with `sslmode=disable`, or if they stay on this machine and nothing asks
-/// for TLS. All others are encrypted, and the certificate is checked. Unlike psql, the store never
-/// falls back to less, because an attacker could cause that.
+/// Connections are unencrypted with `sslmode=disable`, or if they stay on this machine and nothing
+/// asks for TLS. All others are encrypted, and the certificate is checked. Unlike psql, the store
+/// never falls back to a weaker mode, because that would allow downgrade attacks.
 fn choose_tls(
     options: &Options,
     ca: Option<&Path>,
@@ -68,7 +68,7 @@ fn choose_tls(
     let file = root.filter(|root| *root != Path::new("system"));
     if file.is_some() && ca.is_some() && file != ca {
         let allowed = "either `sslrootcert` or `postgres.ca`";
-        return Err(bad_url("another file than `postgres.ca`", allowed));
+        return Err(bad_url("a file other than `postgres.ca`", allowed));
     }
     let needs_tls = ca.or(root).is_some()
         || servers[0].get_channel_binding() == ChannelBinding::Require
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_needs_this_machine_or_a_word_in_the_url() {
+    fn plain_text_needs_a_local_server_or_an_explicit_sslmode() {
         for (url, is_plain) in [
             ("postgresql://localhost,127.0.0.2,[::1],%2Ftmp/d", true),
             ("postgresql://u@/d?host=/cloudsql/project:region:name", true),

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use leasehold_access::CertificateFields;
-use leasehold_net::{LoadError, Reloaded, certificates_from_pem, keep_valid_ca, tls_provider};
+use leasehold_net::{
+    LoadError, Reloadable, certificates_from_pem, check_ca_replacement, tls_provider,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -24,9 +26,9 @@ use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-/// The client's side of TLS. The file of the CA is read again when it changes.
+/// The client's side of TLS. The CA file is reloaded when it changes.
 #[derive(Clone, Debug)]
-pub(super) struct Tls(Reloaded<ClientConfig>);
+pub(super) struct Tls(Reloadable<ClientConfig>);
 
 impl Tls {
     pub(super) fn load(ca: &Path, checks_name: bool) -> Result<Self, LoadError> {
@@ -46,8 +48,8 @@ impl Tls {
             config.resumption = Resumption::disabled();
             Ok(config)
         };
-        Reloaded::load_guarded(vec![ca.to_owned()], read, |old, new| {
-            keep_valid_ca(&old[0], &new[0])
+        Reloadable::load_guarded(vec![ca.to_owned()], read, |old, new| {
+            check_ca_replacement(&old[0], &new[0])
         })
         .map(Self)
     }

@@ -16,20 +16,23 @@ use super::error::{TransactionError, explain};
 use super::rows::{Columns, LockedRows, PageLimits, WHOLE_PAGE, read_metadata, read_page};
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
-use crate::rules::{Decision, Outcome, Page, Prune, Pruned, Query, Request, check_cluster, end_of};
+use crate::rules::{
+    Decision, Outcome, Page, Prune, PruneResult, Query, Request, check_cluster, end_of,
+};
 
-/// How often a request is tried while another transaction holds its resource. This takes one to
-/// three seconds.
+/// How many times a request is tried while another transaction holds its resource. This takes one
+/// to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const BACKOFF: Duration = Duration::from_millis(2);
 /// A request uses [`wait_for_mark`] after its first try. It does so again after this many tries or,
 /// if the database is slow, after this time.
 pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
-/// A request that writes no more than this always has room, so that large ones cannot hold it up.
+/// A request that writes no more than this always fits in the transaction, so that large ones
+/// cannot hold it up.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// Limit on the different reads of a transaction, because its writes wait for them. Further reads
-/// get no page.
+/// Limit on distinct reads in a transaction, because its writes wait for them. Further reads get no
+/// page.
 const QUERIES_MAX: usize = 48;
 
 /// A request, and what to read at the end of the transaction if the request is accepted.
@@ -52,7 +55,7 @@ pub(super) enum Skip {
 
 /// The fault after [`TRIES_MAX`] tries.
 pub(super) fn busy() -> Fault {
-    let why = "another transaction holds the resource; try again, or end that transaction (see \
+    let why = "another transaction holds the resource; retry, or end that transaction (see \
                pg_stat_activity)";
     Fault::Database { why: why.into() }
 }
@@ -87,12 +90,12 @@ async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Res
     if client.execute(&sql.lock_one, &[&resource]).await? == 1 {
         return Ok(true);
     }
-    // A first mark is invisible until its transaction commits.
+    // A newly inserted mark is invisible until its transaction commits.
     client.execute(&sql.lock_name, &[&resource]).await?;
     Ok(client.execute(&sql.lock_one, &[&resource]).await? == 1)
 }
 
-/// Applies requests in one transaction. Those with a read must come last. The connection can be
+/// Applies requests in one transaction. Requests with a read must come last. The connection can be
 /// used again, unless the error is [`TransactionError::Lost`].
 pub(super) async fn transact(
     session: &Session,
@@ -123,7 +126,7 @@ async fn attempt(
                 Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
                     Ok(group.apply(request, effect))
                 }
-                // The later requests of this resource, too, so that they keep their order.
+                // Also skips later requests for this resource, to preserve their order.
                 Decision::Effect(_) => {
                     Err(*skips.entry(request.resource().into()).or_insert(Skip::NoRoom))
                 }
@@ -136,7 +139,7 @@ async fn attempt(
     }
     let adopts = requests.iter().any(|request| matches!(request, Request::Adopt { .. }));
     if !write_metadata(session, &group, adopts).await.map_err(not_applied)? {
-        return Err(TransactionError::RolledBack("another store was faster".into()));
+        return Err(TransactionError::RolledBack("conflict with another store".into()));
     }
     let pages = commit(session, &Columns::of(&group), &queries, limits).await?;
     for (result, (_, query)) in results.iter_mut().zip(steps) {
@@ -172,7 +175,7 @@ async fn lock(
             }
         }
     }
-    // They are sent at once, and run one after the other.
+    // The statements are pipelined: sent together and run in order.
     let (begun, marks, state, stats) = future::join4(
         async {
             match session.holds_mark.swap(false, Ordering::SeqCst) {
@@ -214,8 +217,8 @@ async fn lock(
         let floors = client.query(&sql.floors, &[&resources, &signed(oldest.get())]).await;
         rows.set_floors(&floors.map_err(not_applied)?);
     }
-    // The number of resources is not limited: counting them would take too long, and the disk is
-    // not the store's.
+    // The number of resources is not limited: counting them would take too long, and the store does
+    // not manage the database's disk.
     Ok((Group::new(rows, metadata, usize::MAX), skips))
 }
 
@@ -224,7 +227,7 @@ async fn lock(
 pub(super) async fn prune(
     session: &Session,
     Prune { prefix, floor, cluster_id, after }: &Prune,
-) -> Result<Result<Pruned, Problem>, TransactionError> {
+) -> Result<Result<PruneResult, Problem>, TransactionError> {
     let (client, sql) = (&session.client, &session.sql);
     let failed = |error: Error| TransactionError::not_applied(explain(&error));
     // Writes do not wait for this transaction, so it can wait longer for another prune.
@@ -256,14 +259,14 @@ pub(super) async fn prune(
         // Two statements, because only the second one sees all values of the locked marks.
         let old = names(client.query(&sql.lock_old, &[&examined, &floor]).await?);
         let deleted = number(&client.query_one(&sql.delete_marks, &[&old]).await?, 0);
-        Ok(Pruned::new(&examined, deleted as usize))
+        Ok(PruneResult::new(&examined, deleted as usize))
     };
     let pruned = pruned.await.map_err(failed)?;
     commit(session, &Columns::default(), &[], WHOLE_PAGE).await.map(|_| Ok(pruned))
 }
 
 /// Writes the changes that concern the whole store. Returns false if another store has changed the
-/// same fact meanwhile.
+/// same field meanwhile.
 async fn write_metadata(
     Session { client, sql, .. }: &Session,
     Group { before, metadata, resets, .. }: &Group<LockedRows>,
@@ -294,7 +297,7 @@ async fn commit(
     queries: &[&Query],
     limits: PageLimits,
 ) -> Result<Vec<Page>, TransactionError> {
-    columns.write_rare(session).await.map_err(not_applied)?;
+    columns.write_uncommon_changes(session).await.map_err(not_applied)?;
     let warnings = session.warnings.load(Ordering::SeqCst);
     // The first poll of each future sends its statement, which must come before the commit.
     // `join_all` does not promise to poll many futures at once.
@@ -318,18 +321,18 @@ async fn commit(
     .await;
     let pages = reads.iter_mut().filter_map(|read| read.as_mut().take_output());
     let pages = written.and(pages.collect());
-    let pages =
-        pages.map_err(|it| TransactionError::of_statement(&it, TransactionError::unknown))?;
+    let pages = pages
+        .map_err(|it| TransactionError::from_statement_error(&it, TransactionError::unknown))?;
     let standbys = committed.and(standbys);
     let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
     let is_safe = session.waits_for_standby(standbys.get(0));
     if !is_safe || session.warnings.load(Ordering::SeqCst) != warnings {
-        let why = "the database has committed it, but perhaps no standby has it; see its log";
+        let why = "the commit succeeded, but perhaps no standby has it; see the database log";
         return Err(TransactionError::unknown(why.into()));
     }
     Ok(pages)
 }
 
 fn not_applied(error: Error) -> TransactionError {
-    TransactionError::of_statement(&error, TransactionError::not_applied)
+    TransactionError::from_statement_error(&error, TransactionError::not_applied)
 }

@@ -1,7 +1,7 @@
 //! Reads the setting `postgres.url` into options with the names of libpq. The driver's own parser
-//! refuses many options that hosted databases print.
+//! refuses many options found in the URLs of hosted databases.
 //!
-//! No error quotes a value, because after a typing error each one can be a part of the password.
+//! No error quotes a value, because a typo can move part of the password into any of them.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,12 @@ use leasehold_types::BadField;
 use percent_encoding::percent_decode_str;
 
 /// Options that the store passes to the driver.
-pub(super) const OF_DRIVER: &str = "\
+pub(super) const DRIVER_OPTIONS: &str = "\
     host hostaddr port user password dbname options application_name channel_binding \
     sslnegotiation";
-/// Options, or single values of them, that change nothing. The store finds the primary, and has its
-/// own timeouts, connections and schema. The last two lines are for other drivers and for poolers.
+/// Options, or single values of them, that the store ignores. The store finds the primary, and has
+/// its own timeouts, connections and schema. The last two lines are for other drivers and for
+/// poolers.
 const IGNORED: &str = "\
     connect_timeout tcp_user_timeout keepalives keepalives_idle keepalives_interval \
     keepalives_count load_balance_hosts client_encoding fallback_application_name \
@@ -22,7 +23,7 @@ const IGNORED: &str = "\
     sslcompression ssl_min_protocol_version ssl_max_protocol_version=TLSv1.3 \
     pgbouncer pool_mode supa schema connection_limit pool_timeout statement_cache_size \
     uselibpqcompat currentSchema prepareThreshold connectTimeout targetServerType=primary";
-/// The other options of libpq. An error can always name them, because they are no secret.
+/// The other options of libpq. An error can always name them, because they are not secret.
 const UNSUPPORTED: &str = "\
     sslcert sslkey sslpassword sslcertmode sslcrl sslcrldir sslsni ssl_max_protocol_version \
     passfile service require_auth requirepeer gssencmode gsslib gssdelegation krbsrvname \
@@ -40,13 +41,13 @@ pub(super) fn not_a_url(got: &str) -> BadField {
     bad_url(got, allowed)
 }
 
-/// Parses a URL, or a list of `key=value`. Returns `sslmode`, `sslrootcert` and [`OF_DRIVER`].
+/// Parses a URL, or a list of `key=value`. Returns `sslmode`, `sslrootcert` and [`DRIVER_OPTIONS`].
 pub(super) fn parse(text: &str) -> Result<Options, BadField> {
     let text = text.trim().trim_start_matches("jdbc:");
     let url = text.strip_prefix("postgresql://").or(text.strip_prefix("postgres://"));
     let pairs = url.map_or_else(|| split_list(text), split_url);
     let pairs = pairs.filter(|pairs| !pairs.iter().any(may_show_password)).ok_or_else(|| {
-        not_a_url("a text that cannot be read (hidden, because it can contain a password)")
+        not_a_url("a string that cannot be parsed (hidden, because it can contain a password)")
     })?;
     let (mut options, mut follows_password) = (Options::new(), false);
     for (key, value) in &pairs {
@@ -54,14 +55,14 @@ pub(super) fn parse(text: &str) -> Result<Options, BadField> {
         let is_in = |list: &str| list.split(' ').any(|item| item == key || item == pair);
         match (key.as_str(), value.as_str()) {
             (_, "") => {}
-            // The spellings of JDBC.
+            // Accepts the JDBC spellings of these options.
             ("ssl", "true" | "require") => {
                 options.entry("sslmode".into()).or_insert("require".into());
             }
             ("channelBinding", _) => {
                 options.insert("channel_binding".into(), value.clone());
             }
-            _ if is_in(OF_DRIVER) || is_in("sslmode sslrootcert") => {
+            _ if is_in(DRIVER_OPTIONS) || is_in("sslmode sslrootcert") => {
                 options.insert(key.clone(), value.clone());
             }
             _ if is_in(IGNORED) => {}
@@ -78,8 +79,8 @@ pub(super) fn parse(text: &str) -> Result<Options, BadField> {
     Ok(options)
 }
 
-/// Whether a typing error seems to have moved a part of the password here. Errors of the database
-/// quote values, and ours quote keys.
+/// Whether a typo seems to have moved a part of the password here. Errors of the database quote
+/// values, and ours quote keys.
 fn may_show_password((key, value): &(String, String)) -> bool {
     let may_have_at = ["user", "options", "application_name", "sslrootcert"].contains(&&**key);
     let is_odd = value.to_lowercase().contains("password=") || value.contains('@') && !may_have_at;

@@ -32,9 +32,9 @@ struct Writer {
     /// Each task waits for the mark of a busy resource. It returns the resource, and its connection
     /// if that holds the lock.
     lock_waits: JoinSet<(String, Option<Connection>)>,
-    /// The resources of these tasks.
+    /// The resources that the tasks in `lock_waits` wait for.
     awaited: BTreeSet<String>,
-    /// Open connections for the next such tasks.
+    /// Idle connections, kept for later lock waits.
     spare: Vec<Connection>,
 }
 
@@ -82,7 +82,7 @@ impl Writer {
                     slow_log.record(&self.queue.health, "the database", began);
                     requests_max = (2 * requests_max).min(GROUP_REQUESTS_MAX);
                     backs_off = results.iter().all(|result| result.outcome.is_err());
-                    // In reverse, because each job that is given back comes before the last one.
+                    // Iterates in reverse, because each requeued job goes to the front.
                     for (job, result) in jobs.into_iter().zip(results).rev() {
                         self.finish(job, result, began);
                     }
@@ -131,7 +131,8 @@ impl Writer {
         }
     }
 
-    /// Waits for a mark on an extra connection, because the writes to other resources must go on.
+    /// Waits for a mark on an extra connection, because the writes to other resources must
+    /// continue.
     fn start_lock_wait(&mut self, resource: &str) {
         if self.awaited.len() == LOCK_WAITS_MAX || !self.awaited.insert(resource.to_owned()) {
             return;
@@ -146,7 +147,7 @@ impl Writer {
                 Ok(is_locked.then_some(connection))
             };
             let connection = locked.await.unwrap_or_else(|error: TransactionError| {
-                tracing::debug!(?error, resource, "cannot wait for a locked mark; retries go on");
+                tracing::debug!(?error, resource, "cannot wait for a locked mark; still retrying");
                 None
             });
             (resource, connection)

@@ -11,10 +11,10 @@
 //!
 //! Damage to the end of the write-ahead log loses commits, too, because it looks like a torn write.
 //!
-//! The marker is not synced before the answers, because that would cost as much as the commit. It
+//! The marker is not synced before the responses, because that would cost as much as the commit. It
 //! still survives a crash of the process. The writer syncs it soon afterwards. So commits are lost
 //! unnoticed only if the power fails before that, and the file is damaged as well. A damaged marker
-//! is ignored and written anew.
+//! is ignored and written again.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -26,7 +26,7 @@ use leasehold_disk::DiskFile;
 const MAGIC: [u8; 4] = *b"LHW2";
 const BYTES: usize = 24;
 
-/// The file for writing, and for reading if it is a real one.
+/// The marker's write handle, and a read handle if it is a real file.
 #[derive(Debug)]
 pub(crate) struct CommitMarker(pub(crate) Box<dyn DiskFile>, pub(crate) Option<File>);
 
@@ -65,14 +65,15 @@ impl CommitMarker {
         }
     }
 
-    /// Whether the file has another commit than this one, as after a copy over the directory.
+    /// Whether the file records a different commit, for example because files were copied over the
+    /// data directory.
     pub(super) fn is_overwritten(&self, store: u64, commits: u64) -> bool {
         let mut bytes = [0; BYTES];
         let is_read = self.1.as_ref().is_some_and(|it| it.read_exact_at(&mut bytes, 0).is_ok());
         is_read && bytes != encode(store, commits)
     }
 
-    /// Records the last durable commit, without a sync.
+    /// Records the last durable commit, without an fsync.
     pub(super) fn record(&mut self, store: u64, commits: u64) -> io::Result<()> {
         self.0.write_at(0, &encode(store, commits))
     }
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_and_no_cut_reads_as_another_number() {
+    fn a_corrupt_or_truncated_marker_never_decodes_to_another_commit() {
         let (store, commits) = (0x1112_1314_1516_1718, 0x0102_0304_0506_0708);
         let good = encode(store, commits);
         assert_eq!(decode(&good), LastCommit::At { store, commits });

@@ -36,12 +36,12 @@ pub(crate) fn reading<T>(read: impl FnOnce() -> T) -> T {
 #[derive(Clone, Debug)]
 pub(crate) struct DatabaseFile {
     file: Arc<dyn StorageBackend>,
-    /// Where this part begins.
+    /// The offset of redb's region in the file.
     start: u64,
     pub(super) reserve: Arc<Reserve>,
     /// `None` for a backend that is not a file.
     pub(super) location: Option<Location>,
-    /// Whether a sync has failed. A later one could report success although data was lost.
+    /// Whether an fsync has failed. A later one could report success although data was lost.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -57,26 +57,26 @@ impl DatabaseFile {
         Ok(Self { location, ..Self::on(FileBackend::new(file)?, reserve)? })
     }
 
-    /// Uses any backend. An empty one gets an empty log.
+    /// Wraps a redb backend. If the backend is empty, initializes the write-ahead log.
     pub(crate) fn on(file: impl StorageBackend, reserve: Arc<Reserve>) -> io::Result<Self> {
         if file.len()? == 0 {
             file.set_len(WAL_BYTES as u64)?;
-            // Zeros are written, because a sync is slower if it must allocate space.
+            // Zeros are written, because an fsync is slower if it must allocate space.
             file.write(0, &vec![0; WAL_BYTES])?;
         }
         let (file, start) = (Arc::new(file), WAL_BYTES as u64);
         Ok(Self { file, start, reserve, location: None, has_failed: Arc::default() })
     }
 
-    /// The same file from its first byte on.
+    /// A view of the whole file, including the write-ahead log.
     pub(super) fn whole(&self) -> Self {
         Self { start: 0, ..self.clone() }
     }
 
-    /// Fails after a sync has failed.
+    /// Returns an error if any earlier fsync has failed.
     pub(super) fn check(&self) -> io::Result<()> {
         match self.has_failed.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("an earlier sync has failed")),
+            true => Err(io::Error::other("an earlier fsync has failed")),
             false => Ok(()),
         }
     }

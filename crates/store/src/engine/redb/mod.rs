@@ -4,7 +4,7 @@
 //! * `wal` makes small commits durable, until the next checkpoint of redb.
 //! * Reads run in parallel on blocking threads, each on its own `snapshot`.
 //! * `tables`, `commit_marker` and `directory` define the files. `open`, `verify` and `restore`
-//!   check and make them.
+//!   check and create them.
 //! * `reserve` keeps disk space, so that a full disk makes writes fail but does not stop the store.
 
 pub(crate) mod commit_marker;
@@ -36,7 +36,7 @@ use parking_lot::RwLock;
 use redb::Database;
 
 use crate::engine::health::Health;
-use crate::engine::queue::{self, Pending, StreamState};
+use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{Backup, Counters, Engine, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
@@ -99,7 +99,7 @@ impl Engine for Redb {
         source: Source,
         request: Request,
         stream: &Arc<StreamState>,
-    ) -> Result<Pending, Problem> {
+    ) -> Result<PendingOutcome, Problem> {
         self.reserve.check()?;
         Ok(self.queue.stream(source, request, stream).await?)
     }
@@ -128,7 +128,7 @@ impl Engine for Redb {
         resources.into_iter().chain([self.queue.usage()]).collect()
     }
 
-    fn makes_backups(&self) -> bool {
+    fn supports_backups(&self) -> bool {
         true
     }
 

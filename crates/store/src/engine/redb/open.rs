@@ -37,7 +37,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Refuses a database that belongs to another cluster than the configured one.
+    /// Refuses a database that belongs to a cluster other than the configured one.
     pub(super) fn check_cluster(
         &self,
         path: &Path,
@@ -66,7 +66,7 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
     // store still opens, and refuses writes.
     let _has_room = storage.reserve.hold(0);
     storage.marker = Some(marker);
-    // Without the second sync, a power cut could remove the new files from the directory.
+    // Without the second fsync, a power cut could remove the new files from the directory.
     storage.sync_marker().and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     Ok(storage)
 }
@@ -104,7 +104,7 @@ pub(super) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
         .map_err(OpenError::database(&unfinished))
 }
 
-/// Gives a complete database its name.
+/// Renames a complete database to its final path.
 pub(super) fn finish_database(dir: &Path, database: Database) -> Result<(), OpenError> {
     let unfinished = directory::unfinished(dir);
     database.close().map_err(OpenError::database(&unfinished))?;

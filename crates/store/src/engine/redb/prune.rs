@@ -8,14 +8,14 @@ use super::tables::{FLOORS, Tables, read_prefix_floor, rows_of};
 use super::usage::Creators;
 use crate::engine::group::Group;
 use crate::fault::StorageFault;
-use crate::rules::{Prune, Pruned, end_of};
+use crate::rules::{Prune, PruneResult, end_of};
 
 /// Raises the floor of the prefix, and deletes marks. Also returns whether a table has changed.
 pub(super) fn prune(
     group: &mut Group<Tables<'_>>,
     creators: &mut Creators,
     Prune { prefix, floor, after, .. }: &Prune,
-) -> Result<(Pruned, bool), StorageFault> {
+) -> Result<(PruneResult, bool), StorageFault> {
     let (floor, prefix, end) = (floor.get(), prefix.as_str(), end_of(prefix));
     let mut floors = group.base.txn.open_table(FLOORS)?;
     let is_raised = read_prefix_floor(&floors, prefix)?.get() < floor;
@@ -36,7 +36,7 @@ pub(super) fn prune(
         {
             deleted.push(examined.len());
             creators.forget(creator);
-            // So that a later write to this resource repeats no version.
+            // Ensures that a later write to this resource never reuses a version.
             group.metadata.first_revision = group.metadata.first_revision.max(revision);
         }
         examined.push(resource.to_owned());
@@ -45,5 +45,5 @@ pub(super) fn prune(
         group.base.marks.remove(&*examined[*at])?;
     }
     group.metadata.resources -= deleted.len() as u64;
-    Ok((Pruned::new(&examined, deleted.len()), is_raised || !deleted.is_empty()))
+    Ok((PruneResult::new(&examined, deleted.len()), is_raised || !deleted.is_empty()))
 }

@@ -1,15 +1,15 @@
-//! A reserve of disk space. It is needed because the database cannot go on after a write that
+//! A reserve of disk space. It is needed because the database cannot continue after a write that
 //! failed on a full disk.
 //!
 //! The reserve is a file of zeros beside the database. Before a request changes anything, the
 //! reserve is made as large as the commit may need. If that fails, the request is refused. A commit
 //! that still finds the disk full empties the reserve and uses its space.
 //!
-//! A full disk leaves most of the reserve, because few commits need all of it. This rest serves
-//! requests that delete. The writer then compacts the database, which returns their space.
+//! Most of the reserve usually survives a full disk, because few commits need all of it. The
+//! remainder is used for deletes. The writer then compacts the database to reclaim their space.
 //!
 //! If another process takes that space first, the commit waits and retries. That is safe, because
-//! its data is still in memory. After a failed sync, by contrast, written data may be lost, so the
+//! its data is still in memory. After a failed fsync, by contrast, written data may be lost, so the
 //! store stops.
 
 use std::fs::File;
@@ -32,7 +32,7 @@ const DELETE_BYTES: u64 = 1 << 20;
 const DELETED_KEY_BYTES: u64 = 4 << 10;
 /// The reserve grows in steps of this size, so that it seldom has to grow.
 const STEP_BYTES: u64 = 1 << 20;
-/// How often a commit that waits for space tries again.
+/// How often a commit that waits for space retries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// [`STEP_BYTES`] is a multiple of this length.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
@@ -63,14 +63,14 @@ impl Reserve {
     /// Reserves the space to commit a transaction that writes `bytes` of values. Returns false if
     /// the disk is full.
     pub(super) fn hold(&self, bytes: u64) -> bool {
-        let (needed, reserved) = (needed(bytes), self.reserved.load(Ordering::Relaxed));
+        let (needed, reserved) = (bytes_needed(bytes), self.reserved.load(Ordering::Relaxed));
         let Some(file) = self.file.as_ref().filter(|_| reserved < needed) else { return true };
         match fill(file, reserved, needed) {
             Ok(()) => self.reserved.store(needed, Ordering::Relaxed),
             Err(error) if is_disk_full(&error) => {
                 // Free the part that was added, because it is too small for this transaction. Keep
                 // as much as a restart may need.
-                let kept = file.metadata().map_or(0, |it| it.len()).min(self::needed(0));
+                let kept = file.metadata().map_or(0, |it| it.len()).min(bytes_needed(0));
                 let _stays_as_long = file.set_len(reserved.max(kept));
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     warn!(
@@ -90,14 +90,15 @@ impl Reserve {
         true
     }
 
-    /// After [`Self::hold`] has failed: whether the rest is enough to delete so many keys.
+    /// After [`Self::hold`] has failed: whether the remaining reserve is enough to delete this many
+    /// keys.
     pub(super) fn has_room_to_delete(&self, keys: usize) -> bool {
         let needed = DELETE_BYTES + keys as u64 * DELETED_KEY_BYTES;
         self.file.iter().any(|file| file.metadata().is_ok_and(|it| it.len() >= needed))
     }
 
-    /// Runs a write to a file of the store, and repeats it while the disk is full. The first
-    /// repetition uses the space of the reserve, and later ones wait for free space.
+    /// Runs a write to a file of the store, and retries it while the disk is full. The first retry
+    /// uses the space of the reserve, and later ones wait for free space.
     pub(super) fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             let result = write();
@@ -125,14 +126,14 @@ impl Reserve {
     /// Fails if the last write has found the disk full, unless the disk has room for one now.
     pub(super) fn check_room(&self) -> Result<(), StoreRefusal> {
         let has_room = |file| {
-            rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail * it.f_frsize >= needed(0))
+            rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail * it.f_frsize >= bytes_needed(0))
         };
         let is_full = self.is_full.load(Ordering::Relaxed) && !self.file.iter().any(has_room);
         if is_full { Err(self.refusal(0)) } else { self.check() }
     }
 
     pub(super) fn refusal(&self, bytes: u64) -> StoreRefusal {
-        StoreRefusal::DiskFull { needed: needed(bytes), directory: self.directory.clone() }
+        StoreRefusal::DiskFull { needed: bytes_needed(bytes), directory: self.directory.clone() }
     }
 
     /// Empties the file. Returns whether that freed any space.
@@ -159,7 +160,7 @@ impl Reserve {
 
 /// Disk space for a transaction that writes `bytes` of values. The values count twice, because the
 /// database rounds the page of a long value up to a power of two.
-fn needed(bytes: u64) -> u64 {
+fn bytes_needed(bytes: u64) -> u64 {
     (OVERHEAD_BYTES + 2 * bytes + 1).next_multiple_of(STEP_BYTES)
 }
 

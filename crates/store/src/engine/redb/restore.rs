@@ -1,4 +1,4 @@
-//! Makes a new store from a backup.
+//! Creates a new store from a backup.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use crate::fault::StorageFault;
 use crate::rules::answer::StoredAnswer;
 use crate::rules::mutations::ValueStat;
 
-/// A restore advances the revision by this much, so that no version of a key comes back that a
-/// client has read after the backup. At a million writes a second, this is enough for twelve days.
+/// A restore advances the revision by this much, so that the store never reuses a version that a
+/// client read after the backup. At a million writes a second, this is enough for twelve days.
 const REVISIONS_SKIPPED: u64 = 1 << 40;
 /// A restore also skips a random number of revisions below this one, because two restores of one
 /// backup must not give the same versions to different values. `raise_floor` in PostgreSQL does the
@@ -61,7 +61,8 @@ pub(crate) fn restore_directory(
     let (path, unfinished) = (directory::database(dir), directory::unfinished(dir));
     let (at_directory, at_path) = (OpenError::directory(dir), OpenError::database(&unfinished));
     let (mut marker, _) = lock_directory(dir)?;
-    // A supervisor starts a store on an empty volume by itself. Such a store is unbound and empty.
+    // A supervisor may already have started a store on the empty volume. That store is unbound and
+    // empty.
     let has_store = path.try_exists().map_err(at_directory)?;
     if has_store && !verify_directory(dir).is_ok_and(|found| found.cluster_id.is_none()) {
         return Err(RestoreError::NotEmpty { path });
@@ -105,7 +106,7 @@ pub(crate) fn restore_directory(
     if has_store {
         std::fs::remove_file(&path).map_err(at_directory)?;
     }
-    // The marker may be that of the lost database.
+    // Overwrites the commit marker, which may be left over from the lost database.
     marker.record_durably(store_id, 1).and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     finish_database(dir, database)?;
     Ok(keys)

@@ -16,11 +16,11 @@ use crate::rules::{Decision, Effect, Entry, Page, Query, check_cluster, decide};
 
 /// The size at which a part of a backup ends.
 const PART_BYTES: usize = 1 << 20;
-/// What an entry of a backup takes beside its names and its value.
+/// The overhead of a backup entry, excluding its names and its value.
 const ROW_BYTES: usize = 32;
 
-/// A read transaction. It sees only durable data, because the writer shows a commit to readers
-/// only after its sync.
+/// A read transaction. It sees only durable data, because the writer shows a commit to readers only
+/// after its fsync.
 pub(crate) struct Snapshot {
     numbers: ReadOnlyTable<&'static str, u64>,
     names: ReadOnlyTable<&'static str, &'static str>,
@@ -43,7 +43,7 @@ impl Snapshot {
     }
 
     /// Checks the token and the cluster id of a query, then reads. A token that equals the
-    /// high-water mark costs no sync.
+    /// high-water mark costs no fsync.
     pub(super) fn look_up(
         &self,
         query: &Query,

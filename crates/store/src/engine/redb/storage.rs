@@ -37,7 +37,7 @@ pub(crate) struct Storage {
 
 impl Storage {
     /// Runs one durable transaction with the requests that `fill` applies. A transaction that
-    /// changes nothing needs no commit, because the data that its answers depend on is durable.
+    /// changes nothing needs no commit, because the data that its responses depend on is durable.
     ///
     /// # Errors
     /// It is unknown whether the transaction was committed. Nothing more may be written.
@@ -57,7 +57,8 @@ impl Storage {
             None => txn.abort()?,
             Some(commits) => {
                 match rows {
-                    // In this order, because readers see the commit at once.
+                    // Appends to the log first, because a published commit is immediately visible
+                    // to readers.
                     Some(rows) => self.wal.append(commits, &rows).and_then(|()| publish(txn))?,
                     None => checkpoint(txn).map(|()| self.wal.clear())?,
                 }
@@ -95,8 +96,8 @@ impl Storage {
         closed.or_else(tolerate_full_disk)
     }
 
-    /// Fails if another process has overwritten the marker. Writes it again then, so that the next
-    /// start refuses an old copy of the database.
+    /// Fails if another process has overwritten the marker. In that case it rewrites the marker, so
+    /// that the next start refuses an old copy of the database.
     pub(super) fn check_marker(&mut self) -> Result<(), StorageFault> {
         if self.marker.as_ref().is_some_and(|it| it.is_overwritten(self.store_id, self.commits)) {
             self.sync_marker()?;
@@ -126,8 +127,8 @@ pub(super) fn check_location(location: Option<&Location>) -> Result<(), StorageF
     location.map_or(Ok(()), Location::check).map_err(StorageFault::Moved)
 }
 
-/// Handles a fault of closing the database. A full disk is no error, because the repair at the next
-/// start loses no data.
+/// Handles a fault while closing the database. A full disk is not an error, because the repair at
+/// the next start loses no data.
 pub(super) fn tolerate_full_disk(fault: StorageFault) -> Result<(), StorageFault> {
     if !fault.is_disk_full() {
         return Err(fault);
@@ -145,7 +146,7 @@ pub(super) fn publish(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     Ok(txn.commit()?)
 }
 
-/// Commits durably, in two phases with a sync each. After a crash, redb decides only by checksums
+/// Commits durably, in two phases with an fsync each. After a crash, redb decides only by checksums
 /// whether a one-phase commit is complete. So one flipped bit would silently undo it.
 pub(crate) fn checkpoint(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     txn.set_durability(Durability::Immediate)?;

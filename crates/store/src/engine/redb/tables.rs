@@ -67,7 +67,7 @@ pub(crate) mod number {
     pub(crate) const HIGHEST_TOKEN: &str = "highest_token";
     /// No token below this is accepted.
     pub(crate) const FLOOR: &str = "floor";
-    /// How many marks were set back.
+    /// How many marks were reset.
     pub(crate) const MARK_RESETS: &str = "mark_resets";
     /// The highest value in `floors`.
     pub(crate) const HIGHEST_PREFIX_FLOOR: &str = "highest_prefix_floor";
@@ -169,8 +169,8 @@ impl Base for Tables<'_> {
 
 /// The highest floor among the prefixes of `name`.
 ///
-/// A prefix sorts before its names. So the search looks at the last row up to the name, and goes on
-/// with the part that both have in common.
+/// A prefix sorts before the names that it covers. So the search finds the last row at or before
+/// the name, and repeats with their common prefix.
 pub(super) fn read_prefix_floor(
     floors: &impl ReadableTable<&'static str, u64>,
     name: &str,

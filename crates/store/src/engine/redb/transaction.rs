@@ -16,8 +16,8 @@ use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Decision, Metadata, Outcome, Record, Request};
 
-/// A request with more mutations needs a checkpoint. Only that shows how many pages the request has
-/// changed, and its caller pays for these.
+/// A request with more mutations forces a checkpoint, because only a checkpoint reveals how many
+/// pages to charge to its caller.
 const LOGGED_MUTATIONS_MAX: usize = 8;
 
 /// A commit in the write-ahead log: the number of accepted writes, the changed resources, and the
@@ -77,7 +77,7 @@ impl<'txn> Transaction<'txn> {
     }
 
     /// Applies a request, if the rules, the disk and the client's limits allow it. All three are
-    /// asked first, because a refused request must leave no change in the transaction.
+    /// checked first, because a refused request must leave no change in the transaction.
     pub(crate) fn apply(
         &mut self,
         caller: Caller,
@@ -125,7 +125,7 @@ impl<'txn> Transaction<'txn> {
     }
 
     /// Encodes the changes for the write-ahead log. `None` if they need a checkpoint, as all
-    /// changes of the whole store do.
+    /// store-wide changes do.
     pub(super) fn encode(&self, wal: &mut Wal) -> Result<Option<Vec<u8>>, StorageFault> {
         let Group { before, metadata, records, values, writes, bytes, .. } = &self.group;
         let is_local = *metadata == Metadata { resources: metadata.resources, ..before.clone() };
@@ -159,7 +159,7 @@ impl<'txn> Transaction<'txn> {
     }
 }
 
-/// Repeats a commit of the write-ahead log.
+/// Replays a commit from the write-ahead log.
 pub(super) fn replay(txn: &WriteTransaction, rows: &[u8]) -> Result<(), StorageFault> {
     let (tables, mut owners) = (Tables::open(txn)?, txn.open_table(OWNERS)?);
     let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
@@ -210,8 +210,8 @@ fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, Stor
         highest = highest.max(token);
     }
     if !resets.is_empty() {
-        // Reads all high-water marks, which takes long in a large store. But this is rare, and
-        // the old value would refuse each later restore.
+        // Reads all high-water marks, which is slow in a large store. But this is rare, and the
+        // stale maximum would make every later restore fail.
         highest = marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
     }
     let revision = read_number(&numbers, number::REVISION)? + writes;

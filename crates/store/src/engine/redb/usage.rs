@@ -1,4 +1,4 @@
-//! What one client may own: its share of `resources_max`, and `bytes_per_client_max`.
+//! Per-client quotas: a share of `resources_max`, and `bytes_per_client_max`.
 //!
 //! A resource's keys and values belong to the client that wrote the first of them, as a file
 //! belongs to the user who created it. Nothing is counted while there is no limit. So when a limit
@@ -65,7 +65,7 @@ impl Creators {
     }
 }
 
-/// The bytes of each client.
+/// The stored bytes per client.
 #[derive(Debug)]
 pub(super) struct Usage {
     limit: Limit,
@@ -73,7 +73,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Reads who owns what. Without a limit, forgets it.
+    /// Loads the owner of each resource. If there is no limit, deletes the ownership records
+    /// instead.
     pub(super) fn open(
         txn: &WriteTransaction,
         limit: Option<usize>,
@@ -106,7 +107,7 @@ impl Usage {
         }
         let (owner, owned, counted) = match owners.get(resource)?.map(|row| row.value()) {
             Some((owner, owned)) => (Caller::from_number(owner), owned, owned),
-            None => (writer, stored(group, resource)?, 0),
+            None => (writer, stored_bytes(group, resource)?, 0),
         };
         let owned = (owned + after).saturating_sub(before);
         let others = self.bytes.get(&owner).map_or(0, |all| all.saturating_sub(counted));
@@ -130,9 +131,9 @@ fn size(key: &str, stat: Option<ValueStat>) -> u64 {
     stat.map_or(0, |stat| key.len() as u64 + stat.bytes)
 }
 
-/// The bytes of a resource without an owner. It has no keys that this transaction has added,
-/// because these would have one.
-fn stored(group: &Group<Tables<'_>>, resource: &str) -> Result<u64, StorageFault> {
+/// The stored size of a resource without an owner. This transaction cannot have added keys to it,
+/// because that would have set an owner.
+fn stored_bytes(group: &Group<Tables<'_>>, resource: &str) -> Result<u64, StorageFault> {
     rows_of(&group.base.values, resource)?.try_fold(0, |bytes, row| {
         let row = row?;
         let (_, key) = row.0.value();

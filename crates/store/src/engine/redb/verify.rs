@@ -93,7 +93,7 @@ fn replay_log(database: &Database, file: &DatabaseFile) -> Result<(), StorageFau
     Ok(())
 }
 
-/// 0 for the database of another program.
+/// The database's format version, or 0 if another program has created the database.
 fn format(database: &Database) -> Result<u64, StorageFault> {
     match database.begin_read()?.open_table(NUMBERS) {
         Ok(numbers) => read_number(&numbers, number::FORMAT),

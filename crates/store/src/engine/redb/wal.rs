@@ -1,6 +1,6 @@
-//! The write-ahead log: makes a small commit durable with one write and one sync.
+//! The write-ahead log: makes a small commit durable with one write and one fsync.
 //!
-//! A durable commit of redb writes a dozen scattered pages, and needs two syncs. So a small commit
+//! A durable commit of redb writes a dozen scattered pages, and needs two fsyncs. So a small commit
 //! only appends its rows to this log, and redb keeps its pages in memory. A *checkpoint* is a
 //! durable commit of redb. After it, the log starts again at its first block.
 //!
@@ -25,17 +25,18 @@ use crate::fault::StorageFault;
 
 const BLOCK_BYTES: usize = 4 << 10;
 const HEADER_BYTES: usize = 16;
-/// A larger commit is a checkpoint, because writing its bytes twice would save nothing.
+/// A larger commit bypasses the log and becomes a checkpoint, because writing its bytes twice would
+/// save nothing.
 pub(super) const RECORD_BYTES_MAX: usize = 128 << 10;
-/// Limit on the different rows that change between two checkpoints. It limits the duration of a
+/// Limit on the distinct rows that change between two checkpoints. It limits the duration of a
 /// checkpoint, and the disk space that it needs.
 const DIRTY_ROWS_MAX: usize = 512;
 
 #[derive(Debug)]
 pub(super) struct Wal {
     file: DatabaseFile,
-    /// The secret start value of the checksums, so that no stored value can imitate a record. Each
-    /// start of the store draws a new one.
+    /// The secret seed of the checksums, so that no stored value can imitate a record. Each start
+    /// of the store generates a new one.
     salt: u32,
     end: usize,
     /// Hashes of the rows that have changed since the last checkpoint.
@@ -62,7 +63,7 @@ impl Wal {
             .collect()
     }
 
-    /// Fails after a sync of the file has failed.
+    /// Returns an error if any earlier fsync of the file has failed.
     pub(super) fn check(&self) -> Result<(), StorageFault> {
         Ok(self.file.check().map_err(StorageError::Io)?)
     }
@@ -92,7 +93,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Starts again, after a checkpoint.
+    /// Resets the log after a checkpoint.
     pub(super) fn clear(&mut self) {
         self.end = 0;
         self.dirty_rows.clear();

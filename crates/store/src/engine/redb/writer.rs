@@ -19,7 +19,7 @@ const MARKER_SYNC_DELAY: Duration = Duration::from_millis(10);
 const MARKER_SYNC_GROUPS: u32 = 128;
 
 pub(super) struct Writer {
-    /// Dropped before the queue, because the end of the queue says that the files are closed.
+    /// Dropped before the queue, because dropping the queue signals that the files are closed.
     pub(super) storage: Storage,
     pub(super) queue: Receiver,
 }
@@ -75,8 +75,8 @@ impl Writer {
         }
     }
 
-    /// Serves one group. If the disk is too full for a request, a compaction comes before its
-    /// refusal. Returns false if the storage has failed.
+    /// Runs one group commit. On a full disk, tries compaction before refusing a request. Returns
+    /// false if the storage has failed.
     fn serve(&mut self) -> bool {
         let Ok(needs_room) = self.commit_group(self.storage.may_shrink) else { return false };
         !needs_room

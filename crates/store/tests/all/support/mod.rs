@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 /// The timeout of every wait in these tests. Only a bug takes this long.
-pub const BOUND: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Client = StoreServiceClient<Channel>;
 
@@ -76,7 +76,7 @@ impl Store {
         let Self { client, stop, served, .. } = self;
         drop(client);
         stop.send(()).expect("it runs");
-        timeout(BOUND, served).await.expect("stops in time").expect("does not panic")
+        timeout(TIMEOUT, served).await.expect("stops in time").expect("does not panic")
     }
 }
 

@@ -3,28 +3,28 @@
 
 use leasehold_history::record::Token;
 
-use super::answers::Answer;
-use super::holding::Holding;
-use super::{Ask, Happening, MS, World};
+use super::holding::HeldLease;
+use super::responses::Response;
+use super::{MS, Op, SimEvent, Simulation};
 
 pub struct Client {
     pub rounds: usize,
-    pub doing: Doing,
+    pub state: ClientState,
 }
 
-pub enum Doing {
+pub enum ClientState {
     Idle,
-    Asking(Asking),
-    Holding(Holding),
-    /// Repeats a release or a cancel a few times, until it is answered.
+    Acquiring(PendingAcquire),
+    Holding(HeldLease),
+    /// Retries a release or a cancel a few times, until it is answered.
     Ending {
-        ask: Ask,
+        op: Op,
         tries: usize,
     },
 }
 
 #[derive(Clone)]
-pub struct Asking {
+pub struct PendingAcquire {
     pub request: u64,
     pub resource: String,
     pub ttl_ms: u64,
@@ -34,25 +34,25 @@ pub struct Asking {
 
 impl Client {
     pub fn new(rounds: usize) -> Self {
-        Self { rounds, doing: Doing::Idle }
+        Self { rounds, state: ClientState::Idle }
     }
 }
 
-impl World {
-    pub fn turn_of(&mut self, client: usize) {
-        match std::mem::replace(&mut self.clients[client].doing, Doing::Idle) {
-            Doing::Idle => self.begin(client),
-            Doing::Asking(asking) => self.ask(client, asking),
-            Doing::Holding(holding) => self.act(client, holding),
-            Doing::Ending { ask, tries } => self.end(client, ask, tries),
+impl Simulation {
+    pub fn step(&mut self, client: usize) {
+        match std::mem::replace(&mut self.clients[client].state, ClientState::Idle) {
+            ClientState::Idle => self.begin(client),
+            ClientState::Acquiring(pending) => self.acquire(client, pending),
+            ClientState::Holding(holding) => self.act(client, holding),
+            ClientState::Ending { op, tries } => self.end(client, op, tries),
         }
     }
 
     /// Schedules the client's next step after a random delay.
-    pub fn go_on(&mut self, client: usize, doing: Doing, most_ms: u64) {
-        self.clients[client].doing = doing;
+    pub fn schedule_step(&mut self, client: usize, state: ClientState, most_ms: u64) {
+        self.clients[client].state = state;
         let delay = self.between(0, most_ms * MS);
-        self.later(delay, Happening::Turn { client });
+        self.schedule(delay, SimEvent::Step { client });
     }
 
     fn begin(&mut self, client: usize) {
@@ -61,73 +61,77 @@ impl World {
         }
         let resource = self.resource();
         if self.chance(20) {
-            let ask = if self.chance(70) { Ask::Get { resource } } else { Ask::List };
-            return self.call(client, ask);
+            let op = if self.chance(70) { Op::Get { resource } } else { Op::List };
+            return self.call(client, op);
         }
         self.clients[client].rounds -= 1;
-        let request = self.fresh();
+        let request = self.next_id();
         let ttl_ms = self.between(1_000, 2_000);
         let wait_ms = if self.chance(60) { self.between(200, 4_000) } else { 0 };
-        self.ask(client, Asking { request, resource, ttl_ms, wait_ms, tries: 0 });
+        self.acquire(client, PendingAcquire { request, resource, ttl_ms, wait_ms, tries: 0 });
     }
 
-    fn ask(&mut self, client: usize, asking: Asking) {
-        let Asking { request, resource, ttl_ms, wait_ms, .. } = asking.clone();
-        self.clients[client].doing = Doing::Asking(asking);
-        self.call(client, Ask::Acquire { request, resource, ttl_ms, wait_ms });
+    fn acquire(&mut self, client: usize, pending: PendingAcquire) {
+        let PendingAcquire { request, resource, ttl_ms, wait_ms, .. } = pending.clone();
+        self.clients[client].state = ClientState::Acquiring(pending);
+        self.call(client, Op::Acquire { request, resource, ttl_ms, wait_ms });
     }
 
-    pub fn end(&mut self, client: usize, ask: Ask, tries: usize) {
-        self.clients[client].doing = Doing::Ending { ask: ask.clone(), tries };
-        self.call(client, ask);
+    pub fn end(&mut self, client: usize, op: Op, tries: usize) {
+        self.clients[client].state = ClientState::Ending { op: op.clone(), tries };
+        self.call(client, op);
     }
 
-    /// Handles an answer or a timeout.
-    pub fn answered(&mut self, call: usize, answer: &Answer) {
+    /// Handles a response or a timeout.
+    pub fn answered(&mut self, call: usize, answer: &Response) {
         let client = self.calls[call].client;
         let invoked_ns = self.calls[call].invoked_ns;
-        let is_unanswered = matches!(answer, Answer::None);
-        match std::mem::replace(&mut self.clients[client].doing, Doing::Idle) {
-            Doing::Idle => self.go_on(client, Doing::Idle, 500),
-            Doing::Asking(asking) => self.claim_answered(client, asking, invoked_ns, answer),
-            Doing::Holding(holding) => {
-                let ask = self.calls[call].ask.clone();
-                self.holding_answered(client, holding, &ask, invoked_ns, answer);
+        let is_unanswered = matches!(answer, Response::None);
+        match std::mem::replace(&mut self.clients[client].state, ClientState::Idle) {
+            ClientState::Idle => self.schedule_step(client, ClientState::Idle, 500),
+            ClientState::Acquiring(pending) => {
+                self.on_claim_response(client, pending, invoked_ns, answer)
             }
-            Doing::Ending { ask, tries } if is_unanswered && tries < 3 => {
-                self.go_on(client, Doing::Ending { ask, tries: tries + 1 }, 20);
+            ClientState::Holding(holding) => {
+                let op = self.calls[call].op.clone();
+                self.on_holder_response(client, holding, &op, invoked_ns, answer);
             }
-            Doing::Ending { .. } => self.go_on(client, Doing::Idle, 500),
+            ClientState::Ending { op, tries } if is_unanswered && tries < 3 => {
+                self.schedule_step(client, ClientState::Ending { op, tries: tries + 1 }, 20);
+            }
+            ClientState::Ending { .. } => self.schedule_step(client, ClientState::Idle, 500),
         }
     }
 
-    fn claim_answered(
+    fn on_claim_response(
         &mut self,
         client: usize,
-        mut asking: Asking,
+        mut pending: PendingAcquire,
         invoked_ns: u64,
-        answer: &Answer,
+        answer: &Response,
     ) {
-        let Asking { request, ref resource, .. } = asking;
-        let cancel = Ask::Cancel { resource: resource.clone(), request };
+        let PendingAcquire { request, ref resource, .. } = pending;
+        let cancel = Op::Cancel { resource: resource.clone(), request };
         match answer {
-            Answer::Standing(standing) => {
+            Response::ClaimState(standing) => {
                 let token =
                     standing.token.map(Token::get).expect("a unary call waits to be granted");
                 let valid_for_ms = standing.valid_for_ms.unwrap_or(0);
-                let holding = Holding::new(&asking, token, self.now, invoked_ns, valid_for_ms);
-                self.go_on(client, Doing::Holding(holding), 10);
+                let holding = HeldLease::new(&pending, token, self.now, invoked_ns, valid_for_ms);
+                self.schedule_step(client, ClientState::Holding(holding), 10);
             }
-            Answer::None if asking.tries < 3 && self.chance(60) => {
-                asking.tries += 1;
-                self.go_on(client, Doing::Asking(asking), 100);
+            Response::None if pending.tries < 3 && self.chance(60) => {
+                pending.tries += 1;
+                self.schedule_step(client, ClientState::Acquiring(pending), 100);
             }
-            Answer::None => self.go_on(client, Doing::Ending { ask: cancel, tries: 0 }, 10),
+            Response::None => {
+                self.schedule_step(client, ClientState::Ending { op: cancel, tries: 0 }, 10)
+            }
             // An earlier attempt may still be granted, so the claim must be cancelled.
-            _ if asking.tries > 0 => {
-                self.go_on(client, Doing::Ending { ask: cancel, tries: 0 }, 10);
+            _ if pending.tries > 0 => {
+                self.schedule_step(client, ClientState::Ending { op: cancel, tries: 0 }, 10);
             }
-            _ => self.go_on(client, Doing::Idle, 500),
+            _ => self.schedule_step(client, ClientState::Idle, 500),
         }
     }
 }

@@ -1,14 +1,16 @@
 //! The holder of a lease: it writes, reads, renews, pauses for too long, and releases.
 
-use leasehold_history::record::{Belief, Done, Increment, Mutation, Outcome, Record, Refused};
+use leasehold_history::record::{
+    Belief, Increment, IncrementResult, Mutation, Outcome, Record, RefusalDetails,
+};
 
-use super::answers::{Answer, token};
-use super::client::{Asking, Doing};
+use super::client::{ClientState, PendingAcquire};
+use super::responses::{Response, token};
 use super::store::{COUNTER, Write};
-use super::{Ask, Happening, MS, World};
+use super::{MS, Op, SimEvent, Simulation};
 
 #[derive(Clone)]
-pub struct Holding {
+pub struct HeldLease {
     request: u64,
     resource: String,
     token: u64,
@@ -17,25 +19,31 @@ pub struct Holding {
     until_ns: u64,
     sequence: u64,
     steps: usize,
-    /// An unanswered write that will be sent again.
+    /// An unanswered write that will be retried.
     again: Option<Write>,
     /// The current increment: its name, its start, and the number of attempts.
     increment: Option<(String, u64, usize)>,
 }
 
-/// The time until which an answer allows a client to rely on its lease. The checks compute this
+/// The time until which a response allows a client to rely on its lease. The checks compute this
 /// separately, so a mistake in one of the two is found.
-fn bound(invoked_ns: u64, valid_for_ms: u64) -> u64 {
+fn validity_deadline(invoked_ns: u64, valid_for_ms: u64) -> u64 {
     (invoked_ns + valid_for_ms * MS / 1_000 * 998).saturating_sub(2 * MS)
 }
 
-impl Holding {
-    pub fn new(asking: &Asking, token: u64, now: u64, invoked_ns: u64, valid_for_ms: u64) -> Self {
-        let until_ns = bound(invoked_ns, valid_for_ms);
-        let (resource, ttl_ms) = (asking.resource.clone(), asking.ttl_ms);
+impl HeldLease {
+    pub fn new(
+        pending: &PendingAcquire,
+        token: u64,
+        now: u64,
+        invoked_ns: u64,
+        valid_for_ms: u64,
+    ) -> Self {
+        let until_ns = validity_deadline(invoked_ns, valid_for_ms);
+        let (resource, ttl_ms) = (pending.resource.clone(), pending.ttl_ms);
         let (from_ns, sequence, steps) = (now, 0, 6);
         let (again, increment) = (None, None);
-        let request = asking.request;
+        let request = pending.request;
         Self {
             request,
             resource,
@@ -51,8 +59,8 @@ impl Holding {
     }
 }
 
-impl World {
-    pub fn act(&mut self, client: usize, mut holding: Holding) {
+impl Simulation {
+    pub fn act(&mut self, client: usize, mut holding: HeldLease) {
         if let Some(write) = holding.again.take() {
             return self.write(client, holding, write);
         }
@@ -60,7 +68,7 @@ impl World {
             return self.act_too_late(client, holding);
         }
         if holding.steps == 0 {
-            return self.let_go(client, holding);
+            return self.give_up(client, holding);
         }
         holding.steps -= 1;
         let (resource, token) = (holding.resource.clone(), holding.token);
@@ -71,87 +79,87 @@ impl World {
             65..80 => {
                 let key = *self.random.choice(&["a", "b", COUNTER]).expect("three");
                 let token = self.chance(50).then_some(token);
-                self.clients[client].doing = Doing::Holding(holding);
-                self.call(client, Ask::Read { resource, key, token });
+                self.clients[client].state = ClientState::Holding(holding);
+                self.call(client, Op::Read { resource, key, token });
             }
             80..88 => {
                 let nap = self.between(0, 2 * holding.ttl_ms * MS);
-                self.clients[client].doing = Doing::Holding(holding);
-                self.later(nap, Happening::Turn { client });
+                self.clients[client].state = ClientState::Holding(holding);
+                self.schedule(nap, SimEvent::Step { client });
             }
             88..93 => {
-                self.clients[client].doing = Doing::Holding(holding);
-                self.call(client, Ask::Get { resource });
+                self.clients[client].state = ClientState::Holding(holding);
+                self.call(client, Op::Get { resource });
             }
-            _ => self.let_go(client, holding),
+            _ => self.give_up(client, holding),
         }
     }
 
     /// The holder paused between its check and its write. Now only the store prevents a late write.
-    fn act_too_late(&mut self, client: usize, mut holding: Holding) {
+    fn act_too_late(&mut self, client: usize, mut holding: HeldLease) {
         if holding.steps > 0 && self.chance(60) {
             holding.steps = 0;
             return self.write_something(client, holding);
         }
-        self.let_go(client, holding);
+        self.give_up(client, holding);
     }
 
-    fn renew(&mut self, client: usize, holding: Holding) {
-        let ask = Ask::RenewToken { resource: holding.resource.clone(), token: holding.token };
-        self.clients[client].doing = Doing::Holding(holding);
-        self.call(client, ask);
+    fn renew(&mut self, client: usize, holding: HeldLease) {
+        let op = Op::RenewToken { resource: holding.resource.clone(), token: holding.token };
+        self.clients[client].state = ClientState::Holding(holding);
+        self.call(client, op);
     }
 
-    fn increment(&mut self, client: usize, mut holding: Holding) {
-        let id = format!("i{}", self.fresh());
+    fn increment(&mut self, client: usize, mut holding: HeldLease) {
+        let id = format!("i{}", self.next_id());
         holding.increment = Some((id.clone(), self.now, 0));
         holding.sequence += 1;
         let mutation = Mutation::Append { key: COUNTER.into(), value: format!("{id};") };
-        let write = self.numbered(&holding, mutation);
+        let write = self.sequenced_write(&holding, mutation);
         self.write(client, holding, write);
     }
 
-    fn write_something(&mut self, client: usize, mut holding: Holding) {
+    fn write_something(&mut self, client: usize, mut holding: HeldLease) {
         let key = if self.chance(50) { "a" } else { "b" }.to_owned();
-        let value = format!("v{}", self.fresh());
+        let value = format!("v{}", self.next_id());
         let mutation = match self.random.u64(0..10) {
             0..2 => Mutation::Delete { key },
             2..4 => Mutation::Append { key, value },
             _ => Mutation::Put { key, value },
         };
         holding.sequence += 1;
-        let write = self.numbered(&holding, mutation);
+        let write = self.sequenced_write(&holding, mutation);
         self.write(client, holding, write);
     }
 
-    fn numbered(&self, holding: &Holding, mutation: Mutation) -> Write {
-        let Holding { resource, token, sequence, .. } = holding.clone();
+    fn sequenced_write(&self, holding: &HeldLease, mutation: Mutation) -> Write {
+        let HeldLease { resource, token, sequence, .. } = holding.clone();
         Write { resource, token, sequence, mutation }
     }
 
-    fn write(&mut self, client: usize, mut holding: Holding, write: Write) {
+    fn write(&mut self, client: usize, mut holding: HeldLease, write: Write) {
         if let Some((_, _, times)) = &mut holding.increment {
             *times += 1;
         }
-        self.clients[client].doing = Doing::Holding(holding);
-        self.call(client, Ask::Write(write));
+        self.clients[client].state = ClientState::Holding(holding);
+        self.call(client, Op::Write(write));
     }
 
     /// Stops relying on the lease and records that. Then releases the lease, or leaves it to
     /// expire.
-    fn let_go(&mut self, client: usize, holding: Holding) {
-        self.disbelieve(client, &holding);
+    fn give_up(&mut self, client: usize, holding: HeldLease) {
+        self.record_belief(client, &holding);
         if self.chance(20) {
-            return self.go_on(client, Doing::Idle, 500);
+            return self.schedule_step(client, ClientState::Idle, 500);
         }
-        let Holding { request, resource, token, .. } = holding;
+        let HeldLease { request, resource, token, .. } = holding;
         let by_request = self.chance(20);
-        let cancel = Ask::Cancel { resource: resource.clone(), request };
-        let ask = if by_request { cancel } else { Ask::Release { resource, token } };
-        self.end(client, ask, 0);
+        let cancel = Op::Cancel { resource: resource.clone(), request };
+        let op = if by_request { cancel } else { Op::Release { resource, token } };
+        self.end(client, op, 0);
     }
 
-    fn disbelieve(&mut self, client: usize, holding: &Holding) {
+    fn record_belief(&mut self, client: usize, holding: &HeldLease) {
         let until_ns = holding.until_ns.min(self.now);
         if until_ns <= holding.from_ns {
             return;
@@ -166,45 +174,47 @@ impl World {
         }));
     }
 
-    pub fn holding_answered(
+    pub fn on_holder_response(
         &mut self,
         client: usize,
-        mut holding: Holding,
-        ask: &Ask,
+        mut holding: HeldLease,
+        op: &Op,
         invoked_ns: u64,
-        answer: &Answer,
+        answer: &Response,
     ) {
-        if let Ask::Write(write) = ask {
-            return self.write_answered(client, holding, write, answer);
+        if let Op::Write(write) = op {
+            return self.on_write_response(client, holding, write, answer);
         }
         match answer {
-            // After the validity is over, a late answer must not extend it.
-            Answer::Standing(standing) if self.now < holding.until_ns => {
-                let proven = bound(invoked_ns, standing.valid_for_ms.unwrap_or(0));
+            // After the validity is over, a late response must not extend it.
+            Response::ClaimState(standing) if self.now < holding.until_ns => {
+                let proven = validity_deadline(invoked_ns, standing.valid_for_ms.unwrap_or(0));
                 holding.until_ns = holding.until_ns.max(proven);
             }
-            Answer::Refused(_) => return self.let_go(client, holding),
+            Response::Refused(_) => return self.give_up(client, holding),
             _ => {}
         }
-        self.go_on(client, Doing::Holding(holding), 50);
+        self.schedule_step(client, ClientState::Holding(holding), 50);
     }
 
-    fn write_answered(
+    fn on_write_response(
         &mut self,
         client: usize,
-        mut holding: Holding,
+        mut holding: HeldLease,
         write: &Write,
-        answer: &Answer,
+        answer: &Response,
     ) {
-        let again = matches!(answer, Answer::None) && self.chance(80);
+        let again = matches!(answer, Response::None) && self.chance(80);
         if again {
             holding.again = Some(write.clone());
-            return self.go_on(client, Doing::Holding(holding), 30);
+            return self.schedule_step(client, ClientState::Holding(holding), 30);
         }
         if let Some((id, invoked_ns, times)) = holding.increment.take() {
             let outcome = match answer {
-                Answer::Written(_) => Outcome::Ok(Done {}),
-                Answer::Refused(no) if times == 1 => Outcome::Refused(Refused::because(&no.reason)),
+                Response::WriteResult(_) => Outcome::Ok(IncrementResult {}),
+                Response::Refused(no) if times == 1 => {
+                    Outcome::Refused(RefusalDetails::because(&no.reason))
+                }
                 _ => Outcome::Unknown,
             };
             let (client, counter) = (format!("c{client}"), holding.resource.clone());
@@ -213,8 +223,8 @@ impl World {
             self.records.push(Record::Increment(increment));
         }
         match answer {
-            Answer::Refused(_) => self.let_go(client, holding),
-            _ => self.go_on(client, Doing::Holding(holding), 50),
+            Response::Refused(_) => self.give_up(client, holding),
+            _ => self.schedule_step(client, ClientState::Holding(holding), 50),
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Generates good histories from a seed.
+//! Generates valid histories from a seed.
 //!
 //! Correct clients use the real lease state machine and the real fence rule, in virtual time. The
 //! network delays and loses messages.
 
-mod answers;
 mod client;
 mod holding;
+mod responses;
 mod server;
 mod store;
 
 use std::collections::BTreeMap;
 
-use leasehold_history::record::{Record, Span, Watched};
+use leasehold_history::record::{Record, Span, WatchedRange};
 
 use client::Client;
 use server::Server;
@@ -21,48 +21,48 @@ pub const MS: u64 = 1_000_000;
 
 /// The size of a history.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
+pub struct HistorySize {
     pub clients: usize,
     pub resources: usize,
     /// The number of claims that each client makes.
     pub rounds: usize,
 }
 
-impl Shape {
+impl HistorySize {
     /// Small enough for a full search.
     pub const SMALL: Self = Self { clients: 3, resources: 1, rounds: 2 };
     /// Large enough to contain every kind of event.
     pub const LARGE: Self = Self { clients: 6, resources: 2, rounds: 8 };
 }
 
-/// Generates a history in which every promise is kept.
-pub fn good(seed: u64, shape: Shape) -> Vec<Record> {
-    let mut world = World::new(seed, shape);
-    for client in 0..shape.clients {
-        let start = world.between(0, 400 * MS);
-        world.later(start, Happening::Turn { client });
+/// Generates a valid history.
+pub fn valid_history(seed: u64, size: HistorySize) -> Vec<Record> {
+    let mut simulation = Simulation::new(seed, size);
+    for client in 0..size.clients {
+        let start = simulation.between(0, 400 * MS);
+        simulation.schedule(start, SimEvent::Step { client });
     }
-    while let Some(((now, _), happening)) = world.agenda.pop_first() {
-        world.now = now;
-        world.happen(happening);
+    while let Some(((now, _), event)) = simulation.event_queue.pop_first() {
+        simulation.now = now;
+        simulation.dispatch(event);
     }
-    world.close()
+    simulation.close()
 }
 
 /// A scheduled event of the simulation.
-pub enum Happening {
-    Turn { client: usize },
+pub enum SimEvent {
+    Step { client: usize },
     Arrival { call: usize },
     Commit,
     Pulse,
-    Reply { call: usize, answer: answers::Answer },
+    Reply { call: usize, answer: responses::Response },
     Timeout { call: usize },
     KeepAlive { call: usize },
 }
 
 /// A request of a client.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum Op {
     Acquire { request: u64, resource: String, ttl_ms: u64, wait_ms: u64 },
     RenewToken { resource: String, token: u64 },
     Release { resource: String, token: u64 },
@@ -73,20 +73,20 @@ pub enum Ask {
     Read { resource: String, key: &'static str, token: Option<u64> },
 }
 
-/// A call. It is over when the client has an answer or has given up.
+/// A call. It is over when the client has a response or has given up.
 pub struct Call {
     pub client: usize,
-    pub ask: Ask,
+    pub op: Op,
     pub invoked_ns: u64,
     pub is_over: bool,
 }
 
-pub struct World {
+pub struct Simulation {
     pub now: u64,
     turn: u64,
-    agenda: BTreeMap<(u64, u64), Happening>,
+    event_queue: BTreeMap<(u64, u64), SimEvent>,
     pub random: fastrand::Rng,
-    pub shape: Shape,
+    pub size: HistorySize,
     pub calls: Vec<Call>,
     pub clients: Vec<Client>,
     pub server: Server,
@@ -97,18 +97,18 @@ pub struct World {
     second_watch: u64,
 }
 
-impl World {
-    fn new(seed: u64, shape: Shape) -> Self {
+impl Simulation {
+    fn new(seed: u64, size: HistorySize) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let second_watch = random.u64(1..40);
         Self {
             now: 0,
             turn: 0,
-            agenda: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             random,
-            shape,
+            size,
             calls: Vec::new(),
-            clients: (0..shape.clients).map(|_| Client::new(shape.rounds)).collect(),
+            clients: (0..size.clients).map(|_| Client::new(size.rounds)).collect(),
             server: Server::default(),
             store: Store::default(),
             records: Vec::new(),
@@ -126,19 +126,19 @@ impl World {
     }
 
     /// A number that was not used before.
-    pub fn fresh(&mut self) -> u64 {
+    pub fn next_id(&mut self) -> u64 {
         self.names += 1;
         self.names
     }
 
     pub fn resource(&mut self) -> String {
-        let resource = self.random.usize(0..self.shape.resources);
+        let resource = self.random.usize(0..self.size.resources);
         format!("r{resource}")
     }
 
-    pub fn later(&mut self, delay_ns: u64, happening: Happening) {
+    pub fn schedule(&mut self, delay_ns: u64, event: SimEvent) {
         self.turn += 1;
-        self.agenda.insert((self.now + delay_ns, self.turn), happening);
+        self.event_queue.insert((self.now + delay_ns, self.turn), event);
     }
 
     /// The delay of a message. `None` if it is lost.
@@ -152,42 +152,42 @@ impl World {
     }
 
     /// Sends a request, and schedules its timeout.
-    pub fn call(&mut self, client: usize, ask: Ask) {
-        let timeout = match &ask {
-            Ask::Acquire { wait_ms, .. } if *wait_ms > 0 => wait_ms * MS + 800 * MS,
+    pub fn call(&mut self, client: usize, op: Op) {
+        let timeout = match &op {
+            Op::Acquire { wait_ms, .. } if *wait_ms > 0 => wait_ms * MS + 800 * MS,
             _ => 500 * MS,
         };
         let call = self.calls.len();
-        self.calls.push(Call { client, ask, invoked_ns: self.now, is_over: false });
+        self.calls.push(Call { client, op, invoked_ns: self.now, is_over: false });
         if let Some(delay) = self.latency() {
-            self.later(delay, Happening::Arrival { call });
+            self.schedule(delay, SimEvent::Arrival { call });
         }
-        self.later(timeout, Happening::Timeout { call });
+        self.schedule(timeout, SimEvent::Timeout { call });
     }
 
-    pub fn reply(&mut self, call: usize, answer: answers::Answer) {
+    pub fn reply(&mut self, call: usize, answer: responses::Response) {
         if let Some(delay) = self.latency() {
-            self.later(delay, Happening::Reply { call, answer });
+            self.schedule(delay, SimEvent::Reply { call, answer });
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Turn { client } => self.turn_of(client),
-            Happening::Arrival { call } => self.arrive(call),
-            Happening::Commit => self.commit(),
-            Happening::Pulse => self.pulse(),
-            Happening::KeepAlive { call } => self.keep_alive(call),
-            Happening::Reply { call, answer } => self.finish(call, answer),
-            Happening::Timeout { call } => self.finish(call, answers::Answer::None),
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Step { client } => self.step(client),
+            SimEvent::Arrival { call } => self.arrive(call),
+            SimEvent::Commit => self.commit(),
+            SimEvent::Pulse => self.pulse(),
+            SimEvent::KeepAlive { call } => self.keep_alive(call),
+            SimEvent::Reply { call, answer } => self.finish(call, answer),
+            SimEvent::Timeout { call } => self.finish(call, responses::Response::None),
         }
     }
 
-    fn finish(&mut self, call: usize, answer: answers::Answer) {
+    fn finish(&mut self, call: usize, answer: responses::Response) {
         if std::mem::replace(&mut self.calls[call].is_over, true) {
             return;
         }
-        self.records.push(answers::line(&self.calls[call], self.now, &answer));
+        self.records.push(responses::line(&self.calls[call], self.now, &answer));
         self.answered(call, &answer);
     }
 
@@ -210,8 +210,14 @@ impl World {
         let through_revision = self.server.revision();
         let watched = |client: &str, after_revision| {
             let (client, prefix) = (client.to_owned(), "r".to_owned());
-            let rest = Watched::default();
-            Record::Watched(Watched { client, prefix, after_revision, through_revision, ..rest })
+            let rest = WatchedRange::default();
+            Record::Watched(WatchedRange {
+                client,
+                prefix,
+                after_revision,
+                through_revision,
+                ..rest
+            })
         };
         self.records.push(watched("w1", 0));
         if self.second_watch < through_revision {
@@ -222,7 +228,7 @@ impl World {
     }
 }
 
-/// The time in which a call can have taken effect. Events and beliefs have none.
+/// The interval in which a call can have taken effect. Events and beliefs have none.
 pub fn span(record: &Record) -> Span {
     record.span().unwrap_or(Span { invoked_ns: u64::MAX, answered_ns: u64::MAX })
 }

@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 
 use leasehold_core::{
-    Acquire, Answer as Applied, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome, Renew,
-    Settings, Standing as Stands,
+    Acquire, Answer as CoreAnswer, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome,
+    Renew, Settings, Standing,
 };
 use leasehold_history::record::{
-    self, Cancelled, Held, Listed, Record, Refused, Released, Seen, Standing,
+    self, CancelResult, ClaimState, GetResult, HeldResource, ListResult, Record, RefusalDetails,
+    ReleaseResult,
 };
 use leasehold_types::{
     Caller, EndReason, FencingToken, Holder, LeaseTime, LeaseTtl, Refusal, RequestId, ResourceName,
     WaitLimit,
 };
 
-use super::answers::{Answer, request_name};
-use super::{Ask, Happening, MS, World};
+use super::responses::{Response, request_name};
+use super::{MS, Op, SimEvent, Simulation};
 
 pub struct Server {
     state: LeaseState,
@@ -43,7 +44,7 @@ impl Server {
     }
 }
 
-fn fencing(value: u64) -> FencingToken {
+fn fencing_token(value: u64) -> FencingToken {
     FencingToken::new(value).expect("not 0")
 }
 
@@ -55,9 +56,9 @@ fn name(resource: &str) -> ResourceName {
     ResourceName::new(resource).expect("a name")
 }
 
-fn command(ask: &Ask) -> Option<Command> {
-    Some(match ask {
-        Ask::Acquire { request, resource, ttl_ms, wait_ms } => Command::Acquire(Acquire {
+fn command(op: &Op) -> Option<Command> {
+    Some(match op {
+        Op::Acquire { request, resource, ttl_ms, wait_ms } => Command::Acquire(Acquire {
             resource: name(resource),
             holder: Holder::new("").expect("a holder"),
             request: request_id(*request),
@@ -68,18 +69,18 @@ fn command(ask: &Ask) -> Option<Command> {
             principal: Default::default(),
             connection: Default::default(),
         }),
-        Ask::RenewToken { token, .. } => Command::Renew(Renew {
-            tokens: vec![fencing(*token)],
+        Op::RenewToken { token, .. } => Command::Renew(Renew {
+            tokens: vec![fencing_token(*token)],
             requests: Vec::new(),
             caller: Caller::NODE,
         }),
-        Ask::Release { resource, token } => Command::Release {
+        Op::Release { resource, token } => Command::Release {
             resource: name(resource),
-            token: fencing(*token),
+            token: fencing_token(*token),
             caller: None,
             work_stopped: false,
         },
-        Ask::Cancel { request, .. } => Command::Cancel {
+        Op::Cancel { request, .. } => Command::Cancel {
             request: request_id(*request),
             caller: Caller::NODE,
             work_stopped: false,
@@ -89,14 +90,14 @@ fn command(ask: &Ask) -> Option<Command> {
     })
 }
 
-impl World {
+impl Simulation {
     pub fn arrive(&mut self, call: usize) {
-        let ask = self.calls[call].ask.clone();
-        match (command(&ask), ask) {
+        let op = self.calls[call].op.clone();
+        match (command(&op), op) {
             (Some(command), _) => self.server.inbox.push((Some(call), command)),
-            (None, Ask::Get { .. } | Ask::List) => self.server.reads.push(call),
-            (None, ask) => {
-                let answer = self.store.answer(&ask);
+            (None, Op::Get { .. } | Op::List) => self.server.reads.push(call),
+            (None, op) => {
+                let answer = self.store.answer(&op);
                 return self.reply(call, answer);
             }
         }
@@ -106,7 +107,7 @@ impl World {
     fn commit_within(&mut self, most: u64) {
         if !std::mem::replace(&mut self.server.is_due, true) {
             let delay = self.between(1, most);
-            self.later(delay, Happening::Commit);
+            self.schedule(delay, SimEvent::Commit);
         }
     }
 
@@ -133,7 +134,7 @@ impl World {
         if let Some(due) = self.server.state.next_deadline() {
             let delay = (due.0 * MS).saturating_sub(self.now) + self.between(0, 250 * MS);
             self.server.next_pulse = self.now + delay;
-            self.later(delay, Happening::Pulse);
+            self.schedule(delay, SimEvent::Pulse);
         }
     }
 
@@ -147,28 +148,30 @@ impl World {
     fn outcome(&mut self, call: usize, command: &Command, outcome: &Outcome) {
         let revision = Some(outcome.revision.0);
         let answer = match &outcome.answer {
-            Applied::Claim(claim) if matches!(claim.standing, Stands::Waiting { .. }) => {
+            CoreAnswer::Claim(claim) if matches!(claim.standing, Standing::Waiting { .. }) => {
                 let waiting = self.server.waiting.entry(claim.request).or_default();
                 waiting.push((call, outcome.at));
-                return self.later(300 * MS, Happening::KeepAlive { call });
+                return self.schedule(300 * MS, SimEvent::KeepAlive { call });
             }
-            Applied::Claim(claim) => Answer::Standing(standing(claim, revision)),
-            Applied::Renewed(items) => match &items[0] {
-                Ok(claim) => Answer::Standing(standing(claim, revision)),
+            CoreAnswer::Claim(claim) => Response::ClaimState(to_claim_state(claim, revision)),
+            CoreAnswer::Renewed(items) => match &items[0] {
+                Ok(claim) => Response::ClaimState(to_claim_state(claim, revision)),
                 Err(refusal) => refused(refusal, revision),
             },
-            Applied::ReleasedPart { .. } => unreachable!("the groups are small"),
-            Applied::Configured { .. } => unreachable!("nobody changes the settings"),
-            Applied::Released { was_held } => {
-                Answer::Released(Released { was_held: *was_held, revision })
+            CoreAnswer::ReleasedPart { .. } => unreachable!("the groups are small"),
+            CoreAnswer::Configured { .. } => unreachable!("nobody changes the settings"),
+            CoreAnswer::Released { was_held } => {
+                Response::ReleaseResult(ReleaseResult { was_held: *was_held, revision })
             }
-            Applied::Cancelled { ended } => Answer::Cancelled(Cancelled {
+            CoreAnswer::Cancelled { ended } => Response::CancelResult(CancelResult {
                 was_live: ended.is_some(),
                 released_token: ended.flatten().map(Into::into),
                 revision,
             }),
-            Applied::Refused(refusal) => refused(refusal, revision),
-            Applied::Forbidden(_) | Applied::Pulsed => unreachable!("{command:?} is not a pulse"),
+            CoreAnswer::Refused(refusal) => refused(refusal, revision),
+            CoreAnswer::Forbidden(_) | CoreAnswer::Pulsed => {
+                unreachable!("{command:?} is not a pulse")
+            }
         };
         self.reply(call, answer);
     }
@@ -179,7 +182,7 @@ impl World {
         }
         for (call, applied) in self.server.waiting.remove(&event.request).unwrap_or_default() {
             let answer = match event.kind {
-                EventKind::Granted { token, deadline, .. } => Answer::Standing(Standing {
+                EventKind::Granted { token, deadline, .. } => Response::ClaimState(ClaimState {
                     slot: None,
                     token: Some(token.into()),
                     valid_for_ms: Some(deadline.since_ms(applied)),
@@ -191,7 +194,7 @@ impl World {
                 }
                 EventKind::Ended { why, .. } => refused(&Refusal::Ended { why }, None),
                 EventKind::NoteSet { .. } => unreachable!("these clients write no notes"),
-                EventKind::Queued { .. } => unreachable!("passed over above"),
+                EventKind::Queued { .. } => unreachable!("handled above"),
             };
             self.reply(call, answer);
         }
@@ -199,51 +202,59 @@ impl World {
 
     /// The node keeps a claim alive while the waiting call is open.
     pub fn keep_alive(&mut self, call: usize) {
-        let Ask::Acquire { request, .. } = self.calls[call].ask else { return };
+        let Op::Acquire { request, .. } = self.calls[call].op else { return };
         let request = request_id(request);
         if !self.calls[call].is_over && self.server.waiting.contains_key(&request) {
             let renew = Renew { tokens: Vec::new(), requests: vec![request], caller: Caller::NODE };
             self.server.inbox.push((None, Command::Renew(renew)));
             self.commit_within(10 * MS);
-            self.later(300 * MS, Happening::KeepAlive { call });
+            self.schedule(300 * MS, SimEvent::KeepAlive { call });
         }
     }
 
-    fn read(&self, call: usize) -> Answer {
+    fn read(&self, call: usize) -> Response {
         let state = &self.server.state;
         let revision = Some(state.revision().0);
-        let token = |claim: &ClaimAnswer| standing(claim, None).token;
-        match &self.calls[call].ask {
-            Ask::Get { resource } => {
+        let token = |claim: &ClaimAnswer| to_claim_state(claim, None).token;
+        match &self.calls[call].op {
+            Op::Get { resource } => {
                 let token = state.get(resource).and_then(|view| token(&view.lease.as_ref()?.claim));
-                Answer::Seen(Seen { token, valid_for_ms: None, revision })
+                Response::GetResult(GetResult { token, valid_for_ms: None, revision })
             }
             _ => {
                 let views = state.list("r", None, 100);
                 let held = views.iter().filter_map(|view| {
                     let resource = view.resource.as_str().to_owned();
-                    Some(Held { resource, token: token(&view.lease.as_ref()?.claim)? })
+                    Some(HeldResource { resource, token: token(&view.lease.as_ref()?.claim)? })
                 });
-                Answer::Listed(Listed { resources: held.collect(), more: false, revision })
+                Response::ListResult(ListResult {
+                    resources: held.collect(),
+                    more: false,
+                    revision,
+                })
             }
         }
     }
 }
 
-fn standing(claim: &ClaimAnswer, revision: Option<u64>) -> Standing {
+fn to_claim_state(claim: &ClaimAnswer, revision: Option<u64>) -> ClaimState {
     let (token, place) = match claim.standing {
-        Stands::Held { token } => (Some(token.into()), None),
-        Stands::Waiting { place } => (None, Some(place)),
+        Standing::Held { token } => (Some(token.into()), None),
+        Standing::Waiting { place } => (None, Some(place)),
     };
-    Standing { token, slot: None, place, valid_for_ms: Some(claim.valid_for_ms), revision }
+    ClaimState { token, slot: None, place, valid_for_ms: Some(claim.valid_for_ms), revision }
 }
 
-fn refused(refusal: &Refusal, revision: Option<u64>) -> Answer {
+fn refused(refusal: &Refusal, revision: Option<u64>) -> Response {
     let held_token = match refusal {
         Refusal::Held { by: Some(by), .. } => Some(by.token.into()),
         _ => None,
     };
-    Answer::Refused(Refused { revision, held_token, ..Refused::because(refusal.reason()) })
+    Response::Refused(RefusalDetails {
+        revision,
+        held_token,
+        ..RefusalDetails::because(refusal.reason())
+    })
 }
 
 fn event_line(event: &Event) -> Record {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use leasehold_fence::{Admission, Mark, Stale};
-use leasehold_history::record::{Entry, Found, Mutation, Record, Refused, Token, Total, Written};
+use leasehold_history::record::{
+    Entry, Mutation, ReadResult, Record, RefusalDetails, Token, Total, WriteResult,
+};
 use leasehold_types::FencingToken;
 
-use super::Ask;
-use super::answers::{Answer, token};
+use super::Op;
+use super::responses::{Response, token};
 
-/// The key that contains the names of the increments. It is never deleted.
+/// The key that contains the ids of the increments. It is never deleted.
 pub const COUNTER: &str = "ids";
 
 #[derive(Clone, Debug)]
@@ -34,37 +36,39 @@ struct Resource {
 }
 
 impl Store {
-    pub fn answer(&mut self, ask: &Ask) -> Answer {
-        match ask {
-            Ask::Write(write) => self.write(write),
-            Ask::Read { resource, key, token } => self.read(resource, key, *token),
-            _ => unreachable!("asked of the lease cluster"),
+    pub fn answer(&mut self, op: &Op) -> Response {
+        match op {
+            Op::Write(write) => self.write(write),
+            Op::Read { resource, key, token } => self.read(resource, key, *token),
+            _ => unreachable!("not a store operation"),
         }
     }
 
-    fn write(&mut self, write: &Write) -> Answer {
+    fn write(&mut self, write: &Write) -> Response {
         let resource = self.resources.entry(write.resource.clone()).or_default();
-        match resource.mark.admit(fencing(write.token), write.sequence) {
+        match resource.mark.admit(fencing_token(write.token), write.sequence) {
             Err(stale) => refused(&stale),
-            Ok(Admission::Repeat) => Answer::Written(Written { revision: resource.answer }),
+            Ok(Admission::Repeat) => {
+                Response::WriteResult(WriteResult { revision: resource.answer })
+            }
             Ok(Admission::Accept(mark)) => {
                 self.revision += 1;
                 (resource.mark, resource.answer) = (mark, self.revision);
                 resource.change(&write.mutation, self.revision, token(write.token));
-                Answer::Written(Written { revision: self.revision })
+                Response::WriteResult(WriteResult { revision: self.revision })
             }
         }
     }
 
-    fn read(&mut self, resource: &str, key: &str, presented: Option<u64>) -> Answer {
+    fn read(&mut self, resource: &str, key: &str, presented: Option<u64>) -> Response {
         let resource = self.resources.entry(resource.to_owned()).or_default();
         if let Some(presented) = presented {
-            match resource.mark.raise(fencing(presented)) {
+            match resource.mark.raise(fencing_token(presented)) {
                 Err(stale) => return refused(&stale),
                 Ok(mark) => resource.mark = mark,
             }
         }
-        Answer::Found(Found { entry: resource.keys.get(key).cloned() })
+        Response::ReadResult(ReadResult { entry: resource.keys.get(key).cloned() })
     }
 
     pub fn totals(&self) -> Vec<Record> {
@@ -96,19 +100,19 @@ impl Resource {
     }
 }
 
-fn fencing(value: u64) -> FencingToken {
+fn fencing_token(value: u64) -> FencingToken {
     FencingToken::new(value).expect("not 0")
 }
 
-fn refused(stale: &Stale) -> Answer {
+fn refused(stale: &Stale) -> Response {
     let (reason, mark) = match stale {
         Stale::Token { mark, .. } => ("STALE_TOKEN", *mark),
         Stale::Sequence { mark, .. } => ("STALE_SEQUENCE", *mark),
         Stale::BelowFloor { .. } => unreachable!("there is no floor"),
     };
-    Answer::Refused(Refused {
+    Response::Refused(RefusalDetails {
         mark_token: mark.token().map(Into::into),
         mark_sequence: Some(mark.sequence()),
-        ..Refused::because(reason)
+        ..RefusalDetails::because(reason)
     })
 }

@@ -1,33 +1,35 @@
-//! Mutations of the lease cluster: wrong grants, wrong ends and wrong answers.
+//! Mutations of the lease cluster: wrong grants, wrong ends and wrong responses.
 
 use std::collections::BTreeMap;
 
 use leasehold_history::Property;
-use leasehold_history::record::{Cancel, Cancelled, EventKind, Outcome, Record, Refused, Token};
+use leasehold_history::record::{
+    Cancel, CancelResult, EventKind, Outcome, Record, RefusalDetails, Token,
+};
 
 use super::{Mutation, granted, pairs, pick};
 
 pub fn all() -> Vec<Mutation> {
     use Property as P;
-    let of = |name, noticed_by, apply| Mutation { name, noticed_by, apply };
+    let of = |name, detected_by, apply| Mutation { name, detected_by, apply };
     vec![
         of("one token for two grants", P::S1Uniqueness, duplicate_token),
         of("a grant's event is dropped", P::S3Exclusion, drop_grant_event),
         of("an end's event is dropped", P::S3Exclusion, drop_end_event),
         of("a lease is renewed after the next was granted", P::S3Exclusion, renew_too_late),
-        of("a refusal names a lease that had ended", P::S3Exclusion, held_by_the_past),
-        of("a token is known before it was asked for", P::S2RealTime, held_by_the_future),
+        of("a refusal names a lease that had ended", P::S3Exclusion, held_by_ended_lease),
+        of("a token is known before it was requested", P::S2RealTime, held_by_future_lease),
         of("two watches see different events", P::S3Exclusion, change_one_copy),
         of("two beliefs overlap", P::S4Beliefs, overlap_beliefs),
         of("a belief outlives its release", P::S4Beliefs, believe_past_release),
-        of("an answer promises too long", P::S4Beliefs, promise_too_long),
+        of("a response overstates the validity", P::S4Beliefs, promise_too_long),
         of("one request id is answered with two tokens", P::S7Idempotence, second_token),
         of("a refused claim was granted", P::S8Definite, refuse_granted),
         of("a cancelled claim is granted", P::S8Definite, cancel_before_grant),
         of("an answered grant is seen by no watch", P::S8Definite, drop_grant_event),
-        of("a read tells an older holder", P::S9Reads, read_older_holder),
+        of("a read returns an older holder", P::S9Reads, read_older_holder),
         of("a read finds a held resource free", P::S9Reads, read_free),
-        of("a list lacks what is held", P::S9Reads, list_lacks_one),
+        of("a list omits a held resource", P::S9Reads, list_lacks_one),
         of("a later waiter is granted first", P::S10Fifo, later_waiter_first),
     ]
 }
@@ -106,7 +108,7 @@ fn renew_too_late(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool
 }
 
 /// Acquires that were refused because of another lease: the position, the times and the resource.
-fn refused(records: &[Record]) -> Vec<(usize, u64, u64, String)> {
+fn refused_acquires(records: &[Record]) -> Vec<(usize, u64, u64, String)> {
     let lines = records.iter().enumerate();
     let refused = lines.filter_map(|(at, record)| {
         let Record::Acquire(call) = record else { return None };
@@ -124,7 +126,7 @@ fn name_holder(record: &mut Record, token: Token) -> bool {
 }
 
 /// A refusal names a lease that had ended before the call. An earlier release had shown that.
-fn held_by_the_past(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+fn held_by_ended_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let over = records.iter().filter_map(|record| {
         let Record::Release(call) = record else { return None };
         let is_over = call.outcome.ok().is_some_and(|answer| !answer.was_held);
@@ -134,13 +136,13 @@ fn held_by_the_past(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bo
     let after = |one: &(usize, u64, u64, String), past: &(String, u64, Token)| {
         one.3 == past.0 && past.1 < one.1
     };
-    let places = pairs(&refused(records), &over, after);
+    let places = pairs(&refused_acquires(records), &over, after);
     let Some((refused, past)) = pick(places, random) else { return false };
     name_holder(&mut records[refused.0], past.2)
 }
 
 /// A refusal names a lease that was requested only after the refusal.
-fn held_by_the_future(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+fn held_by_future_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let mut asked: BTreeMap<String, u64> = BTreeMap::new();
     for record in records.iter() {
         if let Record::Acquire(call) = record {
@@ -158,7 +160,7 @@ fn held_by_the_future(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> 
     let before = |one: &(usize, u64, u64, String), future: &(String, u64, Token)| {
         one.3 == future.0 && one.2 < future.1
     };
-    let places = pairs(&refused(records), &later, before);
+    let places = pairs(&refused_acquires(records), &later, before);
     let Some((refused, future)) = pick(places, random) else { return false };
     name_holder(&mut records[refused.0], future.2)
 }
@@ -262,7 +264,7 @@ fn refuse_granted(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool
     places.retain(|(_, _, request)| messages[request] == 1);
     let Some((at, _, _)) = pick(places, random) else { return false };
     if let Record::Acquire(call) = &mut records[at] {
-        call.outcome = Outcome::Refused(Refused::because("HELD"));
+        call.outcome = Outcome::Refused(RefusalDetails::because("HELD"));
     }
     true
 }
@@ -271,7 +273,7 @@ fn cancel_before_grant(records: &mut Vec<Record>, random: &mut fastrand::Rng) ->
     let Some((at, _, request_id)) = pick(granted(records), random) else { return false };
     let Record::Acquire(call) = &records[at] else { return false };
     let before = call.invoked_ns.saturating_sub(1_000);
-    let nothing = Cancelled { was_live: false, released_token: None, revision: None };
+    let nothing = CancelResult { was_live: false, released_token: None, revision: None };
     let cancel = Cancel {
         client: call.client.clone(),
         resource: call.resource.clone(),

@@ -1,20 +1,20 @@
 //! Mutations that contradict real time.
 
 use leasehold_history::Property;
-use leasehold_history::record::{Outcome, Record, Standing, Token};
+use leasehold_history::record::{ClaimState, Outcome, Record, Token};
 
 use super::super::generator::span;
 use super::{Mutation, granted, pairs, pick};
 
 pub fn all() -> Vec<Mutation> {
     use Property as P;
-    let of = |name, noticed_by, apply| Mutation { name, noticed_by, apply };
+    let of = |name, detected_by, apply| Mutation { name, detected_by, apply };
     vec![
-        of("two grants change tokens", P::S2RealTime, swap_tokens),
-        of("an answer comes before its question", P::RevisionOrder, answer_before_question),
-        of("two calls change revisions", P::RevisionOrder, swap_revisions),
+        of("two grants swap tokens", P::S2RealTime, swap_tokens),
+        of("a response precedes its request", P::RevisionOrder, response_before_request),
+        of("two calls swap revisions", P::RevisionOrder, swap_revisions),
         of("an event comes before its cause", P::RevisionOrder, event_before_cause),
-        of("a read is older than what was answered before", P::RevisionOrder, stale_read),
+        of("a read is stale", P::RevisionOrder, stale_read),
     ]
 }
 
@@ -44,7 +44,7 @@ fn swap_tokens(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
 }
 
 fn each_token(record: &mut Record, change: &impl Fn(&mut Token)) {
-    let standing = |outcome: &mut Outcome<Standing>| {
+    let standing = |outcome: &mut Outcome<ClaimState>| {
         if let Outcome::Ok(claim) = outcome {
             claim.token.iter_mut().for_each(change);
         }
@@ -79,7 +79,7 @@ fn each_token(record: &mut Record, change: &impl Fn(&mut Token)) {
     }
 }
 
-fn answer_before_question(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+fn response_before_request(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let places: Vec<&mut Record> =
         records.iter_mut().filter(|record| span(record).answered_ns < u64::MAX).collect();
     let Some(record) = pick(places, random) else { return false };
@@ -97,7 +97,7 @@ fn answer_before_question(records: &mut Vec<Record>, random: &mut fastrand::Rng)
 }
 
 fn revision(record: &mut Record) -> Option<&mut u64> {
-    fn standing(outcome: &mut Outcome<Standing>) -> Option<&mut u64> {
+    fn standing(outcome: &mut Outcome<ClaimState>) -> Option<&mut u64> {
         match outcome {
             Outcome::Ok(claim) => claim.revision.as_mut(),
             _ => None,

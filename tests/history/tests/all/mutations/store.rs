@@ -1,17 +1,19 @@
-//! Mutations of the store: it accepts, refuses or forgets wrongly.
+//! Mutations that simulate a faulty store: wrongly accepted, wrongly refused and lost writes.
 
 use leasehold_history::Property;
-use leasehold_history::record::{Entry, Found, Outcome, Read, Record, Refused, Write, Written};
+use leasehold_history::record::{
+    Entry, Outcome, Read, ReadResult, Record, RefusalDetails, Write, WriteResult,
+};
 
 use super::{Mutation, pairs, pick};
 
 pub fn all() -> Vec<Mutation> {
     use Property as P;
-    let of = |name, noticed_by, apply| Mutation { name, noticed_by, apply };
+    let of = |name, detected_by, apply| Mutation { name, detected_by, apply };
     vec![
         of("a stale write is accepted", P::S5FencedStore, accept_stale),
         of("a late duplicate is accepted", P::S5FencedStore, accept_late_duplicate),
-        of("a write is refused for nothing", P::S5FencedStore, refuse_for_nothing),
+        of("a valid write is refused", P::S5FencedStore, refuse_valid_write),
         of("a token is accepted on another resource", P::S5FencedStore, wrong_resource),
         of("an acknowledged write is lost", P::S5FencedStore, lose_key),
         of("an older value comes back", P::S5FencedStore, old_value),
@@ -33,14 +35,14 @@ fn writes(records: &[Record]) -> Vec<(usize, Write)> {
     writes.collect()
 }
 
-fn accepted(records: &[Record]) -> Vec<(usize, Write)> {
+fn accepted_writes(records: &[Record]) -> Vec<(usize, Write)> {
     let mut writes = writes(records);
     writes.retain(|(_, write)| write.outcome.ok().is_some());
     writes
 }
 
 fn last_revision(records: &[Record]) -> u64 {
-    let accepted = accepted(records).into_iter();
+    let accepted = accepted_writes(records).into_iter();
     let revisions = accepted.filter_map(|(_, write)| Some(write.outcome.ok()?.revision));
     revisions.max().unwrap_or(0)
 }
@@ -52,13 +54,13 @@ fn is_after(one: &Write, next: &Write) -> bool {
 fn accept(records: &mut [Record], at: usize) -> bool {
     let revision = last_revision(records) + 1;
     let Record::Write(write) = &mut records[at] else { return false };
-    write.outcome = Outcome::Ok(Written { revision });
+    write.outcome = Outcome::Ok(WriteResult { revision });
     true
 }
 
 fn accept_stale(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let refused = |write: &Write| write.outcome.refused().is_some();
-    let places = pairs(&accepted(records), &writes(records), |(_, one), (_, stale)| {
+    let places = pairs(&accepted_writes(records), &writes(records), |(_, one), (_, stale)| {
         is_after(one, stale) && stale.token < one.token && refused(stale)
     });
     let Some((_, stale)) = pick(places, random) else { return false };
@@ -66,7 +68,7 @@ fn accept_stale(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
 }
 
 fn accept_late_duplicate(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let accepted = accepted(records);
+    let accepted = accepted_writes(records);
     let places = pairs(&accepted, &accepted, |(_, early), (_, late)| {
         is_after(early, late) && early.token == late.token && early.sequence < late.sequence
     });
@@ -77,8 +79,8 @@ fn accept_late_duplicate(records: &mut Vec<Record>, random: &mut fastrand::Rng) 
     true
 }
 
-fn refuse_for_nothing(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let mut places = accepted(records);
+fn refuse_valid_write(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+    let mut places = accepted_writes(records);
     let largest = |write: &Write| {
         records.iter().all(|record| match record {
             Record::Write(other) => other.resource != write.resource || other.token <= write.token,
@@ -91,13 +93,13 @@ fn refuse_for_nothing(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> 
     places.retain(|(_, write)| largest(write));
     let Some((at, _)) = pick(places, random) else { return false };
     if let Record::Write(write) = &mut records[at] {
-        write.outcome = Outcome::Refused(Refused::because("STALE_TOKEN"));
+        write.outcome = Outcome::Refused(RefusalDetails::because("STALE_TOKEN"));
     }
     true
 }
 
 fn wrong_resource(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let Some((at, _)) = pick(accepted(records), random) else { return false };
+    let Some((at, _)) = pick(accepted_writes(records), random) else { return false };
     if let Record::Write(write) = &mut records[at] {
         write.resource = "elsewhere".into();
     }
@@ -106,7 +108,7 @@ fn wrong_resource(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool
 
 /// Reads that found the counter, and that came after an acknowledged increment.
 fn counter_reads(records: &[Record]) -> Vec<usize> {
-    let appended = accepted(records);
+    let appended = accepted_writes(records);
     let found = |at: &usize| {
         let Record::Read(read) = &records[*at] else { return false };
         let has_entry = read.outcome.ok().is_some_and(|found| found.entry.is_some());
@@ -144,7 +146,7 @@ fn old_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
             Some((at, format!("{}/{}", read.resource, read.key), version, read.invoked_ns))
         })
         .collect();
-    let acknowledged: Vec<(u64, u64)> = accepted(records)
+    let acknowledged: Vec<(u64, u64)> = accepted_writes(records)
         .into_iter()
         .filter_map(|(_, write)| Some((write.outcome.ok()?.revision, write.answered_ns?)))
         .collect();
@@ -178,12 +180,12 @@ fn change_fenced_read(
 /// A read with a token returns what it saw before it raised the mark: the value before the last
 /// write, or nothing.
 fn read_before_raise(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let writes = accepted(records);
+    let writes = accepted_writes(records);
     let write_of = |resource: &str, version| {
         let mut writes = writes.iter().map(|(_, write)| write);
         writes.find(|write| {
             write.resource == resource
-                && write.outcome == Outcome::Ok(Written { revision: version })
+                && write.outcome == Outcome::Ok(WriteResult { revision: version })
         })
     };
     let all = records.clone();
@@ -197,12 +199,12 @@ fn read_before_raise(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> b
         });
         let is_never_deleted = read.key == "ids";
         let fits = entry.token < read.token? && (earlier.is_some() || is_never_deleted);
-        fits.then(|| Read { outcome: Outcome::Ok(Found { entry: earlier }), ..read.clone() })
+        fits.then(|| Read { outcome: Outcome::Ok(ReadResult { entry: earlier }), ..read.clone() })
     })
 }
 
 fn read_after_overtaken(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let writes = accepted(records);
+    let writes = accepted_writes(records);
     change_fenced_read(records, random, |read, entry| {
         let is_older = |write: &Write| write.resource == read.resource && write.token < entry.token;
         let (_, older) = writes.iter().find(|(_, write)| is_older(write))?;
@@ -235,7 +237,7 @@ fn refuse_read_write(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> b
             _ => None,
         })
         .collect();
-    let mut places = accepted(records);
+    let mut places = accepted_writes(records);
     places.retain(|(_, write)| {
         write.outcome.ok().is_some_and(|written| versions.contains(&written.revision))
     });
@@ -244,7 +246,7 @@ fn refuse_read_write(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> b
         if let Record::Write(write) = record
             && (write.token, write.sequence) == (chosen.token, chosen.sequence)
         {
-            write.outcome = Outcome::Refused(Refused::because("VERSION_MISMATCH"));
+            write.outcome = Outcome::Refused(RefusalDetails::because("VERSION_MISMATCH"));
         }
     }
     true
@@ -288,11 +290,11 @@ fn count_twice(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
 }
 
 fn apply_twice(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
-    let Some((at, _)) = pick(accepted(records), random) else { return false };
+    let Some((at, _)) = pick(accepted_writes(records), random) else { return false };
     let mut again = records[at].clone();
     let revision = last_revision(records) + 1;
     if let Record::Write(write) = &mut again {
-        write.outcome = Outcome::Ok(Written { revision });
+        write.outcome = Outcome::Ok(WriteResult { revision });
     }
     records.push(again);
     true

@@ -18,35 +18,33 @@ use crate::simulation::random;
 
 /// The complete contents of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct StoreContents {
     pub(super) resources: BTreeMap<ResourceName, (Vec<Entry>, Mark)>,
     pub(super) revision: u64,
     pub(super) highest_token: u64,
 }
 
-impl Known {
+impl StoreContents {
     pub(super) fn compare(&self, now: &Self) -> Result<(), String> {
         for (resource, told) in &self.resources {
             if now.resources.get(resource) != Some(told) {
-                let brief = |(entries, mark): &(Vec<Entry>, Mark)| {
+                let describe = |(entries, mark): &(Vec<Entry>, Mark)| {
                     let entries = entries.iter().map(|entry| (entry.version, entry.token));
                     format!("{mark:?}, versions and tokens {:?}", entries.collect::<Vec<_>>())
                 };
-                let now = now.resources.get(resource).map(brief);
-                return Err(format!("LOST: {resource} was {}, and is {now:?}", brief(told)));
+                let now = now.resources.get(resource).map(describe);
+                return Err(format!("LOST: {resource} was {}, and is {now:?}", describe(told)));
             }
         }
         match self == now {
             true => Ok(()),
-            false => Err("LOST: the counters are others".to_owned()),
+            false => Err("LOST: the counters differ".to_owned()),
         }
     }
 }
 
 pub(super) fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .build()
-        .expect("a runtime without drivers needs nothing of the system")
+    tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers builds")
 }
 
 pub(super) fn open(dir: &Path) -> Result<Store, String> {
@@ -54,15 +52,15 @@ pub(super) fn open(dir: &Path) -> Result<Store, String> {
     Store::open(&config, Execution::Threads).map_err(|error| error.to_string())
 }
 
-/// Makes a new store, and binds it.
+/// Creates a store and binds it to a cluster.
 pub(super) fn create(runtime: &Runtime, dir: &Path) -> Result<Store, String> {
-    let (store, cluster_id) = (open(dir)?, ClusterId::new("home").expect("a good id"));
+    let (store, cluster_id) = (open(dir)?, ClusterId::new("home").expect("a valid id"));
     let bound = runtime.block_on(store.adopt(cluster_id, FencingToken::new(1).expect("not 0")));
-    bound.map(|()| store).map_err(|why| format!("it is not bound: {why:?}"))
+    bound.map(|()| store).map_err(|why| format!("cannot bind the store: {why:?}"))
 }
 
 pub(super) fn stop(runtime: &Runtime, store: &Store) -> Result<(), String> {
-    runtime.block_on(store.stop()).map_err(|fault| format!("it does not stop: {fault}"))
+    runtime.block_on(store.stop()).map_err(|fault| format!("cannot stop the store: {fault}"))
 }
 
 pub(super) fn files(dir: &Path) -> Files {
@@ -72,7 +70,7 @@ pub(super) fn files(dir: &Path) -> Files {
 
 /// The files of another store with the same resources. It has seen smaller tokens and made more
 /// commits.
-pub(super) fn another(seed: u64) -> Result<Files, String> {
+pub(super) fn foreign_files(seed: u64) -> Result<Files, String> {
     let (runtime, dir) = (runtime(), tempfile::tempdir().map_err(|error| error.to_string())?);
     let store = create(&runtime, dir.path())?;
     for _ in 0..3 {
@@ -82,7 +80,7 @@ pub(super) fn another(seed: u64) -> Result<Files, String> {
             let _ = runtime.block_on(store.write(write));
         }
     }
-    let more = ResourceName::new("more").expect("a good name");
+    let more = ResourceName::new("more").expect("a valid name");
     for sequence in 1..=200 {
         let written = runtime.block_on(store.write(put(&more, 1, sequence, "commit")));
         written.map_err(|why| format!("{why:?}"))?;
@@ -92,14 +90,14 @@ pub(super) fn another(seed: u64) -> Result<Files, String> {
 }
 
 pub(super) fn write_rounds(seed: u64) -> Vec<CheckedWrite> {
-    let mut chance = random::stream(seed, "the store's history");
+    let mut rng = random::stream(seed, "the store's history");
     let mut token = 1;
     let mut writes = Vec::new();
     for round in 0..40 {
-        token += chance.u64(1..5);
-        let resource = ResourceName::new(&format!("resource/{}", round % 7)).expect("a good name");
-        let long = "x".repeat(chance.usize(1..3_000));
-        for sequence in 1..=chance.u64(1..4) {
+        token += rng.u64(1..5);
+        let resource = ResourceName::new(&format!("resource/{}", round % 7)).expect("a valid name");
+        let long = "x".repeat(rng.usize(1..3_000));
+        for sequence in 1..=rng.u64(1..4) {
             let mut write = put(&resource, token, sequence, &long);
             if round % 9 == 8 {
                 let kind = MutationKind::Delete;
@@ -127,11 +125,11 @@ pub(super) fn put(resource: &ResourceName, token: u64, sequence: u64, value: &st
     }
 }
 
-pub(super) async fn look(store: &Store) -> Result<Known, Problem> {
+pub(super) async fn read_all(store: &Store) -> Result<StoreContents, Problem> {
     let mut resources = BTreeMap::new();
     for n in 0..7 {
-        let resource = ResourceName::new(&format!("resource/{n}")).expect("a good name");
-        let ask = CheckedStoreList {
+        let resource = ResourceName::new(&format!("resource/{n}")).expect("a valid name");
+        let request = CheckedStoreList {
             resource: resource.clone(),
             prefix: String::new(),
             page_size: 100,
@@ -139,9 +137,13 @@ pub(super) async fn look(store: &Store) -> Result<Known, Problem> {
             token: None,
             cluster_id: None,
         };
-        let read = store.list(ask).await?;
+        let read = store.list(request).await?;
         resources.insert(resource, (read.entries, read.mark));
     }
     let counters = store.counters().await?;
-    Ok(Known { resources, revision: counters.revision, highest_token: counters.highest_token })
+    Ok(StoreContents {
+        resources,
+        revision: counters.revision,
+        highest_token: counters.highest_token,
+    })
 }

@@ -1,11 +1,11 @@
-//! Crowds of leases, waiting claims, calls, writes and events on a network that is almost without
-//! faults. They exceed every limit of a message, a batch or a queue.
+//! Load tests with many leases, waiting claims, calls, writes and events, and almost no faults. The
+//! load exceeds every message, batch and queue limit.
 //!
-//! Most leases last for an hour. So a message that the shipped code forgets to send is not replaced
-//! by a later one, and its receiver waits too long.
+//! Most leases last for an hour. So if the production code fails to send a message, no renewal
+//! masks the bug, and the receiver waits too long.
 
-mod all_at_once;
-mod one_after_another;
+mod burst;
+mod churn;
 mod states;
 
 use std::fmt;
@@ -29,13 +29,13 @@ use leasehold_sim_runtime::SimRuntime;
 use tokio::sync::oneshot;
 use tonic::transport::Endpoint;
 
-use super::calls::Dialler;
-use super::calm::{Calm, clocks};
+use super::calls::SimConnector;
 use super::client::{lease_client, store_client};
-use super::network::{Network, Place, Weather};
-use super::process::{self, SimProcesses, true_time};
+use super::event::EventSender;
+use super::fault_free::{FaultFreeCluster, clocks};
+use super::network::{Host, Network, NetworkConditions};
+use super::process::{self, ProcessRuntime, true_time};
 use super::random::{self, SeededRandom};
-use super::seen::Reporter;
 use super::{panics, store};
 use crate::HEAP;
 use leasehold_history::record::EventKind;
@@ -45,53 +45,53 @@ const NODES: u64 = 3;
 /// Number of client addresses.
 const CLIENTS: u64 = 6;
 const SYNC: Duration = Duration::from_millis(1);
-/// Time for a few round trips. It is shorter than the timeout after which a client repeats a
-/// request, so a step with a lost answer takes too long.
-const SOON: Duration = Duration::from_millis(190);
-/// The ttl and the wait limit of claims that nothing but a message may end.
+/// The latency bound of a step: a few round trips. It is shorter than the client's retry timeout,
+/// so a lost response fails the test.
+const LATENCY_MAX: Duration = Duration::from_millis(190);
+/// The ttl and wait limit of claims that must never time out.
 const LONG: Duration = Duration::from_secs(3_600);
 /// The ttl of claims that must be renewed.
 const SHORT: Duration = Duration::from_secs(30);
-/// Longer than everything takes together.
-const VERY_LATE: Duration = Duration::from_secs(65);
-/// After this time, the cluster remembers nothing of claims that have ended.
-const FORGOTTEN: Duration = Duration::from_secs(130);
+/// A timeout that no correct step reaches.
+const TIMEOUT: Duration = Duration::from_secs(65);
+/// After this time, the cluster has forgotten all ended claims.
+const RETENTION: Duration = Duration::from_secs(130);
 
-/// What must be true, and was not.
+/// A failed check.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Wrong(String);
+pub struct CheckError(String);
 
-type Outcome<T> = Result<T, Wrong>;
+type Outcome<T> = Result<T, CheckError>;
 
-/// Uses `size` leases at one time, in two rounds. The limits allow only one round, so the second
-/// one fails if the first one has left something behind.
+/// Holds `size` leases concurrently, in two rounds. The limits leave room for only one round, so a
+/// leak in the first round fails the second.
 ///
 /// # Errors
-/// The first thing that was wrong.
-pub fn all_at_once(size: usize) -> Result<(), Wrong> {
+/// Returns the first failed check.
+pub fn burst(size: usize) -> Result<(), CheckError> {
     let limits = NodeLimits {
-        // Each call is made twice, and their address may have half of the limit.
+        // Each call is made twice, and one client address may use half of the limit.
         waiting_calls_max: 4 * size,
-        // One client address may have half of the watches and sessions. Each client has one, and
-        // one more while it moves to another node.
+        // One client address may have half of the watches and sessions. Each client has one
+        // session, and a second one while it moves to another node.
         watches_max: 4,
         sessions_max: 4,
         // The events of one round.
         events_retained_max: 9 * size + 20,
         ..NodeLimits::default()
     };
-    // One client address may have half of it.
-    let writes_max = 2 * size + 2 * all_at_once::STREAMS;
-    play(size, limits, Settings::default(), writes_max, |scene| scene.all_at_once().boxed())
+    // One client address may use half of the store's queue.
+    let writes_max = 2 * size + 2 * burst::STREAMS;
+    run_scenario(size, limits, Settings::default(), writes_max, |scenario| scenario.burst().boxed())
 }
 
-/// Uses `size` leases at one time, again and again. Callers leave at all moments, and one client
-/// sends more requests than it may. Clients, nodes and store must give back all memory.
+/// Acquires and releases `size` leases in many rounds. Callers disconnect at arbitrary points, and
+/// one client exceeds its request limit. Clients, nodes and store must not leak memory.
 ///
 /// # Errors
-/// The first thing that was wrong.
-pub fn one_after_another(size: usize) -> Result<(), Wrong> {
+/// Returns the first failed check.
+pub fn churn(size: usize) -> Result<(), CheckError> {
     let limits = NodeLimits {
         queue_commands_max: 4 * size,
         events_retained_max: 20 * size,
@@ -102,31 +102,31 @@ pub fn one_after_another(size: usize) -> Result<(), Wrong> {
     // A hash table with many removals doubles once, at a time that depends on its random seed. For
     // the request ids of a minute, that adds 480 kB on each node and looks like a leak.
     let settings = Settings { ended_memory_ms: 1_000, ..Settings::default() };
-    play(size, limits, settings, 10 * size, |scene| scene.one_after_another().boxed())
+    run_scenario(size, limits, settings, 10 * size, |scenario| scenario.churn().boxed())
 }
 
 /// Starts a cluster, a store and the clients.
-fn play(
+fn run_scenario(
     size: usize,
     limits: NodeLimits,
     settings: Settings,
     writes_max: usize,
-    play: impl FnOnce(Scene) -> BoxFuture<'static, Outcome<()>> + Send + 'static,
+    run_scenario: impl FnOnce(Scenario) -> BoxFuture<'static, Outcome<()>> + Send + 'static,
 ) -> Outcome<()> {
     process::reset(0);
-    process::keep_processors_busy();
-    panics::watch();
+    process::enable_cpu_contention();
+    panics::install_hook();
     SimRuntime::with_seed(0).block_on(async move {
-        let network = Network::new(0, Weather::calm());
-        let (reporter, mut seen) = Reporter::new();
+        let network = Network::new(0, NetworkConditions::ideal());
+        let (reporter, mut seen) = EventSender::new();
         let nodes = states::Nodes::default();
         let listener = nodes.clone();
         process::spawn_in(process::WORLD, async move {
             while let Some((_, seen)) = seen.recv().await {
-                listener.see(seen);
+                listener.observe(seen);
             }
         });
-        let cluster = Calm {
+        let cluster = FaultFreeCluster {
             nodes: NODES,
             timing: Timing::default(),
             sync: SYNC,
@@ -140,7 +140,7 @@ fn play(
         let pid = process::new_process();
         process::spawn_in(
             pid,
-            store::run(store::Boot {
+            store::run(store::ProcessConfig {
                 pid,
                 file: disks.store.clone(),
                 network: network.clone(),
@@ -153,16 +153,16 @@ fn play(
             }),
         );
         let (sender, outcome) = oneshot::channel();
-        let scene = Scene::new(size, &network, nodes, disks);
+        let scenario = Scenario::new(size, &network, nodes, disks);
         process::spawn_in(process::new_process(), async move {
-            // Nobody listens if the run has ended.
-            drop(sender.send(play(scene).await));
+            // The receiver is gone if the run has ended.
+            drop(sender.send(run_scenario(scenario).await));
         });
         let outcome =
-            outcome.await.unwrap_or_else(|_| Err(Wrong("the clients panicked".to_owned())));
-        network.forget_everybody();
-        match panics::noticed() {
-            Some(panic) => Err(Wrong(panic.what)),
+            outcome.await.unwrap_or_else(|_| Err(CheckError("the clients panicked".to_owned())));
+        network.shut_down();
+        match panics::first() {
+            Some(panic) => Err(CheckError(panic.what)),
             None => outcome,
         }
     })
@@ -176,74 +176,74 @@ struct Disks {
 
 impl Disks {
     /// The memory in use, apart from these disks.
-    fn memory_beside(&self) -> usize {
+    fn memory_excluding_disks(&self) -> usize {
         let nodes: usize = self.nodes.iter().map(FakeDisk::memory).sum();
         HEAP.allocated().saturating_sub(nodes + self.store.memory())
     }
 }
 
-/// The clients.
-struct Scene {
+/// The cluster and the clients of a load test.
+struct Scenario {
     names: Vec<String>,
     network: Network,
     nodes: states::Nodes,
     disks: Disks,
     first: Client,
-    heir: Client,
+    successor: Client,
     watcher: Client,
-    /// Send single requests to one node, from different addresses.
+    /// Plain gRPC clients of one node, each with its own address.
     callers: [LeaseServiceClient<Channel>; 3],
     store: StoreClient,
     /// Opens streams to the store.
     streams: StoreServiceClient<Channel>,
 }
 
-impl Scene {
+impl Scenario {
     fn new(size: usize, network: &Network, nodes: states::Nodes, disks: Disks) -> Self {
-        let dialler = |id| Dialler { network: network.clone(), from: Place::Client(id) };
+        let connector = |id| SimConnector { network: network.clone(), from: Host::Client(id) };
         let ids =
             |id| -> Arc<dyn Random> { Arc::new(SeededRandom::new(random::stream(id, "ids"))) };
         let client =
-            |id| lease_client(&format!("client-{id}"), NODES, &dialler(id), &clocks(), &ids(id));
+            |id| lease_client(&format!("client-{id}"), NODES, &connector(id), &clocks(), &ids(id));
         Self {
             names: (0..size).map(|number| format!("crowd/{number}")).collect(),
             network: network.clone(),
             nodes,
             disks,
             first: client(1),
-            heir: client(2),
+            successor: client(2),
             watcher: client(3),
-            callers: [4, 5, 6].map(|id| lease_service(&dialler(id), 2)),
-            store: store_client(&dialler(1), &ids(5)),
+            callers: [4, 5, 6].map(|id| lease_service(&connector(id), 2)),
+            store: store_client(&connector(1), &ids(5)),
             streams: StoreServiceClient::new(
-                dialler(5).connect_lazily(Endpoint::from_static("http://store:1")),
+                connector(5).connect_lazily(Endpoint::from_static("http://store:1")),
             ),
         }
     }
 
-    /// A caller of one node.
+    /// Creates a plain gRPC client for one node.
     fn node(&self, node: u64) -> LeaseServiceClient<Channel> {
-        lease_service(&Dialler { network: self.network.clone(), from: Place::Client(6) }, node)
+        lease_service(&SimConnector { network: self.network.clone(), from: Host::Client(6) }, node)
     }
 
-    /// Until there is a leader.
+    /// Waits until the cluster grants leases.
     async fn begin(&self) -> Outcome<()> {
-        self.first.acquire("start").wait(LONG).await.map(drop).map_err(wrong("the first lease"))
+        self.first.acquire("start").wait(LONG).await.map(drop).map_err(failed_at("the first lease"))
     }
 
     async fn write(&self, lease: &LeaseGuard) -> Result<(), Error> {
         let fenced = self.store.fenced(lease);
-        // A write whose caller leaves at once, and then two at the same time.
+        // One write that is cancelled immediately, and then two concurrent writes.
         drop(fenced.append("log", "z").now_or_never());
         let (one, two) = tokio::join!(fenced.append("log", "x"), fenced.put("last", "y"));
         one.and(two).map(drop)
     }
 }
 
-fn lease_service(dialler: &Dialler, node: u64) -> LeaseServiceClient<Channel> {
+fn lease_service(connector: &SimConnector, node: u64) -> LeaseServiceClient<Channel> {
     let address = format!("http://client-{node}:1");
     let endpoint = Endpoint::from_shared(address).expect("a valid address");
-    LeaseServiceClient::new(dialler.connect_lazily(endpoint))
+    LeaseServiceClient::new(connector.connect_lazily(endpoint))
 }
 
 /// A request from a caller that has no client library.
@@ -263,7 +263,7 @@ fn start<F>(tasks: impl Iterator<Item = F>) -> Vec<BoxFuture<'static, F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let tasks = tasks.map(SimProcesses::spawn);
+    let tasks = tasks.map(ProcessRuntime::spawn);
     tasks.map(|task| async { task.await.expect("the task does not panic") }.boxed()).collect()
 }
 
@@ -275,21 +275,21 @@ async fn all<T, E>(
 }
 
 /// Fails if the future takes longer than a few round trips.
-async fn soon<T: Send, E: fmt::Display + Send>(
+async fn expect_fast<T: Send, E: fmt::Display + Send>(
     what: &str,
     future: impl Future<Output = Result<T, E>> + Send,
 ) -> Outcome<T> {
     let began = true_time();
-    let outcome = SimProcesses::timeout(VERY_LATE, future).await;
+    let outcome = ProcessRuntime::timeout(TIMEOUT, future).await;
     let took = true_time() - began;
     match outcome {
-        Ok(result) if took <= SOON => result.map_err(wrong(what)),
-        _ => Err(Wrong(format!("{what}: not within {SOON:?}, but after {took:?}"))),
+        Ok(result) if took <= LATENCY_MAX => result.map_err(failed_at(what)),
+        _ => Err(CheckError(format!("{what}: took {took:?}, the limit is {LATENCY_MAX:?}"))),
     }
 }
 
-fn wrong<E: fmt::Display>(what: &str) -> impl Fn(E) -> Wrong + use<'_, E> {
-    move |error| Wrong(format!("{what}: {error}"))
+fn failed_at<E: fmt::Display>(what: &str) -> impl Fn(E) -> CheckError + use<'_, E> {
+    move |error| CheckError(format!("{what}: {error}"))
 }
 
 /// Reads events until there are this many of a kind.
@@ -302,7 +302,7 @@ async fn read(
     let mut seen = events.iter().filter(|event| kind_of(event) == kind).count();
     while seen < count {
         let next = async { watch.next().await.unwrap_or_else(|| unreachable!("after an error")) };
-        let event = soon(&format!("event {} of {count} {kind:?}", seen + 1), next).await?;
+        let event = expect_fast(&format!("event {} of {count} {kind:?}", seen + 1), next).await?;
         seen += usize::from(kind_of(&event) == kind);
         events.push(event);
     }

@@ -1,5 +1,4 @@
-//! Checks of the nodes' states while they are large: the invariants, and that a snapshot has the
-//! whole state.
+//! Checks the invariants and the snapshot round trip while the nodes' states are large.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,17 +8,19 @@ use leasehold_raft::{AsyncRuntime, Change, Node, Role};
 use leasehold_types::ClusterId;
 use parking_lot::Mutex;
 
-use super::super::network::Place;
-use super::super::process::SimProcesses;
-use super::super::seen::Seen;
-use super::{LONG, NODES, Outcome, SHORT, SOON, Scene, VERY_LATE, Wrong, all, start, wrong};
+use super::super::event::SimEvent;
+use super::super::network::Host;
+use super::super::process::ProcessRuntime;
+use super::{
+    CheckError, LATENCY_MAX, LONG, NODES, Outcome, SHORT, Scenario, TIMEOUT, all, failed_at, start,
+};
 
 /// The running nodes. Clones share one list.
 #[derive(Clone, Default)]
-pub(super) struct Nodes(Arc<Mutex<Known>>);
+pub(super) struct Nodes(Arc<Mutex<NodesState>>);
 
 #[derive(Default)]
-struct Known {
+struct NodesState {
     /// Each node with the number of its machine.
     nodes: Vec<(u64, Node)>,
     snapshots_installed: u64,
@@ -27,13 +28,15 @@ struct Known {
 }
 
 impl Nodes {
-    pub(super) fn see(&self, seen: Seen) {
-        match seen {
-            Seen::Booted { node, outcome: Ok(handle) } => self.0.lock().nodes.push((node, handle)),
-            Seen::Applied { change: Change::SnapshotInstalled { .. }, .. } => {
+    pub(super) fn observe(&self, sim_event: SimEvent) {
+        match sim_event {
+            SimEvent::Booted { node, outcome: Ok(handle) } => {
+                self.0.lock().nodes.push((node, handle))
+            }
+            SimEvent::Applied { change: Change::SnapshotInstalled { .. }, .. } => {
                 self.0.lock().snapshots_installed += 1;
             }
-            Seen::Stands { serves: true, .. } => {
+            SimEvent::RoleChanged { serves: true, .. } => {
                 let known = self.0.lock();
                 if let Some(id) = known.nodes.iter().find_map(|(_, node)| node.cluster_id()) {
                     known.cluster_id.get_or_init(|| id);
@@ -43,7 +46,7 @@ impl Nodes {
         }
     }
 
-    /// Is set when the cluster serves.
+    /// The cluster id, which is set once the cluster serves requests.
     pub(super) fn cluster_id(&self) -> Arc<OnceLock<ClusterId>> {
         self.0.lock().cluster_id.clone()
     }
@@ -57,25 +60,25 @@ impl Nodes {
         for _ in 0..20 {
             let mut states = Vec::new();
             for (_, node) in &nodes {
-                states.push(node.query(LeaseState::clone).await.map_err(wrong(when))?);
+                states.push(node.query(LeaseState::clone).await.map_err(failed_at(when))?);
             }
             if states.iter().any(|state| state.revision() != states[0].revision()) {
-                SimProcesses::sleep(SOON).await;
+                ProcessRuntime::sleep(LATENCY_MAX).await;
                 continue;
             }
             let bytes = states[0].snapshot();
             for state in &states {
                 let broken = state.broken_invariants();
                 if !broken.is_empty() {
-                    return Err(Wrong(format!("{when}: {broken:?}")));
+                    return Err(CheckError(format!("{when}: {broken:?}")));
                 }
                 if state.snapshot() != bytes {
-                    return Err(Wrong(format!("{when}: I5 the nodes have different states")));
+                    return Err(CheckError(format!("{when}: I5 the nodes have different states")));
                 }
             }
-            return check_state(states.swap_remove(0), size).map_err(wrong(when));
+            return check_state(states.swap_remove(0), size).map_err(failed_at(when));
         }
-        Err(Wrong(format!("{when}: the nodes are never at the same revision")))
+        Err(CheckError(format!("{when}: the nodes are never at the same revision")))
     }
 }
 
@@ -88,7 +91,7 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
     let mut restored = LeaseState::restore(&state.snapshot()).map_err(|bad| bad.to_string())?;
     let reads = |state: &LeaseState| {
         let resources = state.list("", None, usize::MAX);
-        let crowd = |name: &str| state.crowd(name, usize::MAX);
+        let crowd = |name: &str| state.resource_claims(name, usize::MAX);
         let crowds: Vec<_> = resources.iter().map(|one| crowd(one.resource.as_str())).collect();
         (state.snapshot(), resources, crowds, state.ended_len())
     };
@@ -106,14 +109,14 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
     }
 }
 
-impl Scene {
-    /// A follower misses a crowd of all kinds of claims, and must get it as a snapshot. The claims
+impl Scenario {
+    /// A follower misses many claims of all kinds, and must catch up from a snapshot. The claims
     /// are never ended.
-    pub(super) async fn snapshot_is_sent(&self) -> Outcome<()> {
+    pub(super) async fn check_snapshot_transfer(&self) -> Outcome<()> {
         let nodes = self.nodes.0.lock().nodes.clone();
         let follower = nodes.iter().find(|(_, node)| node.status().role != Role::Leader);
-        let follower = Place::Node(follower.ok_or_else(|| Wrong("no follower".to_owned()))?.0);
-        for other in (1..=NODES).map(Place::Node) {
+        let follower = Host::Node(follower.ok_or_else(|| CheckError("no follower".to_owned()))?.0);
+        for other in (1..=NODES).map(Host::Node) {
             self.network.cut(follower, other);
             self.network.cut(other, follower);
         }
@@ -126,18 +129,19 @@ impl Scene {
             };
             claim.ttl(LONG).wait(LONG).lock_delay(LONG).note(&format!("note {number}"))
         };
-        let mut leases = all((0..size).map(claim)).await.map_err(wrong("leases of all kinds"))?;
+        let mut leases =
+            all((0..size).map(claim)).await.map_err(failed_at("leases of all kinds"))?;
         let abandoned = leases.split_off(size / 2).into_iter().map(LeaseGuard::abandon);
-        all(abandoned).await.map_err(wrong("lock-delays"))?;
-        let writer = |_| self.heir.acquire("file").ttl(SHORT).wait(LONG).into_future();
+        all(abandoned).await.map_err(failed_at("lock-delays"))?;
+        let writer = |_| self.successor.acquire("file").ttl(SHORT).wait(LONG).into_future();
         let _waiting = start((0..size / 2).map(writer));
         // Time for the leader to purge the entries that the follower lacks.
-        SimProcesses::sleep(VERY_LATE).await;
+        ProcessRuntime::sleep(TIMEOUT).await;
         let installed = self.nodes.0.lock().snapshots_installed;
-        self.network.mend_all();
-        SimProcesses::sleep(SHORT).await;
+        self.network.heal_all();
+        ProcessRuntime::sleep(SHORT).await;
         if self.nodes.0.lock().snapshots_installed == installed {
-            return Err(Wrong(format!("{follower:?} has installed no snapshot")));
+            return Err(CheckError(format!("{follower:?} has installed no snapshot")));
         }
         self.nodes.check("after a snapshot was sent", size + size / 2).await
     }

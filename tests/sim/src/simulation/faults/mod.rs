@@ -1,7 +1,7 @@
-//! Causes the faults of a run. Each fault also plans its own end.
+//! Fault injection. Each fault also schedules its own repair.
 
 mod disks;
-mod paths;
+mod network;
 mod processes;
 
 use std::sync::atomic::Ordering;
@@ -10,95 +10,98 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_raft::{NodeFailure, Role};
 
-use super::delays::Slowness;
-use super::network::{Place, Weather};
+use super::delays::DelayMap;
+use super::event::SimEvent;
+use super::network::{Host, NetworkConditions};
 use super::plan::FaultClass;
 use super::process::{self, Pid};
-use super::seen::Seen;
-use super::world::{Due, Machine, World};
+use super::world::{Action, Machine, World};
 
 impl World {
-    /// Performs a planned action.
-    pub(crate) fn perform(&mut self, due: Due) {
+    /// Performs a scheduled action.
+    pub(crate) fn perform(&mut self, due: Action) {
         match due {
-            Due::Strike if self.faults_are_over() => {}
-            Due::Strike => {
-                self.strike();
-                let calm = self.plan.calm.as_millis() as u64;
-                let pause = Duration::from_millis(self.chance.u64(calm / 4..=calm * 2));
-                self.later(pause, Due::Strike);
+            Action::InjectFault if self.faults_are_over() => {}
+            Action::InjectFault => {
+                self.inject_fault();
+                let fault_interval = self.plan.fault_interval.as_millis() as u64;
+                let pause =
+                    Duration::from_millis(self.rng.u64(fault_interval / 4..=fault_interval * 2));
+                self.schedule_in(pause, Action::InjectFault);
             }
-            Due::StartNode(id) => self.start_node(id),
-            Due::KillNode(id, power) => {
+            Action::StartNode(id) => self.start_node(id),
+            Action::KillNode(id, power) => {
                 self.kill_node(id, power);
-                self.back_later(id);
+                self.schedule_restart(id);
             }
-            Due::StartStore => self.start_store(),
-            Due::KillStore => {
+            Action::StartStore => self.start_store(),
+            Action::KillStore => {
                 self.kill_store();
-                self.later(Duration::from_millis(300), Due::StartStore);
+                self.schedule_in(Duration::from_millis(300), Action::StartStore);
             }
-            Due::StartClient(id) => self.start_client(id),
-            Due::GoOn(pid) => process::go_on(pid),
-            Due::WakeUp(place) => self.wake_up(place),
-            Due::Mend(paths) => paths.iter().for_each(|(from, to)| self.network.mend(*from, *to)),
-            Due::EndFirewall(paths) => self.network.bar(&paths, false),
-            Due::EndSlowness => self.set_slowness(Slowness::new()),
-            Due::HearReplies(place) => self.network.lose_replies(place, false),
-            Due::Cut(paths) => paths.iter().for_each(|(from, to)| self.network.cut(*from, *to)),
-            Due::EndSlew(place) => self.slew(place, 0),
-            Due::RoomAgain(id) => self.machines[&id].disk.set_capacity(None),
-            Due::TrueDiskAgain(id) => self.true_disk_again(id),
-            Due::Operate => self.operate(),
-            Due::Replace(id) => self.replace(id),
-            Due::NewDisk(id) => self.new_disk(id),
+            Action::StartClient(id) => self.start_client(id),
+            Action::Resume(pid) => process::resume(pid),
+            Action::WakeUp(place) => self.wake_up(place),
+            Action::HealLinks(paths) => {
+                paths.iter().for_each(|(from, to)| self.network.heal_link(*from, *to))
+            }
+            Action::EndFirewall(paths) => self.network.set_firewall(&paths, false),
+            Action::EndSlowness => self.set_slowness(DelayMap::new()),
+            Action::EndReplyLoss(place) => self.network.lose_replies(place, false),
+            Action::Cut(paths) => paths.iter().for_each(|(from, to)| self.network.cut(*from, *to)),
+            Action::EndSlew(place) => self.slew(place, 0),
+            Action::FreeDiskSpace(id) => self.machines[&id].disk.set_capacity(None),
+            Action::RestoreOriginalDisk(id) => self.restore_original_disk(id),
+            Action::Operate => self.operate(),
+            Action::Replace(id) => self.replace(id),
+            Action::NewDisk(id) => self.new_disk(id),
         }
     }
 
-    pub(super) fn strike(&mut self) {
-        let classes = self.plan.classes.iter().copied().filter(|class| !class.is_weather());
+    pub(super) fn inject_fault(&mut self) {
+        let classes = self.plan.classes.iter().copied().filter(|class| !class.is_continuous());
         let classes: Vec<FaultClass> = classes.collect();
-        let Some(class) = self.chance.choice(&classes).copied() else { return };
-        let Some(what) = self.strike_with(class) else { return };
-        self.figures.fault(class, 1);
-        self.reporter.say(Seen::Fault(format!("{class}: {what}")));
+        let Some(class) = self.rng.choice(&classes).copied() else { return };
+        let Some(what) = self.inject(class) else { return };
+        self.stats.fault(class, 1);
+        self.reporter.emit(SimEvent::Fault(format!("{class}: {what}")));
     }
 
-    /// Causes a fault of this class, and describes it. Returns `None` if the fault is not possible
+    /// Injects a fault of this class, and describes it. Returns `None` if the fault is not possible
     /// now.
-    pub(super) fn strike_with(&mut self, class: FaultClass) -> Option<String> {
-        let node = self.some_node();
+    pub(super) fn inject(&mut self, class: FaultClass) -> Option<String> {
+        let node = self.pick_node();
         match class {
-            FaultClass::Kill => self.strike_kill(node, false),
-            FaultClass::PowerCut => self.strike_kill(node, true),
+            FaultClass::Kill => self.inject_kill(node, false),
+            FaultClass::PowerCut => self.inject_kill(node, true),
             FaultClass::PowerCutInWrite => self.power_cut_in_write(node),
             FaultClass::OrderlyStop => self.orderly_stop(node),
-            FaultClass::Pause => self.pause(Place::Node(node), 50..4_000),
+            FaultClass::Pause => self.pause(Host::Node(node), 50..4_000),
             FaultClass::Suspend => self.sleep_machine(false),
             FaultClass::Freeze => self.sleep_machine(true),
             FaultClass::Blackout => self.blackout(),
             FaultClass::Transfer => self.transfer(node),
             FaultClass::Snapshot => self.snapshot(node),
             FaultClass::Isolate => self.isolate(node),
-            FaultClass::OneWay => self.one_way(node),
-            FaultClass::Bridge => self.bridge(node),
+            FaultClass::OneWay => self.cut_one_way(node),
+            FaultClass::Bridge => self.inject_bridge_partition(node),
             FaultClass::Flap => self.flap(node),
             FaultClass::CutClients => self.cut_clients(node),
             FaultClass::LostReplies => self.lose_replies(node),
-            FaultClass::Slowness => self.strike_slowness(),
-            FaultClass::Firewall => self.strike_firewall(node),
-            FaultClass::ClockSlew => self.strike_slew(),
+            FaultClass::Slowness => self.inject_slowness(),
+            FaultClass::Firewall => self.inject_firewall(node),
+            FaultClass::ClockSlew => self.inject_slew(),
             FaultClass::FailedSync | FaultClass::FailedWrite | FaultClass::FullDisk => {
-                self.hurt_disk(node, class)
+                self.inject_disk_fault(node, class)
             }
             FaultClass::BitFlip | FaultClass::WipedDisk | FaultClass::OldDisk => {
-                self.lose_memory(class)
+                self.inject_data_loss(class)
             }
             FaultClass::StorePowerCut => self.store_power_cut(),
-            FaultClass::ClientKill => self.strike_client_kill(),
+            FaultClass::ClientKill => self.inject_client_kill(),
             FaultClass::ClientPause => {
-                let client = self.chance.u64(1..=self.plan.clients);
-                self.pause(Place::Client(client), 100..8_000)
+                let client = self.rng.u64(1..=self.plan.clients);
+                self.pause(Host::Client(client), 100..8_000)
             }
             // These faults act during the whole run.
             FaultClass::Loss
@@ -112,57 +115,58 @@ impl World {
 
     /// Picks the leader in half of the cases, because its faults have the largest effect. Otherwise
     /// picks any node.
-    pub(super) fn some_node(&mut self) -> u64 {
+    pub(super) fn pick_node(&mut self) -> u64 {
         let nodes = self.machines.iter();
         let mut roles = nodes.filter_map(|(id, m)| Some((*id, m.node.as_ref()?.status().role)));
         let leader = roles.find(|(_, role)| *role == Role::Leader).map(|(id, _)| id);
-        let any = self.chance.u64(1..=self.plan.nodes);
-        if self.chance.bool() { leader.unwrap_or(any) } else { any }
+        let any = self.rng.u64(1..=self.plan.nodes);
+        if self.rng.bool() { leader.unwrap_or(any) } else { any }
     }
 
     pub(super) fn ms(&mut self, range: std::ops::Range<u64>) -> Duration {
-        Duration::from_millis(self.chance.u64(range))
+        Duration::from_millis(self.rng.u64(range))
     }
 
-    /// Ends all faults, and starts the nodes and the store if they do not run. After this call, no
-    /// new faults happen.
-    pub(crate) fn mend_everything(&mut self) {
+    /// Heals all faults, and restarts stopped nodes and the store. No more faults are injected
+    /// afterwards.
+    pub(crate) fn heal_all_faults(&mut self) {
         self.progress.faults_are_over.store(true, Ordering::Relaxed);
-        self.clients.values().filter_map(|machine| machine.pid).for_each(process::go_on);
-        self.forget_planned();
-        self.end_failed();
-        self.network.mend_all();
-        self.set_slowness(Slowness::new());
-        self.network.set_weather(Weather::calm());
+        self.clients.values().filter_map(|machine| machine.pid).for_each(process::resume);
+        self.cancel_scheduled_faults();
+        self.kill_failed_nodes();
+        self.network.heal_all();
+        self.set_slowness(DelayMap::new());
+        self.network.set_conditions(NetworkConditions::ideal());
         for id in 1..=self.plan.nodes {
             self.machines[&id].disk.set_capacity(None);
             self.machines[&id].disk.forget_faults();
-            self.wake_up(Place::Node(id));
-            self.slew(Place::Node(id), 0);
-            if self.machines[&id].put_aside.is_some() && self.machines[&id].out {
-                self.true_disk_again(id);
+            self.wake_up(Host::Node(id));
+            self.slew(Host::Node(id), 0);
+            if self.machines[&id].saved_disk.is_some() && self.machines[&id].is_excluded {
+                self.restore_original_disk(id);
             }
             self.start_node(id);
         }
         for id in 1..=self.plan.clients {
-            self.wake_up(Place::Client(id));
-            self.slew(Place::Client(id), 0);
+            self.wake_up(Host::Client(id));
+            self.slew(Host::Client(id), 0);
         }
         self.store.file.forget_faults();
         self.start_store();
     }
 
-    /// Removes planned kills and cuts, because the repaired cluster must run without them. Also
-    /// removes planned changes of disks, because the repair makes them at once.
-    fn forget_planned(&mut self) {
-        let takes =
-            |due: &Due| matches!(due, Due::KillNode(..) | Due::TrueDiskAgain(_) | Due::Cut(_));
-        self.agenda.retain(|_, due| !takes(due));
+    /// Cancels scheduled kills and partitions. Also cancels scheduled disk swaps, because healing
+    /// performs them immediately.
+    fn cancel_scheduled_faults(&mut self) {
+        let takes = |due: &Action| {
+            matches!(due, Action::KillNode(..) | Action::RestoreOriginalDisk(_) | Action::Cut(_))
+        };
+        self.schedule.retain(|_, due| !takes(due));
     }
 
-    /// Kills nodes that have stopped because of a disk fault, so that they can be started again.
-    fn end_failed(&mut self) {
-        // The status would not do, because it shows a failure a moment later.
+    /// Kills nodes that have stopped because of a disk fault, so that they can be restarted.
+    fn kill_failed_nodes(&mut self) {
+        // The node's status is not used here, because it reports a failure with a delay.
         let failed = |machine: &Machine| machine.node.as_ref()?.failed().now_or_never();
         let nodes = self.machines.iter();
         let failed: Vec<_> = nodes.filter_map(|(id, m)| Some((*id, failed(m)?))).collect();
@@ -176,16 +180,20 @@ impl World {
         (1..=self.plan.nodes).filter(move |other| *other != node)
     }
 
-    /// The machines whose nodes are members and have lost nothing.
+    /// The machines whose nodes are members and have lost no data.
     pub(crate) fn members(&self) -> Vec<u64> {
-        self.machines.iter().filter(|(_, machine)| !machine.out).map(|(id, _)| *id).collect()
+        self.machines
+            .iter()
+            .filter(|(_, machine)| !machine.is_excluded)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    pub(super) fn pid_of(&self, place: Place) -> Option<Pid> {
+    pub(super) fn pid_of(&self, place: Host) -> Option<Pid> {
         match place {
-            Place::Node(id) => self.machines[&id].pid,
-            Place::Client(id) => self.clients[&id].pid,
-            Place::Store => self.store.pid,
+            Host::Node(id) => self.machines[&id].pid,
+            Host::Client(id) => self.clients[&id].pid,
+            Host::Store => self.store.pid,
         }
     }
 }

@@ -9,7 +9,7 @@ use leasehold_raft::AppliedBatch;
 use leasehold_types::{EventKind, RequestId};
 
 use super::Oracle;
-use crate::simulation::seen::Seen;
+use crate::simulation::event::SimEvent;
 
 /// A call with a token, as its client has recorded it.
 struct Call<'a> {
@@ -21,8 +21,8 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    fn of(seen: &'a Seen) -> Option<Self> {
-        let Seen::Recorded { record, .. } = seen else { return None };
+    fn of(sim_event: &'a SimEvent) -> Option<Self> {
+        let SimEvent::Recorded { record, .. } = sim_event else { return None };
         match record {
             Record::Read(it) => {
                 Some(Self::new(&it.resource, it.token?.get(), it.invoked_ns, &it.outcome))
@@ -43,15 +43,15 @@ impl<'a> Call<'a> {
 
 /// For each resource, the refused tokens with the time of their first refusal.
 #[derive(Default)]
-pub(super) struct RefusalsLast(BTreeMap<String, BTreeMap<u64, Duration>>);
+pub(super) struct StaleTokenOracle(BTreeMap<String, BTreeMap<u64, Duration>>);
 
-impl Oracle for RefusalsLast {
+impl Oracle for StaleTokenOracle {
     fn name(&self) -> &'static str {
         "F1 a refused token stays refused"
     }
 
-    fn see(&mut self, at: Duration, seen: &Seen) -> Result<(), String> {
-        let Some(Call { resource, token, invoked, is_accepted, is_too_old }) = Call::of(seen)
+    fn observe(&mut self, at: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        let Some(Call { resource, token, invoked, is_accepted, is_too_old }) = Call::of(sim_event)
         else {
             return Ok(());
         };
@@ -70,15 +70,15 @@ impl Oracle for RefusalsLast {
 
 /// The tokens of the held leases.
 #[derive(Default)]
-pub(super) struct HoldersPass(BTreeMap<RequestId, u64>);
+pub(super) struct HeldTokenOracle(BTreeMap<RequestId, u64>);
 
-impl Oracle for HoldersPass {
+impl Oracle for HeldTokenOracle {
     fn name(&self) -> &'static str {
         "F3 the store accepts every held lease"
     }
 
-    fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
-        match Call::of(seen)
+    fn observe(&mut self, _: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        match Call::of(sim_event)
             .filter(|it| it.is_too_old && self.0.values().any(|held| *held == it.token))
         {
             Some(Call { resource, token, .. }) => Err(format!("{resource} refused {token}")),

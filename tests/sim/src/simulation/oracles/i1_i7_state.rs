@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use super::Oracle;
-use crate::simulation::seen::Seen;
+use crate::simulation::event::SimEvent;
 
-pub(super) struct StateHolds;
+pub(super) struct StateInvariantOracle;
 
-impl Oracle for StateHolds {
+impl Oracle for StateInvariantOracle {
     fn name(&self) -> &'static str {
         "I1-I7 in one state"
     }
 
-    fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
-        match seen {
-            Seen::State { node, state } if !state.broken.is_empty() => {
+    fn observe(&mut self, _: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        match sim_event {
+            SimEvent::State { node, state } if !state.broken.is_empty() => {
                 Err(format!("node {node} at revision {}: {:?}", state.revision, state.broken))
             }
             _ => Ok(()),

@@ -10,12 +10,12 @@ use leasehold_types::{EventKind, FencingToken, LeaseKind, RequestId};
 use super::Oracle;
 
 #[derive(Default)]
-pub(super) struct TokensGrow {
+pub(super) struct TokenMonotonicityOracle {
     last: Option<FencingToken>,
     readers: BTreeMap<RequestId, FencingToken>,
 }
 
-impl Oracle for TokensGrow {
+impl Oracle for TokenMonotonicityOracle {
     fn name(&self) -> &'static str {
         "I2 tokens grow"
     }

@@ -8,19 +8,19 @@ use leasehold_types::{EventKind, FencingToken, LeaseTime, RequestId};
 
 use super::Oracle;
 
-pub(super) struct GrantedOnce {
+pub(super) struct SingleGrantOracle {
     memory_ms: u64,
     /// The token of each granted request, and the lease time at which its claim ended.
     grants: BTreeMap<RequestId, (FencingToken, Option<LeaseTime>)>,
 }
 
-impl GrantedOnce {
+impl SingleGrantOracle {
     pub(super) fn new(memory_ms: u64) -> Self {
         Self { memory_ms, grants: BTreeMap::new() }
     }
 }
 
-impl Oracle for GrantedOnce {
+impl Oracle for SingleGrantOracle {
     fn name(&self) -> &'static str {
         "I4 one id is granted once"
     }

@@ -4,27 +4,27 @@ use std::collections::BTreeMap;
 
 use leasehold_raft::{AppliedBatch, Change};
 
-use crate::simulation::seen::Seen;
+use crate::simulation::event::SimEvent;
 
 pub(super) const NAME: &str = "I5 replicas agree";
 
 /// The batch at each log index, and the digest of the state at each revision.
 #[derive(Default)]
-pub(super) struct Log {
+pub(super) struct MergedLog {
     batches: BTreeMap<u64, AppliedBatch>,
     /// The log index of the last batch that the other oracles have checked.
     newest: Option<u64>,
     states: BTreeMap<u64, (u64, u64)>,
 }
 
-impl Log {
-    pub(super) fn see(&mut self, seen: &Seen) -> Result<(), String> {
-        match seen {
-            Seen::Applied { node, change } => match change {
+impl MergedLog {
+    pub(super) fn observe(&mut self, sim_event: &SimEvent) -> Result<(), String> {
+        match sim_event {
+            SimEvent::Applied { node, change } => match change {
                 Change::Batch(batch) => self.applied(*node, batch),
                 Change::SnapshotInstalled { .. } => Ok(()),
             },
-            Seen::State { node, state } => {
+            SimEvent::State { node, state } => {
                 let (first, digest) =
                     *self.states.entry(state.revision.0).or_insert((*node, state.digest));
                 match digest == state.digest {

@@ -8,14 +8,14 @@ use leasehold_types::{EventKind, RequestId, ResourceName};
 
 use super::Oracle;
 use leasehold_history::kinds::Lease;
-use leasehold_history::record::Terms;
+use leasehold_history::record::ClaimOptions;
 
 #[derive(Default)]
-pub(super) struct Exclusion {
+pub(super) struct MutualExclusionOracle {
     held: BTreeMap<ResourceName, BTreeMap<RequestId, Lease>>,
 }
 
-impl Oracle for Exclusion {
+impl Oracle for MutualExclusionOracle {
     fn name(&self) -> &'static str {
         "I6 exclusion"
     }
@@ -24,11 +24,11 @@ impl Oracle for Exclusion {
         for event in &batch.events {
             let resource = &event.resource;
             let held = self.held.entry(resource.clone()).or_default();
-            let terms = Terms::of(event.lease_kind, event.slot);
+            let terms = ClaimOptions::of(event.lease_kind, event.slot);
             match event.kind {
                 EventKind::Granted { token, .. } => {
                     let lease = Lease { token: token.into(), terms };
-                    if let Some(misfit) = lease.misfit(held.values().copied()) {
+                    if let Some(misfit) = lease.conflict(held.values().copied()) {
                         return Err(format!("{resource}: {misfit}"));
                     }
                     held.insert(event.request, lease);

@@ -10,11 +10,11 @@ use leasehold_types::{EventKind, RequestId, ResourceName};
 use super::Oracle;
 
 #[derive(Default)]
-pub(super) struct Fifo {
+pub(super) struct FifoOracle {
     queues: BTreeMap<ResourceName, VecDeque<RequestId>>,
 }
 
-impl Oracle for Fifo {
+impl Oracle for FifoOracle {
     fn name(&self) -> &'static str {
         "I7 first come, first served"
     }

@@ -4,7 +4,7 @@
 //! the nodes apply are first merged into one log. The first node that applies a log index
 //! determines its content, and all other nodes must apply the same (I5).
 
-mod c1_belief;
+mod c1_client_validity;
 mod f1_f3_fence;
 mod i1_i7_state;
 mod i2_tokens_grow;
@@ -12,7 +12,7 @@ mod i4_granted_once;
 mod i5_replicas_agree;
 mod i6_exclusion;
 mod i7_fifo;
-mod l8_answers_soon;
+mod l8_latency;
 mod s11_majority;
 mod s11_replication;
 
@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use leasehold_raft::{AppliedBatch, Change};
 
+use super::event::SimEvent;
 use super::plan::{FaultClass, Plan};
-use super::seen::Seen;
-use i5_replicas_agree::Log;
+use i5_replicas_agree::MergedLog;
 
 /// Checks one property.
 pub(super) trait Oracle {
@@ -30,8 +30,8 @@ pub(super) trait Oracle {
     fn name(&self) -> &'static str;
 
     /// Checks an event.
-    fn see(&mut self, at: Duration, seen: &Seen) -> Result<(), String> {
-        let _ = (at, seen);
+    fn observe(&mut self, at: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        let _ = (at, sim_event);
         Ok(())
     }
 
@@ -48,54 +48,54 @@ pub(super) trait Oracle {
 pub struct Violation {
     /// The name of the property.
     pub oracle: String,
-    /// The true time of the event that showed it.
+    /// The virtual time of the event that revealed the violation.
     pub at: Duration,
     /// What happened.
     pub what: String,
 }
 
 /// All oracles of a run.
-pub(crate) struct Court {
-    log: Log,
+pub(crate) struct Oracles {
+    log: MergedLog,
     oracles: Vec<Box<dyn Oracle>>,
 }
 
-impl Court {
+impl Oracles {
     pub(crate) fn new(plan: &Plan) -> Self {
         let memory_ms = plan.settings.ended_memory_ms;
         let mut oracles: Vec<Box<dyn Oracle>> = vec![
-            Box::new(i1_i7_state::StateHolds),
-            Box::new(i2_tokens_grow::TokensGrow::default()),
-            Box::new(i4_granted_once::GrantedOnce::new(memory_ms)),
-            Box::new(i6_exclusion::Exclusion::default()),
-            Box::new(i7_fifo::Fifo::default()),
-            Box::new(f1_f3_fence::RefusalsLast::default()),
-            Box::new(f1_f3_fence::HoldersPass::default()),
+            Box::new(i1_i7_state::StateInvariantOracle),
+            Box::new(i2_tokens_grow::TokenMonotonicityOracle::default()),
+            Box::new(i4_granted_once::SingleGrantOracle::new(memory_ms)),
+            Box::new(i6_exclusion::MutualExclusionOracle::default()),
+            Box::new(i7_fifo::FifoOracle::default()),
+            Box::new(f1_f3_fence::StaleTokenOracle::default()),
+            Box::new(f1_f3_fence::HeldTokenOracle::default()),
         ];
-        // This property holds only if the clocks have an allowed error.
+        // C1 holds only if clock drift stays within the allowed bound.
         if !plan.has(FaultClass::ClockRatesBeyond) {
-            oracles.push(Box::new(c1_belief::BeliefInsideLease::default()));
+            oracles.push(Box::new(c1_client_validity::ClientValidityOracle::default()));
         }
         let rest: [Box<dyn Oracle>; 2] = [
-            Box::new(s11_majority::OnAMajority),
-            Box::new(s11_replication::Replication::default()),
+            Box::new(s11_majority::DurabilityOracle),
+            Box::new(s11_replication::ReplicationOracle::default()),
         ];
         oracles.extend(rest);
-        oracles.push(Box::new(l8_answers_soon::AnswersSoon::new(
+        oracles.push(Box::new(l8_latency::LatencyOracle::new(
             plan.sync,
             Duration::from_millis(plan.ttl_ms.1),
             plan.keeps_events(),
         )));
-        Self { log: Log::default(), oracles }
+        Self { log: MergedLog::default(), oracles }
     }
 
     /// Lets all oracles check one event.
-    pub(crate) fn see(&mut self, at: Duration, seen: &Seen) -> Result<(), Violation> {
+    pub(crate) fn observe(&mut self, at: Duration, sim_event: &SimEvent) -> Result<(), Violation> {
         let judge = |name: &str, verdict: Result<(), String>| {
             verdict.map_err(|what| Violation { oracle: name.to_owned(), at, what })
         };
-        judge(i5_replicas_agree::NAME, self.log.see(seen))?;
-        if let Seen::Applied { change, .. } = seen
+        judge(i5_replicas_agree::NAME, self.log.observe(sim_event))?;
+        if let SimEvent::Applied { change, .. } = sim_event
             && let Change::Batch(batch) = change
             && self.log.is_new(batch)
         {
@@ -104,7 +104,7 @@ impl Court {
             }
         }
         for oracle in &mut self.oracles {
-            judge(oracle.name(), oracle.see(at, seen))?;
+            judge(oracle.name(), oracle.observe(at, sim_event))?;
         }
         Ok(())
     }

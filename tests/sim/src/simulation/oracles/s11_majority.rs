@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Oracle;
-use crate::simulation::log_on_disk::Kept;
-use crate::simulation::seen::Seen;
+use crate::simulation::event::SimEvent;
+use crate::simulation::log_on_disk::DurableEntry;
 
 #[derive(Default)]
-pub(super) struct OnAMajority;
+pub(super) struct DurabilityOracle;
 
-impl Oracle for OnAMajority {
+impl Oracle for DurabilityOracle {
     fn name(&self) -> &'static str {
-        "S11 applied is on a majority's disks"
+        "S11 applied entries are durable on a majority"
     }
 
-    fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
-        let Seen::LogsOnDisk { index, logs } = seen else { return Ok(()) };
+    fn observe(&mut self, _: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        let SimEvent::LogsOnDisk { index, logs } = sim_event else { return Ok(()) };
         let mut configs = logs.iter().map(|voters| voters.iter().map(|(_, kept)| *kept));
         if configs.any(is_on_a_majority) {
             return Ok(());
@@ -27,18 +27,18 @@ impl Oracle for OnAMajority {
     }
 }
 
-fn is_on_a_majority(logs: impl Iterator<Item = Kept>) -> bool {
-    let (mut nodes, mut whatever_it_is, mut by_term) = (0, 0, BTreeMap::<u64, usize>::new());
+fn is_on_a_majority(logs: impl Iterator<Item = DurableEntry>) -> bool {
+    let (mut nodes, mut any_term, mut by_term) = (0, 0, BTreeMap::<u64, usize>::new());
     for kept in logs {
         nodes += 1;
         match kept {
-            Kept::Entry(term) => *by_term.entry(term).or_default() += 1,
-            Kept::Purged | Kept::Unasked => whatever_it_is += 1,
-            Kept::Nothing => {}
+            DurableEntry::Entry(term) => *by_term.entry(term).or_default() += 1,
+            DurableEntry::Purged | DurableEntry::Unchecked => any_term += 1,
+            DurableEntry::Nothing => {}
         }
     }
     let most = by_term.values().max().copied().unwrap_or_default();
-    most + whatever_it_is > nodes / 2
+    most + any_term > nodes / 2
 }
 
 #[cfg(test)]
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_entries_of_two_terms_are_no_majority_of_three() {
-        use Kept::{Entry, Nothing, Purged, Unasked};
-        let holds = |logs: &[Kept]| is_on_a_majority(logs.iter().copied());
+    fn entries_with_different_terms_do_not_form_a_majority() {
+        use DurableEntry::{Entry, Nothing, Purged, Unchecked};
+        let holds = |logs: &[DurableEntry]| is_on_a_majority(logs.iter().copied());
         assert!(holds(&[Entry(1), Entry(1), Nothing]));
         assert!(!holds(&[Entry(1), Entry(2), Nothing]));
         assert!(!holds(&[Entry(1), Nothing, Nothing]));
         assert!(holds(&[Entry(1), Purged, Nothing]));
-        assert!(holds(&[Entry(1), Unasked, Entry(2)]));
-        assert!(!holds(&[Entry(1), Unasked, Nothing, Nothing, Nothing]));
+        assert!(holds(&[Entry(1), Unchecked, Entry(2)]));
+        assert!(!holds(&[Entry(1), Unchecked, Nothing, Nothing, Nothing]));
     }
 }

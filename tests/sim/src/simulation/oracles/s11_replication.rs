@@ -7,53 +7,55 @@ use std::time::Duration;
 use leasehold_raft::Role;
 
 use super::Oracle;
-use crate::simulation::seen::{Seen, is_removal};
+use crate::simulation::event::{SimEvent, is_removal};
 
 #[derive(Default)]
-pub(super) struct Replication {
+pub(super) struct ReplicationOracle {
     /// The leader of each term: its machine, and the number of its disk.
     leaders: BTreeMap<u64, (u64, u64)>,
     terms: BTreeMap<u64, u64>,
     applied: BTreeMap<u64, u64>,
-    hurt: BTreeSet<u64>,
+    faulty_disks: BTreeSet<u64>,
     /// The nodes that are being removed. They stop when they notice it.
     leaving: BTreeSet<u64>,
-    /// How many new disks a machine has got. Each makes another node.
+    /// Number of disk replacements per machine. Each gives the machine a new node id.
     disks: BTreeMap<u64, u64>,
 }
 
-impl Oracle for Replication {
+impl Oracle for ReplicationOracle {
     fn name(&self) -> &'static str {
         "S11 replication"
     }
 
-    fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
-        match seen {
-            Seen::DiskHurt { node } => _ = self.hurt.insert(*node),
-            Seen::Leaves { node } => _ = self.leaving.insert(*node),
-            Seen::NewDisk { node } => {
+    fn observe(&mut self, _: Duration, sim_event: &SimEvent) -> Result<(), String> {
+        match sim_event {
+            SimEvent::DiskFaultInjected { node } => _ = self.faulty_disks.insert(*node),
+            SimEvent::RemovalStarted { node } => _ = self.leaving.insert(*node),
+            SimEvent::NewDisk { node } => {
                 *self.disks.entry(*node).or_default() += 1;
                 self.terms.remove(node);
-                self.hurt.remove(node);
+                self.faulty_disks.remove(node);
                 self.leaving.remove(node);
             }
-            Seen::Failed { node, why } if is_removal(why) && !self.leaving.contains(node) => {
-                return Err(format!("node {node} stopped, but nobody removed it"));
+            SimEvent::Failed { node, why } if is_removal(why) && !self.leaving.contains(node) => {
+                return Err(format!("node {node} stopped, but was not removed"));
             }
-            Seen::Failed { node, why } if !is_removal(why) && !self.hurt.contains(node) => {
-                return Err(format!("node {node} stopped although its disk is whole: {why}"));
+            SimEvent::Failed { node, why }
+                if !is_removal(why) && !self.faulty_disks.contains(node) =>
+            {
+                return Err(format!("node {node} stopped without a disk fault: {why}"));
             }
-            Seen::Booted { node, outcome } => {
+            SimEvent::Booted { node, outcome } => {
                 self.applied.remove(node);
                 match outcome {
-                    Err(why) if !self.hurt.contains(node) => {
+                    Err(why) if !self.faulty_disks.contains(node) => {
                         return Err(format!("node {node} does not start: {why}"));
                     }
                     _ => {}
                 }
             }
-            Seen::Stands { node, term, role, applied, .. } => {
-                self.stands(*node, *term, *role, *applied)?
+            SimEvent::RoleChanged { node, term, role, applied, .. } => {
+                self.check_status(*node, *term, *role, *applied)?
             }
             _ => {}
         }
@@ -61,8 +63,8 @@ impl Oracle for Replication {
     }
 }
 
-impl Replication {
-    fn stands(
+impl ReplicationOracle {
+    fn check_status(
         &mut self,
         node: u64,
         term: u64,
@@ -81,7 +83,7 @@ impl Replication {
         }
         let (last_term, last_applied) =
             (self.terms.entry(node).or_default(), self.applied.entry(node).or_default());
-        if term < *last_term && role != Role::Stopped && !self.hurt.contains(&node) {
+        if term < *last_term && role != Role::Stopped && !self.faulty_disks.contains(&node) {
             return Err(format!("node {node} went from term {last_term} back to {term}"));
         }
         if applied.is_some_and(|applied| applied < *last_applied) {

@@ -1,8 +1,8 @@
-//! Hostile clients. They call every method, also those for which they have no right.
+//! Hostile clients, which call every method with or without permission.
 //!
 //! They present the tokens and proofs of all clients, and the request ids of each other. They do
 //! not use the request ids of honest clients, because a request id is meant to be enough to end a
-//! lease. Only the monitor reads their answers.
+//! lease. Only the monitor reads their responses.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -29,21 +29,21 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
-use super::super::calls::Dialler;
+use super::super::calls::SimConnector;
 use super::super::mutations::put;
-use super::super::network::{Network, Place};
-use super::super::process::{self, SimProcesses};
+use super::super::network::{Host, Network};
+use super::super::process::{self, ProcessRuntime};
 use super::super::random;
-use super::messages::{FORGED, Fence, Method};
+use super::messages::{FORGED, FencedAccess, Method};
 use super::rules::{HOSTILE, OPERATOR};
-use super::{CONTESTED, Security};
+use super::{CONTESTED, SecurityHarness};
 
 const RESOURCES: [&str; 7] =
     ["open/a", "open/a", "open/a", "open/ab", "open/b/c", "opener", "counter/0"];
 const PREFIXES: [&str; 7] = ["", "open/", "open/", "open/a", "open/b/", "open", "counter/"];
-/// Half of all messages, and all in a repaired cluster, are for these methods, because their calls
-/// stay open while the rules change.
-const FAVOURITES: [rpcs::Rpc; 6] = [
+/// Methods whose calls stay open across rule changes. They get half of all messages, and all of
+/// them in the fault-free period.
+const LONG_LIVED_RPCS: [rpcs::Rpc; 6] = [
     rpcs::SESSION,
     rpcs::SESSION,
     rpcs::STORE_WRITE_STREAM,
@@ -55,27 +55,32 @@ const FAVOURITES: [rpcs::Rpc; 6] = [
 const PAUSE_MAX_MS: u64 = 200;
 
 /// Starts one process for all hostile clients. It ends when `ending` is set.
-pub(super) fn start(security: Security, network: Network, nodes: u64, ending: Arc<AtomicBool>) {
+pub(super) fn start(
+    security: SecurityHarness,
+    network: Network,
+    nodes: u64,
+    ending: Arc<AtomicBool>,
+) {
     let pid = process::new_process();
-    let chance = random::stream(security.seed, "hostile clients");
+    let rng = random::stream(security.seed, "hostile clients");
     let (streams, request_ids) = Default::default();
     let mut hostile =
-        Hostile { security, network, nodes, chance, client: 0, sent: 0, streams, request_ids };
+        HostileClients { security, network, nodes, rng, client: 0, sent: 0, streams, request_ids };
     process::spawn_in(pid, async move {
         while !ending.load(Ordering::Relaxed) {
             hostile.send();
-            process::sleep(Duration::from_millis(hostile.chance.u64(1..PAUSE_MAX_MS))).await;
+            process::sleep(Duration::from_millis(hostile.rng.u64(1..PAUSE_MAX_MS))).await;
         }
         hostile.security.monitor.lock().is_over = true;
         process::kill(pid);
     });
 }
 
-struct Hostile {
-    security: Security,
+struct HostileClients {
+    security: SecurityHarness,
     network: Network,
     nodes: u64,
-    chance: fastrand::Rng,
+    rng: fastrand::Rng,
     /// The client that sends the current message.
     client: u64,
     /// Number of messages so far. It makes attempts, holders, keys and forged tokens unique.
@@ -85,18 +90,18 @@ struct Hostile {
     request_ids: Vec<Bytes>,
 }
 
-impl Hostile {
+impl HostileClients {
     fn pick<T: Clone>(&mut self, from: &[T]) -> T {
-        from[self.chance.usize(..from.len())].clone()
+        from[self.rng.usize(..from.len())].clone()
     }
 
     /// Sends one random message as a random client.
     fn send(&mut self) {
         let (client, principal) = self.pick(&HOSTILE);
-        let is_calm = self.security.monitor.lock().calm_since.is_some();
-        let rpcs = if self.chance.bool() && !is_calm { rpcs::ALL } else { &FAVOURITES[..] };
+        let is_fault_free = self.security.monitor.lock().fault_free_since.is_some();
+        let rpcs = if self.rng.bool() && !is_fault_free { rpcs::ALL } else { &LONG_LIVED_RPCS[..] };
         let path = self.pick(rpcs).method;
-        // An allowed backup needs threads.
+        // Skip authorised backups, because they need real threads.
         if principal == OPERATOR && path.ends_with("/Backup") {
             return;
         }
@@ -115,15 +120,16 @@ impl Hostile {
     fn call(&mut self, path: &'static str, is_stream: bool) -> UnboundedSender<Bytes> {
         let host = match path.contains(".store.") {
             true => "store".to_owned(),
-            false => format!("client-{}", self.chance.u64(1..=self.nodes)),
+            false => format!("client-{}", self.rng.u64(1..=self.nodes)),
         };
         let endpoint = Endpoint::from_shared(format!("http://{host}:1")).expect("an address");
-        let dialler = Dialler { network: self.network.clone(), from: Place::Client(self.client) };
-        let mut channel = dialler.connect_lazily(endpoint);
+        let connector =
+            SimConnector { network: self.network.clone(), from: Host::Client(self.client) };
+        let mut channel = connector.connect_lazily(endpoint);
         let (sender, frames) = mpsc::unbounded_channel();
         let (open, closed) = tokio::sync::oneshot::channel();
         let request = http::Request::post(format!("/{path}"));
-        let request = request.body(Body::new(Requests { frames, closed })).expect("a request");
+        let request = request.body(Body::new(RequestBody { frames, closed })).expect("a request");
         let call = async move {
             let _open: tokio::sync::oneshot::Sender<()> = open;
             poll_fn(|context| channel.poll_ready(context)).await.ok()?;
@@ -132,7 +138,9 @@ impl Hostile {
             Some(())
         };
         let lasts = Duration::from_secs(if is_stream { 20 } else { 5 });
-        drop(SimProcesses::spawn(async move { SimProcesses::timeout(lasts, call).await.is_ok() }));
+        drop(ProcessRuntime::spawn(
+            async move { ProcessRuntime::timeout(lasts, call).await.is_ok() },
+        ));
         sender
     }
 
@@ -149,18 +157,18 @@ impl Hostile {
                 lease::ListRequest { prefix, ..Default::default() }.encode_to_vec()
             }
             Method::Watch => {
-                let exact = self.chance.bool();
+                let exact = self.rng.bool();
                 let prefix = self.pick(if exact { &RESOURCES } else { &PREFIXES }).to_owned();
                 lease::WatchRequest { prefix, exact, after_revision: None }.encode_to_vec()
             }
             Method::History => {
-                let exact = self.chance.bool();
+                let exact = self.rng.bool();
                 let prefix = self.pick(if exact { &RESOURCES } else { &PREFIXES }).to_owned();
                 admin::HistoryRequest { prefix, exact, limit: 9, ..Default::default() }
                     .encode_to_vec()
             }
             Method::Session => {
-                let command = Some(match self.chance.u8(..10) {
+                let command = Some(match self.rng.u8(..10) {
                     0 | 1 => Command::Renew(self.renew()),
                     2 => Command::Release(self.release()),
                     3 => Command::Cancel(self.cancel()),
@@ -181,14 +189,14 @@ impl Hostile {
                 store::WriteStreamRequest { attempt: self.sent, write }.encode_to_vec()
             }
             Method::StoreGet => {
-                let Fence { cluster_id, resource, token, proof, .. } = self.fence();
-                let (key, token) = ("count".to_owned(), self.chance.bool().then_some(token));
+                let FencedAccess { cluster_id, resource, token, proof, .. } = self.fence();
+                let (key, token) = ("count".to_owned(), self.rng.bool().then_some(token));
                 store::GetRequest { resource, key, token, cluster_id, proof, database_id: 0 }
                     .encode_to_vec()
             }
             Method::StoreList => {
-                let Fence { cluster_id, resource, token, proof, .. } = self.fence();
-                let token = self.chance.bool().then_some(token);
+                let FencedAccess { cluster_id, resource, token, proof, .. } = self.fence();
+                let token = self.rng.bool().then_some(token);
                 store::ListRequest { resource, token, cluster_id, proof, ..Default::default() }
                     .encode_to_vec()
             }
@@ -205,7 +213,7 @@ impl Hostile {
 
     /// A recent lease of any client, mostly of a hostile one.
     fn lease(&mut self) -> lease::Lease {
-        let (any, age) = (self.chance.u8(..3) == 0, self.chance.usize(..3));
+        let (any, age) = (self.rng.u8(..3) == 0, self.rng.usize(..3));
         let monitor = self.security.monitor.lock();
         let leases = monitor.leases.values().rev();
         let lease = leases.filter(|lease| any || lease.resource.starts_with(CONTESTED)).nth(age);
@@ -218,20 +226,20 @@ impl Hostile {
     }
 
     fn new_request_id(&mut self) -> Bytes {
-        self.chance.u128(..).to_le_bytes().to_vec().into()
+        self.rng.u128(..).to_le_bytes().to_vec().into()
     }
 
     /// A recent request id of any hostile client.
     fn request_id(&mut self) -> Bytes {
-        let recent = self.request_ids.iter().rev().nth(self.chance.usize(..4)).cloned();
+        let recent = self.request_ids.iter().rev().nth(self.rng.usize(..4)).cloned();
         recent.unwrap_or_else(|| self.new_request_id())
     }
 
     fn acquire(&mut self) -> lease::AcquireRequest {
-        let is_stolen = self.chance.u8(..10) == 0;
+        let is_stolen = self.rng.u8(..10) == 0;
         let request_id = if is_stolen { self.request_id() } else { self.new_request_id() };
         self.request_ids.push(request_id.clone());
-        let (kind, slots) = match self.chance.u8(..6) {
+        let (kind, slots) = match self.rng.u8(..6) {
             0 => (lease::LeaseKind::Shared, 0),
             1 => (lease::LeaseKind::Slot, 2),
             _ => (lease::LeaseKind::Exclusive, 0),
@@ -240,7 +248,7 @@ impl Hostile {
             resource: self.pick(&RESOURCES).to_owned(),
             holder: format!("client-{}x{}", self.client, self.sent),
             request_id,
-            ttl: Some(duration_from_ms(self.chance.u64(2_000..4_000))),
+            ttl: Some(duration_from_ms(self.rng.u64(2_000..4_000))),
             wait: Some(duration_from_ms(self.pick(&[0, 4_000, 4_000, 4_000]))),
             kind: kind.into(),
             slots,
@@ -249,14 +257,14 @@ impl Hostile {
     }
 
     fn renew(&mut self) -> lease::RenewRequest {
-        let tokens = (0..self.chance.u8(1..=3)).map(|_| self.lease().token).collect();
-        let request_ids = (0..self.chance.u8(..3)).map(|_| self.request_id()).collect();
+        let tokens = (0..self.rng.u8(1..=3)).map(|_| self.lease().token).collect();
+        let request_ids = (0..self.rng.u8(..3)).map(|_| self.request_id()).collect();
         lease::RenewRequest { tokens, request_ids }
     }
 
     fn release(&mut self) -> lease::ReleaseRequest {
         let lease::Lease { resource, token, .. } = self.lease();
-        lease::ReleaseRequest { resource, token, work_stopped: self.chance.bool() }
+        lease::ReleaseRequest { resource, token, work_stopped: self.rng.bool() }
     }
 
     fn cancel(&mut self) -> lease::CancelRequest {
@@ -268,12 +276,12 @@ impl Hostile {
     }
 
     /// The grant of a recent lease. In half of all cases, one of its parts is wrong.
-    fn fence(&mut self) -> Fence {
+    fn fence(&mut self) -> FencedAccess {
         let lease::Lease { resource, fenced_as, token, proof, .. } = self.lease();
         let resource = if fenced_as.is_empty() { resource } else { fenced_as };
         let cluster_id = self.security.monitor.lock().cluster_id.clone();
-        let mut fence = Fence { cluster_id, resource, token, proof, writes: false };
-        match self.chance.u8(..12) {
+        let mut fence = FencedAccess { cluster_id, resource, token, proof, writes: false };
+        match self.rng.u8(..12) {
             0 => fence.token = FORGED + self.sent,
             1 => (fence.token, fence.proof) = (FORGED + self.sent, Bytes::new()),
             2 => fence.resource = self.pick(&["open/a", "open/a#1", "open/b/c"]).to_owned(),
@@ -281,7 +289,7 @@ impl Hostile {
             4 => fence.proof = self.lease().proof,
             5 => {
                 let mut proof = fence.proof.to_vec();
-                proof.iter_mut().skip(self.chance.usize(..20)).take(1).for_each(|byte| *byte ^= 1);
+                proof.iter_mut().skip(self.rng.usize(..20)).take(1).for_each(|byte| *byte ^= 1);
                 fence.proof = proof.into();
             }
             _ => {}
@@ -290,7 +298,7 @@ impl Hostile {
     }
 
     fn write(&mut self) -> store::WriteRequest {
-        let Fence { cluster_id, resource, token, proof, .. } = self.fence();
+        let FencedAccess { cluster_id, resource, token, proof, .. } = self.fence();
         let put = store::Put { key: format!("hostile-{}", self.sent), value: Bytes::new() };
         let operation = Some(store::mutation::Operation::Put(put));
         let mutations = vec![store::Mutation { operation, expected_version: None }];
@@ -298,13 +306,13 @@ impl Hostile {
     }
 }
 
-/// The body of a request. It ends with its sender, or with its call.
-struct Requests {
+/// A request body that ends when its sender is dropped or its call ends.
+struct RequestBody {
     frames: UnboundedReceiver<Bytes>,
     closed: tokio::sync::oneshot::Receiver<()>,
 }
 
-impl http_body::Body for Requests {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Status;
 

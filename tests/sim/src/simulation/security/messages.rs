@@ -1,4 +1,4 @@
-//! Reads from the messages of each method what the monitor needs to know.
+//! Decodes each method's messages into summaries for the monitor.
 
 use bytes::{Buf, Bytes};
 use leasehold_api::Failure;
@@ -10,12 +10,12 @@ use leasehold_api::pb::store::v1 as store;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Code, Status};
 
-use super::rules::Need;
+use super::rules::Requirement;
 
-/// Hostile clients invent tokens from this number on.
+/// The smallest token that hostile clients forge.
 pub(super) const FORGED: u64 = 1 << 63;
 
-/// A method, or a group of methods that need the same right.
+/// A method, or a group of methods that need the same permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
     Acquire,
@@ -38,23 +38,24 @@ pub(super) enum Method {
     Admin,
 }
 
-/// A message of a client.
+/// The security-relevant fields of a client's message.
 #[derive(Debug, Default)]
-pub(super) struct Ask {
-    /// The number on a stream of requests, or else 0.
+pub(super) struct RequestSummary {
+    /// The attempt number on a request stream, or 0 for other calls.
     pub(super) attempt: u64,
-    pub(super) needs: Vec<Need>,
+    pub(super) needs: Vec<Requirement>,
     pub(super) request_ids: Vec<Bytes>,
     /// The leases that the message names by their tokens.
     pub(super) tokens: Vec<u64>,
-    pub(super) fence: Option<Fence>,
-    /// The texts that an effect of this message would leave: a holder, a key or a forged token.
+    pub(super) fence: Option<FencedAccess>,
+    /// Unique strings that would show up later if this message took effect: a holder, a key or a
+    /// forged token.
     pub(super) traces: Vec<String>,
 }
 
 /// A token that is presented to the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fence {
+pub(super) struct FencedAccess {
     pub(super) cluster_id: String,
     pub(super) resource: String,
     pub(super) token: u64,
@@ -64,27 +65,27 @@ pub(super) struct Fence {
 
 /// A message of a server, or the error that ends its call.
 #[derive(Debug, Default)]
-pub(super) struct Reply {
+pub(super) struct ResponseSummary {
     pub(super) attempt: u64,
     /// Whether the server has sent the message without a request.
     pub(super) is_pushed: bool,
     /// The reason of a failure. Empty after a success.
     pub(super) reason: String,
-    /// The same for each lease that the request names. An empty text means that the lease was
-    /// renewed or released.
+    /// The failure reason for each lease in the request. Empty if the lease was renewed or
+    /// released.
     pub(super) items: Vec<String>,
     pub(super) cluster_id: String,
     pub(super) leases: Vec<lease::Lease>,
     pub(super) is_waiting: bool,
-    /// The rights to see the resources in the message.
-    pub(super) needs: Vec<Need>,
-    /// The keys and the forged token that the store shows.
+    /// The permissions to see the resources in the message.
+    pub(super) needs: Vec<Requirement>,
+    /// The keys and any forged token in the store's response.
     pub(super) traces: Vec<String>,
 }
 
 impl Method {
     /// # Panics
-    /// If the method is new, because the monitor must learn which right it needs.
+    /// If the method is new, because the monitor must learn which permission it needs.
     pub(super) fn of(path: &str) -> Self {
         let name = path.rsplit('.').next().and_then(|name| name.split_once('/'));
         match name.unwrap_or_default() {
@@ -106,107 +107,119 @@ impl Method {
             ("DiagnosticsService", "History") => Self::History,
             (_, "Status" | "Ping" | "Diagnose") => Self::Status,
             ("AdminService" | "StoreAdminService", _) | (_, "RecordBackup") => Self::Admin,
-            _ => panic!("the simulator does not know which right {path} needs"),
+            _ => panic!("the simulator does not know which permission {path} needs"),
         }
     }
 
-    pub(super) fn asks(self, data: Bytes) -> Vec<Ask> {
-        let needs = |need| Ask { needs: vec![need], ..Ask::default() };
-        let inspect = |resource| needs(Need::Resource("inspect", resource));
+    pub(super) fn requests(self, data: Bytes) -> Vec<RequestSummary> {
+        let needs = |need| RequestSummary { needs: vec![need], ..RequestSummary::default() };
+        let inspect = |resource| needs(Requirement::Resource("inspect", resource));
         match self {
-            Self::Acquire => each(data, |it| command(Command::Acquire(it))),
-            Self::Renew => each(data, |it| command(Command::Renew(it))),
-            Self::Release => each(data, |it| command(Command::Release(it))),
-            Self::Cancel => each(data, |it| command(Command::Cancel(it))),
-            Self::SetNote => each(data, |it| command(Command::SetNote(it))),
-            Self::Get => each(data, |it: lease::GetRequest| inspect(it.resource)),
-            Self::List => each(data, |it: lease::ListRequest| needs(Need::Prefix(it.prefix))),
-            Self::Watch => each(data, |it: lease::WatchRequest| match it.exact {
+            Self::Acquire => map_messages(data, |it| command(Command::Acquire(it))),
+            Self::Renew => map_messages(data, |it| command(Command::Renew(it))),
+            Self::Release => map_messages(data, |it| command(Command::Release(it))),
+            Self::Cancel => map_messages(data, |it| command(Command::Cancel(it))),
+            Self::SetNote => map_messages(data, |it| command(Command::SetNote(it))),
+            Self::Get => map_messages(data, |it: lease::GetRequest| inspect(it.resource)),
+            Self::List => {
+                map_messages(data, |it: lease::ListRequest| needs(Requirement::Prefix(it.prefix)))
+            }
+            Self::Watch => map_messages(data, |it: lease::WatchRequest| match it.exact {
                 true => inspect(it.prefix),
-                false => needs(Need::Prefix(it.prefix)),
+                false => needs(Requirement::Prefix(it.prefix)),
             }),
-            Self::History => each(data, |it: admin::HistoryRequest| match it.exact {
+            Self::History => map_messages(data, |it: admin::HistoryRequest| match it.exact {
                 true => inspect(it.prefix),
-                false => needs(Need::Prefix(it.prefix)),
+                false => needs(Requirement::Prefix(it.prefix)),
             }),
-            Self::Session => each(data, |it: lease::SessionRequest| Ask {
+            Self::Session => map_messages(data, |it: lease::SessionRequest| RequestSummary {
                 attempt: it.attempt,
                 ..it.command.map(command).unwrap_or_default()
             }),
-            Self::ForceRelease => each(data, |it: admin::ForceReleaseRequest| {
-                needs(Need::Resource("force", it.resource))
+            Self::ForceRelease => map_messages(data, |it: admin::ForceReleaseRequest| {
+                needs(Requirement::Resource("force", it.resource))
             }),
-            Self::Write => each(data, write),
-            Self::WriteStream => each(data, |it: store::WriteStreamRequest| Ask {
-                attempt: it.attempt,
-                ..it.write.map(write).unwrap_or_default()
+            Self::Write => map_messages(data, write),
+            Self::WriteStream => map_messages(data, |it: store::WriteStreamRequest| {
+                RequestSummary { attempt: it.attempt, ..it.write.map(write).unwrap_or_default() }
             }),
-            Self::StoreGet => each(data, |it: store::GetRequest| {
+            Self::StoreGet => map_messages(data, |it: store::GetRequest| {
                 read(it.cluster_id, it.resource, it.token, it.proof)
             }),
-            Self::StoreList => each(data, |it: store::ListRequest| {
+            Self::StoreList => map_messages(data, |it: store::ListRequest| {
                 read(it.cluster_id, it.resource, it.token, it.proof)
             }),
-            Self::Status => each(data, |()| needs(Need::AnyRight)),
-            Self::NodeInfo | Self::Admin => each(data, |()| needs(Need::Admin)),
+            Self::Status => map_messages(data, |()| needs(Requirement::AnyPermission)),
+            Self::NodeInfo | Self::Admin => map_messages(data, |()| needs(Requirement::Admin)),
         }
     }
 
-    pub(super) fn replies(self, data: Bytes) -> Vec<Reply> {
+    pub(super) fn replies(self, data: Bytes) -> Vec<ResponseSummary> {
         match self {
-            Self::Acquire => each(data, |it: lease::AcquireResponse| Reply {
+            Self::Acquire => map_messages(data, |it: lease::AcquireResponse| ResponseSummary {
                 cluster_id: it.cluster_id,
                 leases: it.lease.into_iter().collect(),
-                ..Reply::default()
+                ..ResponseSummary::default()
             }),
-            Self::Renew => each(data, |it| message(Message::Renewed(it))),
-            Self::Release => each(data, |it| message(Message::Released(it))),
-            Self::List => each(data, |it: lease::ListResponse| {
-                let mut reply = shows(it.resources.iter().map(|state| state.resource.clone()));
+            Self::Renew => map_messages(data, |it| message(Message::Renewed(it))),
+            Self::Release => map_messages(data, |it| message(Message::Released(it))),
+            Self::List => map_messages(data, |it: lease::ListResponse| {
+                let mut reply =
+                    response_revealing(it.resources.iter().map(|state| state.resource.clone()));
                 let owned = it.resources.into_iter().filter(|state| !state.principal.is_empty());
-                reply.needs.extend(owned.map(|state| Need::Resource("force", state.resource)));
+                reply
+                    .needs
+                    .extend(owned.map(|state| Requirement::Resource("force", state.resource)));
                 reply
             }),
-            Self::Watch => each(data, |it: lease::WatchResponse| {
-                shows(it.events.into_iter().map(|event| event.resource))
+            Self::Watch => map_messages(data, |it: lease::WatchResponse| {
+                response_revealing(it.events.into_iter().map(|event| event.resource))
             }),
-            Self::History => each(data, |it: admin::HistoryResponse| {
-                shows(it.claims.into_iter().map(|claim| claim.resource))
+            Self::History => map_messages(data, |it: admin::HistoryResponse| {
+                response_revealing(it.claims.into_iter().map(|claim| claim.resource))
             }),
-            Self::Session => each(data, |it: lease::SessionResponse| Reply {
+            Self::Session => map_messages(data, |it: lease::SessionResponse| ResponseSummary {
                 attempt: it.attempt,
                 is_pushed: it.attempt == 0,
                 ..it.message.map(message).unwrap_or_default()
             }),
-            Self::WriteStream => each(data, |it: store::WriteStreamResponse| {
+            Self::WriteStream => map_messages(data, |it: store::WriteStreamResponse| {
                 let reason = match it.result {
                     Some(store::write_stream_response::Result::Failed(failure)) => failure.reason,
                     _ => String::new(),
                 };
-                Reply { attempt: it.attempt, reason, ..Reply::default() }
+                ResponseSummary { attempt: it.attempt, reason, ..ResponseSummary::default() }
             }),
-            Self::StoreGet => each(data, |it: store::GetResponse| stored(it.mark, Vec::new())),
-            Self::StoreList => each(data, |it: store::ListResponse| stored(it.mark, it.entries)),
-            _ => each(data, |()| Reply::default()),
+            Self::StoreGet => {
+                map_messages(data, |it: store::GetResponse| stored(it.mark, Vec::new()))
+            }
+            Self::StoreList => {
+                map_messages(data, |it: store::ListResponse| stored(it.mark, it.entries))
+            }
+            _ => map_messages(data, |()| ResponseSummary::default()),
         }
     }
 }
 
-/// The failure in a head or in trailers, and their bytes, also those of the decoded status.
-pub(super) fn failure_in(headers: &HeaderMap) -> (Option<Reply>, Vec<u8>) {
+/// Extracts the failure from headers or trailers. Also returns their raw bytes and the decoded
+/// status, for the leak check.
+pub(super) fn failure_in(headers: &HeaderMap) -> (Option<ResponseSummary>, Vec<u8>) {
     let mut bytes: Vec<u8> = headers.values().flat_map(|value| value.as_bytes()).copied().collect();
     let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
     let reply = status.map(|status| {
         bytes.extend([status.message().as_bytes(), status.details()].concat());
         let failure = Failure::from_status(&status);
         let reason = failure.map_or_else(|| status.code().to_string(), |failure| failure.reason);
-        Reply { reason, ..Reply::default() }
+        ResponseSummary { reason, ..ResponseSummary::default() }
     });
     (reply, bytes)
 }
 
 /// Converts all messages in a frame. The gRPC library puts only whole messages into a frame.
-fn each<M: prost::Message + Default, T>(mut data: Bytes, convert: impl Fn(M) -> T) -> Vec<T> {
+fn map_messages<M: prost::Message + Default, T>(
+    mut data: Bytes,
+    convert: impl Fn(M) -> T,
+) -> Vec<T> {
     let mut all = Vec::new();
     while data.has_remaining() {
         let (_, length) = (data.get_u8(), data.get_u32() as usize);
@@ -215,47 +228,54 @@ fn each<M: prost::Message + Default, T>(mut data: Bytes, convert: impl Fn(M) -> 
     all
 }
 
-fn command(command: Command) -> Ask {
-    let by_id = |id| Ask { request_ids: vec![id], ..Ask::default() };
+fn command(command: Command) -> RequestSummary {
+    let by_id = |id| RequestSummary { request_ids: vec![id], ..RequestSummary::default() };
     match command {
-        Command::Acquire(it) => Ask {
-            needs: vec![Need::Resource("hold", it.resource)],
+        Command::Acquire(it) => RequestSummary {
+            needs: vec![Requirement::Resource("hold", it.resource)],
             traces: vec![it.holder],
             ..by_id(it.request_id)
         },
-        Command::Renew(it) => {
-            Ask { tokens: it.tokens, request_ids: it.request_ids, ..Ask::default() }
+        Command::Renew(it) => RequestSummary {
+            tokens: it.tokens,
+            request_ids: it.request_ids,
+            ..RequestSummary::default()
+        },
+        Command::Release(it) => {
+            RequestSummary { tokens: vec![it.token], ..RequestSummary::default() }
         }
-        Command::Release(it) => Ask { tokens: vec![it.token], ..Ask::default() },
         Command::Cancel(it) => by_id(it.request_id),
-        Command::SetNote(it) => Ask { needs: vec![Need::HoldAny], ..by_id(it.request_id) },
+        Command::SetNote(it) => {
+            RequestSummary { needs: vec![Requirement::HoldAny], ..by_id(it.request_id) }
+        }
     }
 }
 
-fn write(write: store::WriteRequest) -> Ask {
+fn write(write: store::WriteRequest) -> RequestSummary {
     let store::WriteRequest { cluster_id, resource, token, proof, mutations, .. } = write;
-    let mut ask = fenced(Fence { cluster_id, resource, token, proof, writes: true });
-    ask.traces.extend(mutations.into_iter().filter_map(|mutation| match mutation.operation? {
+    let mut request = fenced(FencedAccess { cluster_id, resource, token, proof, writes: true });
+    request.traces.extend(mutations.into_iter().filter_map(|mutation| match mutation.operation? {
         store::mutation::Operation::Put(put) => Some(put.key),
         _ => None,
     }));
-    ask
+    request
 }
 
-fn read(cluster_id: String, resource: String, token: Option<u64>, proof: Bytes) -> Ask {
-    let need = Need::Resource("read", resource.clone());
-    let fence = token.map(|token| Fence { cluster_id, resource, token, proof, writes: false });
-    let mut ask = fence.map(fenced).unwrap_or_default();
-    ask.needs.push(need);
-    ask
+fn read(cluster_id: String, resource: String, token: Option<u64>, proof: Bytes) -> RequestSummary {
+    let need = Requirement::Resource("read", resource.clone());
+    let fence =
+        token.map(|token| FencedAccess { cluster_id, resource, token, proof, writes: false });
+    let mut request = fence.map(fenced).unwrap_or_default();
+    request.needs.push(need);
+    request
 }
 
-fn fenced(fence: Fence) -> Ask {
-    Ask {
-        needs: vec![Need::Resource("write", fence.resource.clone())],
+fn fenced(fence: FencedAccess) -> RequestSummary {
+    RequestSummary {
+        needs: vec![Requirement::Resource("write", fence.resource.clone())],
         traces: forged(fence.token).into_iter().collect(),
         fence: Some(fence),
-        ..Ask::default()
+        ..RequestSummary::default()
     }
 }
 
@@ -263,8 +283,8 @@ fn forged(token: u64) -> Option<String> {
     (token >= FORGED).then(|| token.to_string())
 }
 
-fn message(message: Message) -> Reply {
-    let mut reply = Reply::default();
+fn message(message: Message) -> ResponseSummary {
+    let mut reply = ResponseSummary::default();
     let mut claims = Vec::new();
     match message {
         Message::Acquired(acquired) => claims.extend(acquired.claim),
@@ -310,13 +330,13 @@ fn message(message: Message) -> Reply {
     reply
 }
 
-fn shows(resources: impl Iterator<Item = String>) -> Reply {
-    let needs = resources.map(|resource| Need::Resource("inspect", resource)).collect();
-    Reply { needs, ..Reply::default() }
+fn response_revealing(resources: impl Iterator<Item = String>) -> ResponseSummary {
+    let needs = resources.map(|resource| Requirement::Resource("inspect", resource)).collect();
+    ResponseSummary { needs, ..ResponseSummary::default() }
 }
 
-fn stored(mark: Option<store::Mark>, entries: Vec<store::Entry>) -> Reply {
+fn stored(mark: Option<store::Mark>, entries: Vec<store::Entry>) -> ResponseSummary {
     let keys = entries.into_iter().map(|entry| entry.key);
     let traces = keys.chain(mark.and_then(|mark| forged(mark.token))).collect();
-    Reply { traces, ..Reply::default() }
+    ResponseSummary { traces, ..ResponseSummary::default() }
 }

@@ -1,20 +1,20 @@
 //! Access rules, proofs and secrets in ordinary runs.
 //!
 //! Every client has a principal. The access file changes every few seconds, and each server reloads
-//! it at its own time. The honest clients always keep their rights. Those of the [`hostile`]
-//! clients come and go. A [`Tap`] at the server's end of each call shows all bytes to the
+//! it independently. Honest clients keep their permissions, while [`hostile`] clients gain and lose
+//! theirs. A [`CallInterceptor`] on the server side passes all bytes of each call to the
 //! [`monitor`], which checks:
 //!
 //! * A1: each message is served if the rules allow it, and denied if they do not. A denied message
 //!   has no effect.
 //! * A2: the store accepts a token only with the proof of its grant.
-//! * A3: an answer contains a secret only if its call has presented the secret, or the request id
+//! * A3: a response contains a secret only if its call has presented the secret, or the request id
 //!   of the proven lease.
 //! * A4: only the owner of a lease can use its token.
-//! * A5: in a repaired cluster, watches and waiting claims end soon after their right.
+//! * A5: in a healed cluster, watches and waiting claims end soon after their permission is
+//!   revoked.
 //!
-//! Deliberately absent: TLS and the header with the bearer token. Tests with real processes cover
-//! those.
+//! Not covered: TLS and the header with the bearer token. Tests with real processes cover those.
 
 mod hostile;
 mod messages;
@@ -34,51 +34,51 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::codegen::http::HeaderMap;
 
+use super::event::{EventSender, SimEvent};
 use super::mutations::rewrite;
-use super::network::{Network, Place};
+use super::network::{Host, Network};
 use super::oracles::Violation;
 use super::plan::{Mutation, Plan};
 use super::process::{self, Pid, true_time};
 use super::random;
-use super::seen::{Reporter, Seen};
 use super::world::World;
 use messages::Method;
 use monitor::Monitor;
-use rules::{BEARER_TOKEN, Model};
+use rules::{AccessModel, BEARER_TOKEN};
 
-/// The prefix of all resources that hostile clients can get the right to change.
+/// The prefix of all resources that hostile clients may be permitted to change.
 pub(crate) const CONTESTED: &str = "open/";
 
-/// The keys for proofs. Every server has both, and nodes differ in the first one, as during an
-/// exchange of keys.
+/// The keys for proofs. Every server has both, but nodes sign with different ones, as during a key
+/// rotation.
 const KEYS: [&str; 2] = [
     "6f1d0c7be2a94583b7d5a0e1c3f29468d01b5e7a9c2f4d6883a1b0c9e7d5f321",
     "c48e2b19d7f06a35915e8c0b4a7d3f62e9b1058c7a4d2f6e30b9a8c1d5e7f204",
 ];
 
-/// After this time in a repaired cluster, the hostile clients lose all rights, so that A5 has
+/// After this time in a healed cluster, the hostile clients lose all permissions, so that A5 has
 /// something to check.
 const LOCKOUT_AFTER: Duration = Duration::from_millis(2_500);
 
-pub(crate) fn is_hostile(place: Place) -> bool {
-    rules::HOSTILE.iter().any(|(client, _)| place == Place::Client(*client))
+pub(crate) fn is_hostile(place: Host) -> bool {
+    rules::HOSTILE.iter().any(|(client, _)| place == Host::Client(*client))
 }
 
 /// The rules and the monitor of a run. Clones share the monitor.
 #[derive(Clone)]
-pub(crate) struct Security {
+pub(crate) struct SecurityHarness {
     seed: u64,
     mutation: Option<Mutation>,
-    reporter: Reporter,
+    reporter: EventSender,
     monitor: Arc<Mutex<Monitor>>,
 }
 
-impl Security {
-    pub(crate) fn new(plan: &Plan, reporter: Reporter) -> Self {
+impl SecurityHarness {
+    pub(crate) fn new(plan: &Plan, reporter: EventSender) -> Self {
         let mut monitor = Monitor::default();
         for secret in [KEYS[0], KEYS[1], rules::BEARER_SHA256] {
             let bytes: Option<[u8; 32]> = leasehold_types::from_hex(secret);
-            monitor.keep_secret("a key", &bytes.expect("64 hexadecimal digits"));
+            monitor.track_secret("a key", &bytes.expect("64 hexadecimal digits"));
         }
         let monitor = Arc::new(Mutex::new(monitor));
         Self { seed: plan.seed, mutation: plan.mutation, reporter, monitor }
@@ -89,39 +89,50 @@ impl Security {
         self.monitor.lock().verdict()
     }
 
-    /// The tap for a new call of a client.
-    pub(crate) fn tap(&self, from: Place, server: Place, path: &str) -> Option<Arc<Tap>> {
-        let Place::Client(client) = from else { return None };
+    /// Creates the interceptor for a client's new call.
+    pub(crate) fn interceptor(
+        &self,
+        from: Host,
+        server: Host,
+        path: &str,
+    ) -> Option<Arc<CallInterceptor>> {
+        let Host::Client(client) = from else { return None };
         let method = Method::of(path);
         let call = self.monitor.lock().open(client, server, method);
-        Some(Arc::new(Tap { security: self.clone(), call, client, method }))
+        Some(Arc::new(CallInterceptor { security: self.clone(), call, client, method }))
     }
 
-    /// Parses this version of the rules with the shipped code. The monitor judges the server by it
-    /// from now on.
-    fn load(&self, server: Place, version: u64) -> Arc<Rules> {
-        let model = Model::new(self.seed, version);
+    /// Parses this version of the rules with the production code. The monitor judges the server by
+    /// it from now on.
+    fn load(&self, server: Host, version: u64) -> Arc<Rules> {
+        let model = AccessModel::new(self.seed, version);
         let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
-        self.reporter.say(Seen::Fault(format!("{server:?} has version {version} of the rules")));
+        self.reporter
+            .emit(SimEvent::Fault(format!("{server:?} has version {version} of the rules")));
         self.monitor.lock().reloaded(server, model);
         Arc::new(rules)
     }
 
     /// The version of the access file at this moment.
     fn version(&self) -> u64 {
-        if self.monitor.lock().calm_since.is_some_and(|since| since + LOCKOUT_AFTER < true_time()) {
+        if self
+            .monitor
+            .lock()
+            .fault_free_since
+            .is_some_and(|since| since + LOCKOUT_AFTER < true_time())
+        {
             return rules::LOCKOUT;
         }
         let period_ms = random::stream(self.seed, "period of the rules").u128(700..3_000);
         (true_time().as_millis() / period_ms) as u64
     }
 
-    /// Reloads the rules of a server until its process ends.
-    async fn reload(self, server: Place, pid: Pid, rules: watch::Sender<Arc<Rules>>) {
-        let mut chance = random::stream(self.seed, &format!("reloads of {pid:?}"));
+    /// Reloads the rules of a server until its process exits.
+    async fn reload(self, server: Host, pid: Pid, rules: watch::Sender<Arc<Rules>>) {
+        let mut rng = random::stream(self.seed, &format!("reloads of {pid:?}"));
         let mut version = self.version();
         loop {
-            process::sleep(Duration::from_millis(chance.u64(200..1_000))).await;
+            process::sleep(Duration::from_millis(rng.u64(200..1_000))).await;
             if version == self.version() || self.monitor.lock().is_over {
                 continue;
             }
@@ -130,7 +141,7 @@ impl Security {
             if self.mutation != Some(Mutation::ServersKeepOldRules) {
                 // Wakes all tasks in a fixed order first, because tokio wakes the receivers of a
                 // watch in random order.
-                process::go_on(pid);
+                process::resume(pid);
                 rules.send_replace(new);
             }
         }
@@ -138,13 +149,13 @@ impl Security {
 }
 
 /// The rules and keys of a server that starts.
-pub(crate) fn protection(network: &Network, server: Place, pid: Pid) -> Protection {
+pub(crate) fn protection(network: &Network, server: Host, pid: Pid) -> Protection {
     let Some(security) = network.security() else { return Protection::default() };
-    let first = usize::from(matches!(server, Place::Node(id) if id % 2 == 0));
+    let first = usize::from(matches!(server, Host::Node(id) if id % 2 == 0));
     let keys = GrantKeys::read(format!("{}\n{}", KEYS[first], KEYS[1 - first]).as_bytes());
     let (_, keys) = watch::channel(Arc::new(keys.expect("valid keys")));
     let has_keys =
-        server != Place::Store || security.mutation != Some(Mutation::StoreChecksNoProofs);
+        server != Host::Store || security.mutation != Some(Mutation::StoreChecksNoProofs);
     let (sender, rules) = watch::channel(security.load(server, security.version()));
     process::spawn_in(pid, security.reload(server, pid, sender));
     let (rules, grant_keys) = (Some(rules.into()), has_keys.then(|| keys.into()));
@@ -152,15 +163,15 @@ pub(crate) fn protection(network: &Network, server: Place, pid: Pid) -> Protecti
 }
 
 /// Shows the monitor what a server reads and sends in one call.
-pub(crate) struct Tap {
-    security: Security,
+pub(crate) struct CallInterceptor {
+    security: SecurityHarness,
     call: u64,
     client: u64,
     method: Method,
 }
 
-impl Tap {
-    /// The client, as the port of a server would identify it.
+impl CallInterceptor {
+    /// The client's identity, as a server's listener would authenticate it.
     pub(crate) fn call_info(&self, source: Source) -> CallInfo {
         let name = rules::principal(self.client);
         let bearer = name.starts_with("bearer:").then(|| BearerHash::of(BEARER_TOKEN));
@@ -168,14 +179,14 @@ impl Tap {
     }
 
     pub(crate) fn request(&self, data: Bytes) -> Bytes {
-        let data = if is_hostile(Place::Client(self.client)) { data } else { self.proven(data) };
-        self.security.monitor.lock().request(self.call, self.method.asks(data.clone()));
+        let data = if is_hostile(Host::Client(self.client)) { data } else { self.add_proof(data) };
+        self.security.monitor.lock().request(self.call, self.method.requests(data.clone()));
         data
     }
 
-    /// Adds the proof to an honest request with an explicit token. The applications cannot, because
-    /// they create their clients of the store before the cluster has an id.
-    fn proven(&self, data: Bytes) -> Bytes {
+    /// Adds the proof to an honest request with an explicit token. The applications cannot do this,
+    /// because they create their store clients before the cluster has an id.
+    fn add_proof(&self, data: Bytes) -> Bytes {
         let prove = |token: Option<u64>, cluster_id: &mut String, proof: &mut Bytes| {
             let monitor = self.security.monitor.lock();
             let lease = token.and_then(|token| monitor.leases.get(&token));
@@ -213,7 +224,7 @@ impl Tap {
     }
 }
 
-impl Drop for Tap {
+impl Drop for CallInterceptor {
     fn drop(&mut self) {
         self.security.monitor.lock().close(self.call);
     }
@@ -221,7 +232,7 @@ impl Drop for Tap {
 
 impl World {
     /// Switches rules and proofs on and starts the hostile clients, if the plan has them.
-    pub(super) fn protect(&self) {
+    pub(super) fn enable_security(&self) {
         self.network.set_security(self.security.clone());
         if let Some(security) = self.security.clone() {
             let ending = self.progress.is_ending.clone();
@@ -230,20 +241,22 @@ impl World {
     }
 
     /// Passes an event on to the monitor.
-    pub(super) fn show_security(&self, seen: &Seen) {
+    pub(super) fn notify_monitor(&self, sim_event: &SimEvent) {
         let Some(security) = &self.security else { return };
         let mut monitor = security.monitor.lock();
-        match seen {
-            Seen::Applied { change: Change::Batch(batch), .. } => {
+        match sim_event {
+            SimEvent::Applied { change: Change::Batch(batch), .. } => {
                 batch.events.iter().for_each(|event| monitor.applied(event));
             }
             // A session that has lost events learns of its claims only at their next renewal.
-            Seen::Calm { is_calm } => monitor.set_calm(*is_calm && self.plan.keeps_events()),
-            Seen::Stands { node, .. } => {
+            SimEvent::FaultFree { is_fault_free } => {
+                monitor.set_fault_free(*is_fault_free && self.plan.keeps_events())
+            }
+            SimEvent::RoleChanged { node, .. } => {
                 let Some(machine) = self.machines.get(node) else { return };
-                monitor.keep_secret(monitor::DISK_ID, &machine.disk_id.0);
+                monitor.track_secret(monitor::DISK_ID, &machine.disk_id.0);
                 if let Some(secret) = machine.node.as_ref().and_then(|it| it.identity().secret()) {
-                    monitor.keep_secret("the cluster's secret", &secret);
+                    monitor.track_secret("the cluster's secret", &secret);
                 }
             }
             _ => {}
@@ -253,7 +266,7 @@ impl World {
     pub(super) fn count_security(&mut self) {
         let Some(security) = &self.security else { return };
         for (what, count) in &security.monitor.lock().counts {
-            self.figures.count_many(what, *count);
+            self.stats.count_many(what, *count);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The oracles A1 to A5.
 //!
-//! A server decides on a message between reading and answering it. So an answer is right if one of
-//! the versions of the rules that the server had in this time explains it.
+//! A server authorises a message at some point between reading and answering it. So a response is
+//! correct if it matches any version of the rules in that interval.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,52 +9,52 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::{Lease, LeaseKind};
 use leasehold_types::{Event, EventKind};
 
-use super::super::network::Place;
+use super::super::network::Host;
 use super::super::oracles::Violation;
 use super::super::process::true_time;
 use super::is_hostile;
-use super::messages::{Ask, Fence, Method, Reply};
-use super::rules::{Model, Need, principal};
+use super::messages::{FencedAccess, Method, RequestSummary, ResponseSummary};
+use super::rules::{AccessModel, Requirement, principal};
 
-const RIGHTS: &str = "A1 the rules decide on each message";
+const PERMISSIONS: &str = "A1 each message is authorised by the rules";
 const PROOFS: &str = "A2 the store accepts only proven tokens";
-const SECRETS: &str = "A3 no answer has a secret of another client";
+const SECRETS: &str = "A3 no response leaks a secret";
 const OWNERS: &str = "A4 only the owner can use a token";
-const ENDS: &str = "A5 watches and waiting claims end with their right";
+const ENDS: &str = "A5 watches and waiting claims end with their permission";
 
 /// The kind of secret that operators may read.
 pub(super) const DISK_ID: &str = "the id of a disk";
 
-/// The longest time between the check of a watch's right and its next message.
+/// The longest time between the check of a watch's permission and its next message.
 const WATCH_SENDS_WITHIN: Duration = Duration::from_millis(20);
-/// The time in which a repaired cluster must end what has lost its right.
+/// How soon a healthy cluster must end a watch or a waiting claim after its permission is revoked.
 const ENDS_WITHIN: Duration = Duration::from_millis(500);
 
 /// The last 16 bytes of a secret, or the last 16 of its hexadecimal digits.
-type Needle = [u8; 16];
+type SecretPattern = [u8; 16];
 
 #[derive(Default)]
 pub(super) struct Monitor {
     pub(super) cluster_id: String,
-    /// The leases that clients have got with a proof, by token.
+    /// The leases that clients have received with a proof, by token.
     pub(super) leases: BTreeMap<u64, Lease>,
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// Whether the hostile clients have ended.
     pub(super) is_over: bool,
-    /// Since when nothing disturbs the cluster.
-    pub(super) calm_since: Option<Duration>,
+    /// The start of the fault-free period. `None` outside it.
+    pub(super) fault_free_since: Option<Duration>,
     /// The versions of the rules of each server, and when it loaded them.
-    rules: BTreeMap<Place, Vec<(Duration, Model)>>,
+    rules: BTreeMap<Host, Vec<(Duration, AccessModel)>>,
     calls: BTreeMap<u64, Call>,
     calls_opened: u64,
-    /// Everything that the store must accept.
-    proven: BTreeSet<Fence>,
+    /// The accesses with a valid proof, which the store must authorise.
+    proven: BTreeSet<FencedAccess>,
     secrets: Secrets,
-    /// The traces of messages that were denied, and the traces that were seen.
+    /// The unique strings of denied messages, and of messages that took effect.
     denied: BTreeSet<String>,
     traces: BTreeSet<String>,
     /// For each request id, the principals that have claimed with it, and the resources.
-    claimed: BTreeMap<Vec<u8>, Vec<(String, Vec<Need>)>>,
+    claimed: BTreeMap<Vec<u8>, Vec<(String, Vec<Requirement>)>>,
     /// The holders whose claims wait.
     waiting: BTreeSet<String>,
     revision: u64,
@@ -64,29 +64,29 @@ pub(super) struct Monitor {
 struct Call {
     is_hostile: bool,
     principal: String,
-    server: Place,
+    server: Host,
     method: Method,
     /// The messages that the server has read, by attempt, and when it read them.
-    asks: BTreeMap<u64, (Duration, Ask)>,
-    /// The secrets that answers in this call may contain.
-    known: BTreeSet<Needle>,
+    requests: BTreeMap<u64, (Duration, RequestSummary)>,
+    /// The secrets that responses in this call may contain.
+    known: BTreeSet<SecretPattern>,
     has_served: bool,
     subscriptions: Vec<Subscription>,
 }
 
-/// A watch or a waiting claim, which must end if its right is withdrawn.
+/// A watch or a waiting claim, which must end if its permission is revoked.
 struct Subscription {
     began: Duration,
-    needs: Vec<Need>,
+    needs: Vec<Requirement>,
     /// The holder of the claim.
     holder: Option<String>,
     withdrawn: Option<Duration>,
 }
 
 impl Subscription {
-    fn of(ask: &Ask) -> Self {
-        let holder = ask.traces.first().cloned();
-        Self { began: true_time(), needs: ask.needs.clone(), holder, withdrawn: None }
+    fn of(request: &RequestSummary) -> Self {
+        let holder = request.traces.first().cloned();
+        Self { began: true_time(), needs: request.needs.clone(), holder, withdrawn: None }
     }
 
     fn is_open(&self, waiting: &BTreeSet<String>) -> bool {
@@ -96,16 +96,16 @@ impl Subscription {
 
 impl Monitor {
     pub(super) fn verdict(&mut self) -> Result<(), Violation> {
-        let overdue = self.calm_since.and_then(|calm_since| {
+        let overdue = self.fault_free_since.and_then(|fault_free_since| {
             let is_overdue = |it: &&Subscription| {
                 it.withdrawn.is_some_and(|at| at + ENDS_WITHIN < true_time())
-                    && it.began > calm_since
+                    && it.began > fault_free_since
                     && it.is_open(&self.waiting)
             };
             self.calls.values().find_map(|call| {
                 let Subscription { needs, withdrawn, .. } =
                     call.subscriptions.iter().find(is_overdue)?;
-                Some(format!("{} goes on, and lost {needs:?} at {withdrawn:?}", call.name()))
+                Some(format!("{} is still open, but lost {needs:?} at {withdrawn:?}", call.name()))
             })
         });
         if let Some(what) = overdue {
@@ -128,15 +128,15 @@ impl Monitor {
         }
     }
 
-    pub(super) fn set_calm(&mut self, is_calm: bool) {
-        self.calm_since = is_calm.then(true_time);
+    pub(super) fn set_fault_free(&mut self, is_fault_free: bool) {
+        self.fault_free_since = is_fault_free.then(true_time);
     }
 
-    pub(super) fn keep_secret(&mut self, kind: &'static str, secret: &[u8]) {
+    pub(super) fn track_secret(&mut self, kind: &'static str, secret: &[u8]) {
         self.secrets.keep(kind, secret);
     }
 
-    pub(super) fn reloaded(&mut self, server: Place, model: Model) {
+    pub(super) fn reloaded(&mut self, server: Host, model: AccessModel) {
         let mut withdrawals = Vec::new();
         for call in self.calls.values_mut().filter(|call| call.server == server) {
             for it in &mut call.subscriptions {
@@ -149,15 +149,15 @@ impl Monitor {
             }
         }
         for is_claim in withdrawals {
-            self.count("rights withdrawn under waiting claims", is_claim);
-            self.count("rights withdrawn under watches", !is_claim);
+            self.count("permissions revoked during waiting claims", is_claim);
+            self.count("permissions revoked during watches", !is_claim);
         }
         self.count("rule changes", self.rules.contains_key(&server));
         self.rules.entry(server).or_default().push((true_time(), model));
     }
 
     /// The versions of the rules that a server has had since this time, the newest first.
-    fn rules_since(&self, server: Place, since: Duration) -> impl Iterator<Item = &Model> {
+    fn rules_since(&self, server: Host, since: Duration) -> impl Iterator<Item = &AccessModel> {
         let all = &self.rules[&server];
         let first = all.partition_point(|(loaded, _)| *loaded < since).saturating_sub(1);
         all[first..].iter().rev().map(|(_, model)| model)
@@ -177,22 +177,25 @@ impl Monitor {
         self.note_trace(holder, false);
     }
 
-    /// Notes that the message with this trace was denied, or else that it had an effect. These can
-    /// be seen in any order.
+    /// Records that the message with this unique string was denied, or that it took effect. The two
+    /// can be observed in either order.
     fn note_trace(&mut self, trace: &str, is_denied: bool) {
         if is_denied { &mut self.denied } else { &mut self.traces }.insert(trace.to_owned());
         if self.denied.contains(trace) && self.traces.contains(trace) {
-            self.fail(RIGHTS, format!("the message with {trace:?} was denied, and had an effect"));
+            self.fail(
+                PERMISSIONS,
+                format!("the message with {trace:?} was denied, and had an effect"),
+            );
         }
     }
 
-    pub(super) fn open(&mut self, client: u64, server: Place, method: Method) -> u64 {
+    pub(super) fn open(&mut self, client: u64, server: Host, method: Method) -> u64 {
         let call = Call {
-            is_hostile: is_hostile(Place::Client(client)),
+            is_hostile: is_hostile(Host::Client(client)),
             principal: principal(client),
             server,
             method,
-            asks: BTreeMap::new(),
+            requests: BTreeMap::new(),
             known: BTreeSet::new(),
             has_served: false,
             subscriptions: Vec::new(),
@@ -206,38 +209,40 @@ impl Monitor {
         self.calls.remove(&call);
     }
 
-    pub(super) fn request(&mut self, call: u64, asks: Vec<Ask>) {
+    pub(super) fn request(&mut self, call: u64, requests: Vec<RequestSummary>) {
         let Some(call) = self.calls.get_mut(&call) else { return };
-        for ask in asks {
-            for id in &ask.request_ids {
+        for request in requests {
+            for id in &request.request_ids {
                 call.learn(&mut self.secrets, "a request id", id);
             }
-            if let ([Need::Resource("hold", _)], [id]) = (&ask.needs[..], &ask.request_ids[..]) {
+            if let ([Requirement::Resource("hold", _)], [id]) =
+                (&request.needs[..], &request.request_ids[..])
+            {
                 let claims = self.claimed.entry(id.to_vec()).or_default();
-                claims.push((call.principal.clone(), ask.needs.clone()));
+                claims.push((call.principal.clone(), request.needs.clone()));
             }
             if call.is_hostile && call.method == Method::Acquire {
-                call.subscriptions.push(Subscription::of(&ask));
+                call.subscriptions.push(Subscription::of(&request));
             }
-            call.asks.insert(ask.attempt, (true_time(), ask));
+            call.requests.insert(request.attempt, (true_time(), request));
         }
     }
 
     /// Checks the replies in a part of a response, and its raw bytes.
-    pub(super) fn response(&mut self, number: u64, replies: Vec<Reply>, bytes: &[u8]) {
+    pub(super) fn response(&mut self, number: u64, replies: Vec<ResponseSummary>, bytes: &[u8]) {
         let Some(mut call) = self.calls.remove(&number) else { return };
         for reply in replies {
-            self.see_leases(&mut call, &reply);
-            let asked = if reply.is_pushed { None } else { call.asks.remove(&reply.attempt) };
-            let Some((read, ask)) = asked else { continue };
-            self.judge_rights(&mut call, read, &ask, &reply);
-            self.judge_owners(&call, &ask, &reply);
+            self.observe_leases(&mut call, &reply);
+            let asked = if reply.is_pushed { None } else { call.requests.remove(&reply.attempt) };
+            let Some((read, request)) = asked else { continue };
+            self.check_permissions(&mut call, read, &request, &reply);
+            self.check_ownership(&call, &request, &reply);
             reply.traces.iter().for_each(|trace| self.note_trace(trace, false));
             if call.method == Method::Watch {
-                call.asks.insert(0, (read, ask));
+                call.requests.insert(0, (read, request));
             }
         }
-        let is_foreign = |(needle, kind): &(Needle, &str)| {
+        let is_foreign = |(needle, kind): &(SecretPattern, &str)| {
             !(call.known.contains(needle) || *kind == DISK_ID && call.method == Method::NodeInfo)
         };
         let leak = self.secrets.found_in(bytes).find(is_foreign);
@@ -248,18 +253,22 @@ impl Monitor {
     }
 
     /// Remembers the proofs in a reply.
-    fn see_leases(&mut self, call: &mut Call, reply: &Reply) {
+    fn observe_leases(&mut self, call: &mut Call, reply: &ResponseSummary) {
         if !reply.cluster_id.is_empty() {
             self.cluster_id.clone_from(&reply.cluster_id);
         }
         for lease in reply.leases.iter().filter(|lease| !lease.proof.is_empty()) {
-            if !lease.request_id.last_chunk().is_some_and(|id: &Needle| call.known.contains(id)) {
+            if !lease
+                .request_id
+                .last_chunk()
+                .is_some_and(|id: &SecretPattern| call.known.contains(id))
+            {
                 self.fail(SECRETS, format!("{} got a proof without its request id", call.name()));
             }
             call.learn(&mut self.secrets, "a proof", &lease.proof);
             let slot = lease.slot.map(|slot| format!("#{slot}")).unwrap_or_default();
             for writes in [false, lease.kind() != LeaseKind::Shared] {
-                self.proven.insert(Fence {
+                self.proven.insert(FencedAccess {
                     cluster_id: self.cluster_id.clone(),
                     resource: format!("{}{slot}", lease.resource),
                     token: lease.token,
@@ -271,20 +280,27 @@ impl Monitor {
         }
     }
 
-    fn judge_rights(&mut self, call: &mut Call, read: Duration, ask: &Ask, reply: &Reply) {
+    fn check_permissions(
+        &mut self,
+        call: &mut Call,
+        read: Duration,
+        request: &RequestSummary,
+        reply: &ResponseSummary,
+    ) {
         let is_watch = call.method == Method::Watch;
         let since = match is_watch && call.has_served {
             true => true_time().saturating_sub(WATCH_SENDS_WITHIN),
             false => read,
         };
-        let is_proven = ask.fence.as_ref().is_none_or(|fence| self.proven.contains(fence));
-        let allows = |model: &Model| {
-            let allows = |needs: &[Need]| model.allows(&call.principal, needs);
-            is_proven && allows(&ask.needs) && allows(&reply.needs)
+        let is_proven = request.fence.as_ref().is_none_or(|fence| self.proven.contains(fence));
+        let allows = |model: &AccessModel| {
+            let allows = |needs: &[Requirement]| model.allows(&call.principal, needs);
+            is_proven && allows(&request.needs) && allows(&reply.needs)
         };
         let mut verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
-        if let ([Need::HoldAny], [id]) = (&ask.needs[..], &ask.request_ids[..]) {
-            // A note needs the right for its claim, which is one of those with this request id.
+        if let ([Requirement::HoldAny], [id]) = (&request.needs[..], &request.request_ids[..]) {
+            // `SetNote` needs the permission for its claim, which can be any claim with this
+            // request id.
             if reply.reason.is_empty() {
                 verdicts = vec![false];
             }
@@ -298,13 +314,13 @@ impl Monitor {
         // An honest client is denied only if it has lost its proof.
         if !verdicts.contains(&!is_denied) || is_denied && !call.is_hostile {
             let is_about_proof = !is_proven || reply.reason == "BAD_PROOF";
-            let rules = self.rules_since(call.server, since).map(Model::to_string);
+            let rules = self.rules_since(call.server, since).map(AccessModel::to_string);
             let rules: String = rules.collect();
-            let what = format!("{} sent {ask:?} and got {reply:?} under\n{rules}", call.name());
-            self.fail(if is_about_proof { PROOFS } else { RIGHTS }, what);
+            let what = format!("{} sent {request:?} and got {reply:?} under\n{rules}", call.name());
+            self.fail(if is_about_proof { PROOFS } else { PERMISSIONS }, what);
         }
         if !verdicts.contains(&true) {
-            ask.traces.iter().for_each(|trace| self.note_trace(trace, true));
+            request.traces.iter().for_each(|trace| self.note_trace(trace, true));
         }
         self.count("denials", is_denied);
         self.count("denials on open streams", is_denied && call.has_served);
@@ -312,15 +328,15 @@ impl Monitor {
         let is_served = reply.reason.is_empty();
         self.count("hostile messages served", is_served && call.is_hostile);
         let subscribes = if is_watch { !call.has_served } else { reply.is_waiting };
-        if is_served && subscribes && verdicts[0] && call.is_hostile && !ask.needs.is_empty() {
-            call.subscriptions.push(Subscription::of(ask));
+        if is_served && subscribes && verdicts[0] && call.is_hostile && !request.needs.is_empty() {
+            call.subscriptions.push(Subscription::of(request));
         }
-        call.has_served |= is_served && !ask.needs.is_empty();
+        call.has_served |= is_served && !request.needs.is_empty();
     }
 
-    fn judge_owners(&mut self, call: &Call, ask: &Ask, reply: &Reply) {
+    fn check_ownership(&mut self, call: &Call, request: &RequestSummary, reply: &ResponseSummary) {
         let failure = (!reply.reason.is_empty()).then_some(&reply.reason);
-        for (token, reason) in ask.tokens.iter().zip(reply.items.iter().chain(failure)) {
+        for (token, reason) in request.tokens.iter().zip(reply.items.iter().chain(failure)) {
             let Some(lease) = self.leases.get(token) else { continue };
             let owner = owner_of(lease);
             let may = owner == call.principal || owner == "anonymous";
@@ -350,9 +366,9 @@ impl Call {
         format!("{:?} of {} at {:?}", self.method, self.principal, self.server)
     }
 
-    /// Notes a secret that the client of this call rightly knows.
+    /// Records a secret that this call's client is entitled to know.
     fn learn(&mut self, secrets: &mut Secrets, kind: &'static str, secret: &[u8]) {
-        if secret.last_chunk().is_some_and(|last: &Needle| !self.known.contains(last)) {
+        if secret.last_chunk().is_some_and(|last: &SecretPattern| !self.known.contains(last)) {
             self.known.extend(secrets.keep(kind, secret).into_iter().flatten());
         }
     }
@@ -360,8 +376,9 @@ impl Call {
 
 /// A set of secrets that can be searched for in bytes.
 struct Secrets {
-    kinds: BTreeMap<Needle, &'static str>,
-    /// A Bloom filter, because a look-up in `kinds` for each byte of each answer would be too slow.
+    kinds: BTreeMap<SecretPattern, &'static str>,
+    /// A Bloom filter, because a lookup in `kinds` at every byte of every response would be too
+    /// slow.
     filter: Vec<bool>,
 }
 
@@ -373,10 +390,10 @@ impl Default for Secrets {
 
 impl Secrets {
     /// Adds a secret, and returns its two forms. `None` if it is too short to be one.
-    fn keep(&mut self, kind: &'static str, secret: &[u8]) -> Option<[Needle; 2]> {
-        let raw: Needle = *secret.last_chunk()?;
+    fn keep(&mut self, kind: &'static str, secret: &[u8]) -> Option<[SecretPattern; 2]> {
+        let raw: SecretPattern = *secret.last_chunk()?;
         let digits = format!("{:032x}", u128::from_be_bytes(raw));
-        let needles: [Needle; 2] = [raw, *digits.as_bytes().last_chunk()?];
+        let needles: [SecretPattern; 2] = [raw, *digits.as_bytes().last_chunk()?];
         for needle in needles {
             self.filter[Self::bucket(&needle)] = true;
             self.kinds.insert(needle, kind);
@@ -384,13 +401,13 @@ impl Secrets {
         Some(needles)
     }
 
-    fn bucket(needle: &Needle) -> usize {
+    fn bucket(needle: &SecretPattern) -> usize {
         ((u128::from_le_bytes(*needle) >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) as usize
             >> 48
     }
 
-    fn found_in(&self, bytes: &[u8]) -> impl Iterator<Item = (Needle, &'static str)> {
-        let windows = bytes.windows(16).filter_map(|window| Needle::try_from(window).ok());
+    fn found_in(&self, bytes: &[u8]) -> impl Iterator<Item = (SecretPattern, &'static str)> {
+        let windows = bytes.windows(16).filter_map(|window| SecretPattern::try_from(window).ok());
         let likely = windows.filter(|window| self.filter[Self::bucket(window)]);
         likely.filter_map(|window| Some((window, *self.kinds.get(&window)?)))
     }

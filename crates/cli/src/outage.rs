@@ -1,0 +1,99 @@
+//! Explains why a request gets no response: first while it is retried, and again when it fails.
+
+use std::future::Future;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{FutureExt, LocalBoxFuture};
+use leasehold_admin::Finding;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::common::Common;
+use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
+use crate::output::{Format, format_duration, say};
+
+/// The diagnosis starts after this long without a response. The subcommand keeps running meanwhile.
+const DIAGNOSIS_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs a subcommand that needs the cluster. If the cluster does not answer, reports the reason.
+pub(crate) async fn diagnose_cluster(
+    common: &Common,
+    command: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    run_with_diagnosis(&Common { store: Vec::new(), ..common.clone() }, command.boxed_local()).await
+}
+
+/// Runs a subcommand that needs the store. If the store does not answer, reports the reason.
+pub(crate) async fn diagnose_store(
+    common: &Common,
+    command: impl Future<Output = Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    run_with_diagnosis(&Common { endpoints: Vec::new(), ..common.clone() }, command.boxed_local())
+        .await
+}
+
+async fn run_with_diagnosis(
+    common: &Common,
+    mut command: LocalBoxFuture<'_, Result<Exit, Failure>>,
+) -> Result<Exit, Failure> {
+    let delay = DIAGNOSIS_DELAY.min(common.timeout / 2);
+    // The first diagnosis times out together with the subcommand.
+    let shortened = Common { timeout: common.timeout - delay, ..common.clone() };
+    let waits = || !common.is_under_way.load(Ordering::Relaxed);
+    // With JSON output, stderr gets exactly one object: the final error.
+    let notify = |message: &str| {
+        if waits() && common.output != Format::Json {
+            say(&format!("leasehold: {message}; still trying"));
+        }
+    };
+    let mut first_search = pin!(async {
+        sleep(delay).await;
+        let mut search = pin!(waits().then(|| outage(&shortened))?);
+        if let Ok(found) = timeout(DIAGNOSIS_DELAY * 3, &mut search).await {
+            return found;
+        }
+        notify(&format!("no answer for {}", format_duration(delay + DIAGNOSIS_DELAY * 3)));
+        search.await
+    });
+    let (ended, first) = tokio::select! {
+        ended = &mut command => (ended, None),
+        found = &mut first_search => {
+            let found_at = Instant::now();
+            if let Some(found) = &found {
+                wrong_server_failure(found).map_or(Ok(()), Err)?;
+                notify(&found.to_string());
+            }
+            (command.await, Some((found, found_at)))
+        }
+    };
+    match ended {
+        Err(failure) if failure.code == UNAVAILABLE => {
+            let found = match first {
+                None => first_search.await,
+                Some((found, at)) if at.elapsed() < DIAGNOSIS_DELAY * 2 => found,
+                // The subcommand has used up its timeout, so this diagnosis must be short.
+                Some(_) => outage(&Common { timeout: delay, ..common.clone() }).await,
+            };
+            Err(found.into_iter().fold(failure, with_finding))
+        }
+        ended => ended,
+    }
+}
+
+async fn outage(common: &Common) -> Option<Finding> {
+    common.inspector().ok()?.outage().await
+}
+
+/// Replaces the message with the reason why no server answered.
+fn with_finding(failure: Failure, found: Finding) -> Failure {
+    let doubt = if failure.may_have_applied { ". The request may have taken effect" } else { "" };
+    wrong_server_failure(&found)
+        .unwrap_or(Failure { message: format!("{found}{doubt}"), ..failure })
+}
+
+/// The failure for an address that reaches the wrong server. Its exit code is 1, not 69, because a
+/// retry cannot help.
+fn wrong_server_failure(found: &Finding) -> Option<Failure> {
+    (found.reason == "WRONG_SERVER").then(|| Failure::new(OTHER, found.reason, found))
+}

@@ -1,0 +1,279 @@
+//! How a claim handles the responses to its messages.
+
+use std::time::Duration;
+
+use leasehold_api::Problem;
+use leasehold_clock::Reading;
+use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
+
+use crate::error::{Error, LostReason};
+use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Phase, Step};
+use crate::lease::message::PushedGrant;
+use crate::lease::validity::Validity;
+
+impl Claim {
+    /// Handles the response to the Acquire that was sent at `sent`.
+    pub(crate) fn on_acquired(
+        &mut self,
+        attempt: u64,
+        sent: Reading,
+        answer: &ClaimAnswer,
+        step: &mut Step<'_>,
+    ) {
+        self.clear_in_flight(attempt);
+        self.saw_old_member = false;
+        self.unsettled = self.unsettled.saturating_sub(1);
+        self.on_claim_state(sent, answer, step);
+    }
+
+    /// Handles an Acquire that was refused or failed.
+    pub(crate) fn on_acquire_failed(
+        &mut self,
+        attempt: u64,
+        problem: &Problem,
+        retry_after: Option<Duration>,
+        step: &mut Step<'_>,
+    ) {
+        let awaited = self.clear_in_flight(attempt);
+        let is_too_old = matches!(problem, Problem::Fault(Fault::OldMember));
+        if is_too_old && !self.saw_old_member && !self.acquire.wait.is_none() {
+            self.log_wait(problem);
+        }
+        self.saw_old_member = is_too_old;
+        if problem.surely_not_applied() {
+            self.unsettled = self.unsettled.saturating_sub(1);
+        }
+        match problem {
+            // The claim with this request id has ended, which is final in every phase.
+            Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
+            // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is
+            // already ending.
+            Problem::Refusal(_) if !matches!(self.phase, Phase::Acquiring) => {}
+            // A new cluster grants nothing during its grace period, so keep waiting.
+            Problem::Refusal(Refusal::GracePeriod { .. })
+                if !self.acquire.wait.is_none() && !self.wait_is_over(step.at) =>
+            {
+                if !std::mem::replace(&mut self.logged_grace_period, true) {
+                    self.log_wait(problem);
+                }
+                if awaited {
+                    self.schedule_retry(retry_after, step);
+                }
+            }
+            Problem::Refusal(refusal) => self.refuse(refusal.clone(), step),
+            Problem::BadField(bad) if matches!(self.phase, Phase::Acquiring) => {
+                self.fail(Error::BadField(bad.clone()), step);
+                self.terminate(Ok(false), step);
+            }
+            Problem::Access(refusal) if matches!(self.phase, Phase::Acquiring) => {
+                self.refuse(refusal.clone(), step);
+            }
+            Problem::BadField(_)
+            | Problem::Access(_)
+            | Problem::Store(_)
+            | Problem::Watch(_)
+            | Problem::Members(_)
+            | Problem::Fault(_) => {
+                if awaited {
+                    self.schedule_retry(retry_after, step);
+                }
+            }
+        }
+    }
+
+    /// Handles the response to the renewal that was sent at `sent`.
+    pub(crate) fn on_renewed(
+        &mut self,
+        attempt: u64,
+        sent: Reading,
+        answer: &ClaimAnswer,
+        step: &mut Step<'_>,
+    ) {
+        if self.clear_in_flight(attempt) && self.is_ending() {
+            // A delayed duplicate of the Acquire created a new claim, so the original end reason is
+            // unknown.
+            return self.on_end_confirmed(true, step);
+        }
+        self.on_claim_state(sent, answer, step);
+    }
+
+    /// Handles a renewal that was refused or failed.
+    pub(crate) fn on_renew_failed(
+        &mut self,
+        attempt: u64,
+        problem: &Problem,
+        retry_after: Option<Duration>,
+        step: &mut Step<'_>,
+    ) {
+        let awaited = self.clear_in_flight(attempt);
+        match problem {
+            // Ignore earlier renewals: the response to the Release or Cancel decides.
+            _ if self.is_ending() && !awaited => {}
+            Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
+            Problem::Refusal(Refusal::NotHolder { .. }) => self.on_unknown_claim(step),
+            _ if awaited => {
+                self.mark_uncertain(step);
+                self.schedule_retry(retry_after, step);
+            }
+            // A fault from an old attempt says nothing about newer attempts.
+            _ => {}
+        }
+    }
+
+    /// Handles a pushed event. A grant does not change the claim's deadline, so the lease inherits
+    /// the validity of the waiting claim.
+    pub(crate) fn on_push(&mut self, grant: Option<PushedGrant>, step: &mut Step<'_>) {
+        let (Some(grant), Some(validity), Phase::Accepted) = (grant, self.validity, &self.phase)
+        else {
+            return self.renew_soon(step);
+        };
+        let is_fresh = !validity.is_uncertain() && !validity.renew_at().has_come(&step.now);
+        if !is_fresh || validity.bound().remaining(&step.now) < grant.ttl.as_duration() / 2 {
+            return self.renew_soon(step);
+        }
+        self.validity = Some(validity.with_proof(grant.proof));
+        let has_short_deadline = std::mem::replace(&mut self.ttl, grant.ttl) != grant.ttl;
+        self.hold(grant.token, grant.slot, step.now, step);
+        if has_short_deadline {
+            self.renew_soon(step);
+        }
+    }
+
+    /// Handles the response to a Release or Cancel.
+    pub(crate) fn on_end_response(
+        &mut self,
+        attempt: u64,
+        answer: Result<bool, &Problem>,
+        retry_after: Option<Duration>,
+        step: &mut Step<'_>,
+    ) {
+        let awaited = self.clear_in_flight(attempt);
+        let Phase::Ending(ending) = &mut self.phase else { return };
+        if answer.err().is_none_or(Problem::surely_not_applied) {
+            ending.unsettled = ending.unsettled.saturating_sub(1);
+        }
+        let is_reported = matches!(ending.then, AfterEnd::Report | AfterEnd::ReportCause);
+        match answer {
+            // An earlier attempt may have released the lease, which must not be reported as a loss.
+            Ok(false) if is_reported && ending.unsettled > 0 => {
+                (ending.then, self.in_flight) = (AfterEnd::ReportCause, None);
+            }
+            Ok(ended_now) => self.on_end_confirmed(ended_now, step),
+            Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(step),
+            // The token was never issued, belongs to another resource, or its lease has ended:
+            // there is nothing left to end.
+            Err(Problem::Refusal(_) | Problem::BadField(_)) => self.on_end_confirmed(false, step),
+            Err(
+                Problem::Store(_)
+                | Problem::Watch(_)
+                | Problem::Members(_)
+                | Problem::Access(_)
+                | Problem::Fault(_),
+            ) => {
+                if awaited {
+                    self.schedule_retry(retry_after, step);
+                }
+            }
+        }
+    }
+
+    fn clear_in_flight(&mut self, attempt: u64) -> bool {
+        let awaited = self.in_flight == Some(attempt);
+        if awaited {
+            self.in_flight = None;
+        }
+        awaited
+    }
+
+    fn log_wait(&self, problem: &Problem) {
+        tracing::error!(resource = %self.acquire.resource, "a claim is waiting because {problem}");
+    }
+
+    fn on_claim_state(&mut self, sent: Reading, answer: &ClaimAnswer, step: &mut Step<'_>) {
+        if answer.request != self.acquire.request {
+            return;
+        }
+        // If the validity has run out, the lease is lost although this response would extend it,
+        // because the application may have seen the loss.
+        self.expire_if_due(step);
+        if matches!(self.phase, Phase::Ending(_) | Phase::Over) {
+            return;
+        }
+        self.update_validity(sent, answer, step);
+        match (&self.phase, answer.standing) {
+            (Phase::Acquiring, Standing::Waiting { .. }) => self.phase = Phase::Accepted,
+            // The claim was granted from the queue and still has the short deadline of a waiting
+            // claim. It must be renewed before it counts as held.
+            (Phase::Acquiring | Phase::Accepted, Standing::Held { .. })
+                if answer.valid_for_ms < answer.ttl.as_ms() / 2 =>
+            {
+                self.phase = Phase::Accepted;
+            }
+            (Phase::Acquiring | Phase::Accepted, Standing::Held { token }) => {
+                self.hold(token, answer.slot, sent, step);
+            }
+            (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
+                self.on_unknown_claim(step);
+            }
+            // The claim still waits, or this response is from before the grant.
+            _ => {}
+        }
+        self.schedule_renewal(step);
+    }
+
+    fn update_validity(&mut self, sent: Reading, answer: &ClaimAnswer, step: &mut Step<'_>) {
+        self.ttl = answer.ttl;
+        let valid_for = Duration::from_millis(answer.valid_for_ms);
+        let fresh = Validity::proven(sent, valid_for, self.ttl.as_duration());
+        let fresh = fresh.with_proof(answer.proof);
+        let improved = match &mut self.validity {
+            Some(known) => known.extend_to(fresh, &step.now),
+            none => {
+                *none = Some(fresh);
+                true
+            }
+        };
+        if let (Phase::Held { .. }, true, Some(validity)) = (&self.phase, improved, self.validity) {
+            step.events.push(ClaimEvent::Proven(validity));
+        }
+    }
+
+    /// Handles the end of the claim with the current request id. No attempt with this id can be
+    /// granted any more.
+    fn on_claim_ended(&mut self, why: EndReason, step: &mut Step<'_>) {
+        self.unsettled = 0;
+        match (&self.phase, why) {
+            (Phase::Ending(ending), _) => self.on_end_confirmed(ending.may_have_caused(why), step),
+            (Phase::Over, _) => {}
+            (Phase::Held { .. }, _) => self.mark_lost(LostReason::Ended(why), step),
+            // The claim expired before the client could renew it. The application still waits, so
+            // acquire again.
+            (Phase::Acquiring | Phase::Accepted, EndReason::Expired) => self.reacquire(step),
+            // An operator ended the lease before the client learned of the grant.
+            (Phase::Acquiring | Phase::Accepted, EndReason::Released | EndReason::Forced)
+                if !self.acquire.wait.is_none() =>
+            {
+                self.reacquire(step);
+            }
+            (Phase::Acquiring | Phase::Accepted, EndReason::WaitOver) => {
+                self.refuse(Refusal::WaitOver, step);
+            }
+            (Phase::Acquiring | Phase::Accepted, _) => {
+                self.refuse(Refusal::Ended { why }, step);
+            }
+        }
+    }
+
+    fn on_unknown_claim(&mut self, step: &mut Step<'_>) {
+        match &self.phase {
+            Phase::Held { .. } => self.mark_lost(LostReason::NotHolder, step),
+            Phase::Accepted => self.reacquire(step),
+            Phase::Acquiring | Phase::Ending(_) | Phase::Over => {}
+        }
+    }
+
+    fn mark_lost(&mut self, reason: LostReason, step: &mut Step<'_>) {
+        step.events.push(ClaimEvent::Lost(reason));
+        self.terminate(Ok(false), step);
+    }
+}

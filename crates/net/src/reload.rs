@@ -1,0 +1,253 @@
+//! Hot reloading of files.
+
+use std::error::Error;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use leasehold_types::with_causes;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// How often the files are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A value parsed from files. A background thread polls the files every second. If they changed, it
+/// replaces the value. If the new files are not valid, it logs an error and keeps the old value.
+///
+/// The thread is dedicated, so that a hung disk cannot block any task.
+pub struct Reloadable<T> {
+    newest: watch::Receiver<Arc<T>>,
+    first_file: Arc<str>,
+    /// Why the latest reload failed or was postponed.
+    error: Arc<Mutex<Option<String>>>,
+}
+
+/// An error while reading or parsing files.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LoadError {
+    /// A file cannot be read.
+    #[error("{} cannot be read", .path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The content is not valid.
+    #[error("{} cannot be used", .path.display())]
+    Invalid {
+        /// The path of the first file.
+        path: PathBuf,
+        /// The parse error.
+        source: Box<dyn Error + Send + Sync>,
+    },
+    /// The reload thread could not be spawned.
+    #[error("the thread that reads changed files cannot be started")]
+    Thread(#[from] io::Error),
+}
+
+impl<T: Send + Sync + 'static> Reloadable<T> {
+    /// Reads the files, and parses them with `read`.
+    pub fn load<E>(
+        files: Vec<PathBuf>,
+        read: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + 'static,
+    ) -> Result<Self, LoadError>
+    where
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        Self::load_guarded(files, read, |_, _| Ok(()))
+    }
+
+    /// Like [`Self::load`], but postpones a reload while `guard` rejects it. `guard` receives the
+    /// current and the new contents, and is called again every second.
+    pub fn load_guarded<E: Into<Box<dyn Error + Send + Sync>>>(
+        files: Vec<PathBuf>,
+        read: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + 'static,
+        guard: impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String> + Send + 'static,
+    ) -> Result<Self, LoadError> {
+        let make = move |files: &[PathBuf], contents: &[Vec<u8>]| {
+            let path = files.first().cloned().unwrap_or_default();
+            read(contents).map_err(|why| LoadError::Invalid { path, source: why.into() })
+        };
+        let contents = contents_of(&files)?;
+        let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));
+        let first_file = files.first().map(|file| file.display().to_string()).unwrap_or_default();
+        let this = Self { first_file: first_file.into(), ..newest.into() };
+        let error = this.error.clone();
+        let follow = move || poll_files(&files, contents, &make, &guard, &sender, &error);
+        thread::Builder::new().name("changed files".to_owned()).spawn(follow)?;
+        Ok(this)
+    }
+
+    /// The value of the newest valid files.
+    pub fn get(&self) -> Arc<T> {
+        self.newest.borrow().clone()
+    }
+
+    /// The path of the first file, and the reason if the newest files cannot be used.
+    pub fn status(&self) -> (String, Option<String>) {
+        (self.first_file.to_string(), self.error.lock().clone())
+    }
+
+    /// Waits for the next value. Cancel safe.
+    pub async fn changed(&mut self) {
+        if self.newest.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// For a simulator, which has no files and sends the values itself.
+impl<T> From<watch::Receiver<Arc<T>>> for Reloadable<T> {
+    fn from(newest: watch::Receiver<Arc<T>>) -> Self {
+        Self { newest, first_file: Arc::default(), error: Arc::default() }
+    }
+}
+
+// Written by hand, because a derived `Clone` would require `T: Clone`.
+impl<T> Clone for Reloadable<T> {
+    fn clone(&self) -> Self {
+        let (first_file, error) = (self.first_file.clone(), self.error.clone());
+        Self { newest: self.newest.clone(), first_file, error }
+    }
+}
+
+impl<T> fmt::Debug for Reloadable<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reloadable")
+    }
+}
+
+fn contents_of(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, LoadError> {
+    let read = |path: &PathBuf| {
+        fs::read(path)
+            .map_err(|source| LoadError::Unreadable { path: redact_if_secret(path), source })
+    };
+    files.iter().map(read).collect()
+}
+
+/// Returns the path to show in an error. Redacts it if it looks like a key or token that was passed
+/// instead of a file name.
+fn redact_if_secret(path: &Path) -> PathBuf {
+    let text = path.to_string_lossy();
+    let is_random = text.len() >= 32 && !text.contains(['/', '.']);
+    match is_random || text.contains("-----BEGIN") || text.contains("://") || text.ends_with('=') {
+        true => "the file (its name is hidden, because it looks like the secret itself)".into(),
+        false => path.to_owned(),
+    }
+}
+
+fn poll_files<T>(
+    files: &[PathBuf],
+    mut used: Vec<Vec<u8>>,
+    make: &impl Fn(&[PathBuf], &[Vec<u8>]) -> Result<T, LoadError>,
+    guard: &impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String>,
+    newest: &watch::Sender<Arc<T>>,
+    last_error: &Mutex<Option<String>>,
+) {
+    let (mut handled, mut waits) = (Ok(used.clone()), false);
+    let mut seen = handled.clone();
+    while !newest.is_closed() {
+        thread::sleep(POLL_INTERVAL);
+        let now = contents_of(files).map_err(|error| with_causes(&error));
+        // Reload only after two polls see the same contents, because files are often replaced one
+        // after another.
+        if now != seen {
+            seen = now;
+            continue;
+        }
+        let refusal = || guard(&used, seen.as_ref().ok()?).err();
+        if seen == handled && (!waits || refusal().is_some()) {
+            continue;
+        }
+        let refusal = refusal();
+        (handled, waits) = (seen.clone(), refusal.is_some());
+        let made = refusal.map_or(seen.clone(), Err).and_then(|contents| {
+            Ok((make(files, &contents).map_err(|error| with_causes(&error))?, contents))
+        });
+        *last_error.lock() = made.as_ref().err().cloned();
+        match made {
+            Ok((made, contents)) => {
+                used = contents;
+                tracing::info!(?files, "changed files are in use");
+                newest.send_replace(Arc::new(made));
+            }
+            Err(error) => {
+                tracing::error!(
+                    ?files,
+                    error,
+                    "changed files are not valid, so the old ones stay in use"
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_guard_postpones_a_reload_but_not_the_initial_load() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let ((agree, agrees), (count, mut asked)) = (watch::channel(false), watch::channel(0));
+        let guard = move |_: &[Vec<u8>], _: &[Vec<u8>]| {
+            count.send_modify(|count| *count += 1);
+            agrees.borrow().then_some(()).ok_or_else(String::new)
+        };
+        let read = |all: &[Vec<u8>]| String::from_utf8(all[0].clone());
+        let mut value =
+            Reloadable::load_guarded(vec![file.path().into()], read, guard).expect("text");
+        fs::write(&file, "new").expect("written");
+        let case = async {
+            drop(asked.wait_for(|count| *count >= 2).await);
+            assert_eq!(*value.get(), "");
+            agree.send_replace(true);
+            value.changed().await;
+        };
+        tokio::time::timeout(POLL_INTERVAL * 30, case).await.expect("the guard is asked again");
+        assert_eq!(*value.get(), "new");
+    }
+
+    /// Each case has two files that begin with 1. A step gives one of them a new text, or deletes
+    /// it. The cases run side by side, because each step takes two seconds.
+    #[tokio::test]
+    async fn the_value_is_that_of_the_newest_valid_files() {
+        let cases = [
+            [(0, Some("2")), (0, Some("1"))],
+            [(1, Some("2")), (0, Some("3"))],
+            [(0, Some("bad")), (0, Some("2"))],
+            [(1, None), (1, Some("2"))],
+        ];
+        let parse = |text: &[u8]| String::from_utf8_lossy(text).parse::<u32>();
+        let read = move |all: &[Vec<u8>]| all.iter().map(|text| parse(text)).collect();
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(Reloadable::<Vec<u32>>::load(vec![directory.path().join("none")], read).is_err());
+        let mut running = [0, 1, 2, 3].map(|case| {
+            let files = [0, 1].map(|file| directory.path().join(format!("{case}-{file}")));
+            files.iter().for_each(|file| fs::write(file, "1").expect("written"));
+            (Reloadable::load(files.to_vec(), read).expect("numbers"), files, vec![1, 1])
+        });
+        for step in 0..2 {
+            for (case, (_, files, expected)) in cases.iter().zip(&mut running) {
+                let (file, text) = case[step];
+                match text {
+                    Some(text) => fs::write(&files[file], text).expect("written"),
+                    None => fs::remove_file(&files[file]).expect("deleted"),
+                }
+                expected[file] = text.and_then(|it| it.parse().ok()).unwrap_or(expected[file]);
+            }
+            for (case, (value, _, expected)) in cases.iter().zip(&mut running) {
+                if case[step].1.is_some_and(|text| text != "bad") {
+                    let changed = tokio::time::timeout(POLL_INTERVAL * 30, value.changed()).await;
+                    assert!(changed.is_ok(), "step {step} of {case:?} has no effect");
+                }
+                assert_eq!(*value.get(), *expected, "step {step} of {case:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,121 @@
+"""Generates the pages in docs/reference from the sources. The CLI's own tests generate commands.md, and the monitoring tests metrics.md."""
+
+import re
+
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorSet
+
+from testkit import ROOT, markdown_table
+
+TYPES = ROOT / "crates/types/src"
+ERROR_TITLES = {
+    "Fault": "Faults of nodes and stores",
+    "Refusal": "Refusals of the cluster",
+    "StoreRefusal": "Refusals of the store",
+    "WatchRefusal": "Refusals of a watch",
+    "MembersRefusal": "Refusals of a membership change",
+    "AccessRefusal": "Refusals of access control",
+}
+# A row of the macro `table!`.
+ERROR_ROW = re.compile(r'((?:^ {8}///.*\n)+) {8}#\[error(?s:.*?)=> "(\w+)", (\w+), (\w+), (\w+), (.+);', re.MULTILINE)
+
+
+def uncomment(text):
+    """The paragraphs of a Rust or TOML comment, each on one line."""
+    return [" ".join(paragraph.split()) for paragraph in re.sub(r"(?m)^ *(///|#) ?", "", text).split("\n\n")]
+
+
+def config(file):
+    """In the file, blank lines separate the entries. Each is a comment, and then a section, a key, or a key that is commented out."""
+    text = re.sub(r"docs/(\S*?)(\w+)\.md", r"[\2](../\1\2.md)", (ROOT / "config" / file).read_text())
+    introduction, *entries = text.strip().split("\n\n")
+    yield from uncomment(introduction)
+    yield "## General"
+    section = ""
+    for entry in entries:
+        comment, line = entry.rsplit("\n", 1)
+        assert all(it.startswith("#") for it in comment.splitlines()), f"{file}: give each key its own comment:\n{entry}"
+        if line.startswith("["):
+            section = line.strip("[]") + "."
+            yield f"## `{line}`"
+        else:
+            key, value = line.lstrip("# ").split(" = ", 1)
+            is_example = line.startswith("#") or "Required" in comment or "By default" in comment
+            yield f"### {section}{key}\n\n{'Example' if is_example else 'Default'}: `{key} = {value}`"
+        yield from uncomment(comment)
+
+
+def retry_advice(status, applied, delay):
+    if applied == "MAYBE_APPLIED":
+        is_fault = status in ("Unknown", "Internal")
+        return "Only with the same request id, or the same token and nonzero sequence." if is_fault else "Yes, as a new write with the next sequence."
+    return "Not applied, but the same request fails until the cause is gone." if delay == "NEVER" else "Yes, after a backoff. It was not applied."
+
+
+def errors():
+    source = "".join(file.read_text() for file in sorted(TYPES.glob("*.rs")))
+    exit_codes = dict(re.findall(r"pub const (\w+): u8 = (\d+);", source))
+    for enum, title in ERROR_TITLES.items():
+        yield f"## {title}"
+        rows = source.split(f"pub enum {enum} {{")[1].split("\n}")[0]
+        for comment, reason, status, exit_code, applied, delay in ERROR_ROW.findall(rows):
+            meaning, *remedy = uncomment(comment)
+            assert remedy, f"the comment of {reason} needs a second paragraph that says what to do"
+            grpc_status = re.sub(r"\B(?=[A-Z])", "_", status).upper()
+            yield f"### {reason}\n\n{meaning}"
+            yield (
+                f"- **What to do:** {' '.join(remedy)}\n- **Safe to retry?** {retry_advice(status, applied, delay)}\n"
+                f"- gRPC status `{grpc_status}`, exit code {exit_codes[exit_code]}."
+            )
+
+
+def sizes():
+    source = "".join(file.read_text() for file in sorted(TYPES.glob("*.rs")))
+    constants = re.findall(r"(?m)((?:^///.*\n)+)pub const \w+_MAX: usize = ([\d_]+)(?: << (\d+))?;", source)
+    yield markdown_table(["Limit", "Value"], [[uncomment(about)[0], f"{int(base) << int(shift or 0):,}"] for about, base, shift in constants])
+
+
+def type_link(name, package):
+    project, api_name, *_, short = name.lstrip(".").split(".")
+    return f"[{short}]({'' if api_name == package else f'{api_name}-api.md'}#{short.lower()})" if project == "leasehold" else short
+
+
+def field_type(field, message, package):
+    name = type_link(field.type_name, package) if field.type_name else FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()
+    for entry in message.nested_type:
+        if entry.options.map_entry and field.type_name.endswith(f".{entry.name}"):
+            return "map of " + " to ".join(field_type(it, entry, package) for it in entry.field)
+    if field.proto3_optional:
+        return f"optional {name}"
+    if field.HasField("oneof_index"):
+        return f"{name} (oneof `{message.oneof_decl[field.oneof_index].name}`)"
+    return f"repeated {name}" if field.label == field.LABEL_REPEATED else name
+
+
+def commented(file, parent, path, field):
+    """Yields each element of a repeated field of a descriptor, with its source path and its comment."""
+    comments = {tuple(it.path): it.leading_comments or it.trailing_comments for it in file.source_code_info.location}
+    for index, element in enumerate(getattr(parent, field)):
+        own_path = (*path, parent.DESCRIPTOR.fields_by_name[field].number, index)
+        yield element, own_path, re.sub(r"(?m)^ ", "", comments.get(own_path, "")).strip()
+
+
+def api(package):
+    descriptors = FileDescriptorSet.FromString((ROOT / "crates/api/src/generated/descriptors.bin").read_bytes())
+    files = [file for file in descriptors.file if file.package == f"leasehold.{package}.v1"]
+    files.sort(key=lambda file: not file.name.endswith(f"/{package}.proto"))
+    for file in files:
+        for service, path, about in commented(file, file, (), "service"):
+            yield f"## {service.name}\n\n{about}"
+            for method, _, about in commented(file, service, path, "method"):
+                request = "stream " * method.client_streaming + type_link(method.input_type, package)
+                response = "stream " * method.server_streaming + type_link(method.output_type, package)
+                yield f"### {service.name}.{method.name}\n\n`/{file.package}.{service.name}/{method.name}`: {request} → {response}\n\n{about}"
+    yield "## Messages and enums"
+    for file in files:
+        for message, path, about in commented(file, file, (), "message_type"):
+            rows = [[f"`{it.name}`", field_type(it, message, package), text] for it, _, text in commented(file, message, path, "field")]
+            yield f"### {message.name}\n\n{about}"
+            yield markdown_table(["Field", "Type", "Description"], rows) if rows else "No fields."
+        for enum, path, about in commented(file, file, (), "enum_type"):
+            yield f"### {enum.name}\n\n{about}"
+            yield markdown_table(["Value", "Description"], [[f"`{it.name}`", text] for it, _, text in commented(file, enum, path, "value")])

@@ -1,0 +1,66 @@
+"""The book builds, its links work, its reference is current, and its tutorial runs. Needs mdbook and lychee.
+
+After a change of the sources, `GENERATE=1 pytest tests/e2e/book` updates the reference.
+"""
+
+import os
+import re
+
+import pytest
+
+import reference
+from testkit import LEASEHOLD, ROOT, blocks, check_generated, run
+
+DOCS = ROOT / "docs"
+PAGES = {
+    "node-config.md": reference.config("leasehold.toml"),
+    "store-config.md": reference.config("store.toml"),
+    "errors.md": reference.errors(),
+    "limits.md": reference.sizes(),
+    **{f"{package}-api.md": reference.api(package) for package in ("lease", "store", "admin")},
+}
+# Where reasons are defined, and the code that precedes each of their string literals.
+REASON_SOURCES = {
+    "crates/types/src/*.rs": r"=> |REASON: &str = ",
+    "crates/*/src/error.rs": r"\(",
+    "crates/admin/src/inspector/findings/*.rs": r"[(,]\s*",
+    "crates/cli/src/**/*.rs": r"::new\(\s*[\w:]+,\s*|NESTED: &str = ",
+    "clients/go/*.go": r"newError\(",
+    "clients/python/src/error.rs": r", ",
+}
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_the_reference_is_current(page):
+    check_generated(page, PAGES[page])
+
+
+@pytest.mark.parametrize("files", REASON_SOURCES)
+def test_each_error_reason_has_an_entry(files):
+    source = "".join(file.read_text() for file in ROOT.glob(files))
+    reasons = set(re.findall(rf'(?:{REASON_SOURCES[files]})"([A-Z_]{{4,}})"', source))
+    entries = re.findall(r"(?m)^(?:### \w+|\|.*?\|)", (DOCS / "reference/errors.md").read_text())
+    assert reasons
+    assert reasons <= set(re.findall(r"\w+", " ".join(entries)))
+
+
+def test_each_page_is_in_the_table_of_contents():
+    listed = re.findall(r"\]\((.*)\)", (DOCS / "SUMMARY.md").read_text())
+    assert {DOCS / page for page in ["SUMMARY.md", *listed]} == set(DOCS.rglob("*.md"))
+
+
+def test_the_book_builds_without_warnings_and_has_no_broken_link(directory):
+    assert "WARN" not in run("sh", "-c", 'mdbook build "$0" --dest-dir "$1" 2>&1', DOCS, directory / "book")
+    assert "lease_lost" in next(directory.glob("book/searchindex*.js")).read_text()
+    run("lychee", "--offline", "--include-fragments", "--no-progress", "--root-dir", directory / "book", *directory.glob("book/**/*.html"))
+
+
+def test_the_tutorial_prints_what_it_shows():
+    """In the shown output, `...` matches any text."""
+    steps = [step.partition("\n") for step in re.split(r"(?m)^\$ ", "".join(blocks("tutorial.md", "console")))[1:]]
+    script = "exec 2>&1\n" + "".join(f"{command}\necho @@\n" for command, _, _ in steps)
+    output = run(LEASEHOLD, "dev", "--", "bash", "-c", script, env=os.environ | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"})
+    assert len(steps) > 10
+    for (command, _, shown), printed in zip(steps, output.split("@@\n")[:-1], strict=True):
+        pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
+        assert re.search(pattern, printed, re.DOTALL), f"$ {command}\n{printed}"
