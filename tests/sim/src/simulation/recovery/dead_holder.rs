@@ -10,6 +10,7 @@ use std::time::Duration;
 use leasehold_core::Command;
 use leasehold_types::RequestId;
 
+use super::super::members::machine_of;
 use super::super::oracles::Violation;
 use super::super::plan::FaultClass;
 use super::super::process::{self, true_time};
@@ -98,8 +99,7 @@ impl World {
 
     fn hand_over(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let id = leader.status().node_id;
-        if let Some(pid) = self.machines.get(&id.0).and_then(|machine| machine.pid) {
+        if let Some(pid) = self.machines[&machine_of(leader.own())].pid {
             process::spawn_in(pid, async move {
                 leader.hand_over_leadership().await;
             });
