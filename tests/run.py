@@ -3,6 +3,7 @@
 
     tests/run.py                       what .ci/run runs
     tests/run.py simulation model      only these suites
+    tests/run.py timed                 only one group: cpu-bound, measuring, timed or waiting
     tests/run.py --build               only builds the release binaries that they share
     tests/run.py --long                with new seeds and longer runs, for an unattended machine
 
@@ -106,6 +107,7 @@ def cpu_bound_suites(seed):
         Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}),
         Suite("sim-mutations", None, f"{sim} mutations --seeds 0..300", {"planted_bugs_noticed": 30}),
         Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}),
+        Suite("python-lint", None, "clients/python/test lint"),
         Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all"),
         Suite("publish", None, "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/lints"),
         # libFuzzer writes new inputs to its first directory, so the tracked corpus stays unchanged.
@@ -269,19 +271,21 @@ def main():
     cpu_bound, measuring = cpu_bound_suites(options.seed), measuring_suites()
     timed, waiting = timed_suites(options.seed), waiting_suites(options.seed)
     suites = cpu_bound + measuring + timed + waiting
+    groups = {"cpu-bound": cpu_bound, "measuring": measuring, "timed": timed, "waiting": waiting}
     names = [suite.name for suite in suites]
     readme = (ROOT / "tests" / "README.md").read_text()
     for name in names:
         if f"\n| {name} |" not in readme:
             sys.exit(f"tests/run.py: the suite {name} needs a row in tests/README.md")
     for name in options.suites:
-        if name not in names:
-            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}")
+        if name not in names and name not in groups:
+            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}, and the groups {', '.join(groups)}")
+    of_groups = [suite for name in options.suites or groups for suite in groups.get(name, [])]
 
     def chosen(suites):
         for suite in suites:
             command, other = (suite.long, suite.ci) if options.long else (suite.ci, suite.long)
-            if suite.name in options.suites or (command and not options.suites):
+            if suite.name in options.suites or (command and suite in of_groups):
                 yield suite, command or other
 
     if options.build:

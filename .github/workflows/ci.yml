@@ -10,44 +10,13 @@ permissions:
   contents: read
 
 jobs:
-  # .ci/run has this check, too. Here it fails within a minute.
-  dependencies:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v5
-        with: { persist-credentials: false }
-      - uses: EmbarkStudios/cargo-deny-action@v2
-        with: { command: check licenses bans sources, rust-version: 1.95.0 }
-
-  tests:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    env:
-      # Another compiler has other lints, and other instruction counts in tests/cost.
-      RUSTUP_TOOLCHAIN: 1.95.0
-    steps:
-      - uses: actions/checkout@v5
-        with: { persist-credentials: false }
-      - uses: mamba-org/setup-micromamba@v2
-        with: { init-shell: none }
-      - name: Prepare the runner
-        run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-          # The builds need this disk space.
-          sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-          # Some tests run programs of the checkout as other users.
-          chmod o+x "$HOME"
-          # tests/minimal-debian has only the files of root, without its capabilities.
-          sudo chown -R root . "$HOME/.cargo"
-      # As root, because the suites make namespaces and containers.
-      - run: sudo --preserve-env env "PATH=$PATH:/usr/sbin" "HOME=$HOME" .ci/run
-      - if: failure()
-        uses: actions/upload-artifact@v4
-        with:
-          name: logs
-          path: |
-            target/background.log
-            target/suites/*.log
+  linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [checks, readme, suites cpu-bound, suites measuring, suites timed, suites waiting]
+    uses: ./.github/workflows/part.yml
+    with: { part: "${{ matrix.part }}", minutes: 60 }
 
   # The README's two commands, with the oldest Rust.
   readme:
@@ -67,6 +36,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: { python-version: "3.11" }
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
       - run: cargo demo
       - run: cargo test --workspace
       - run: clients/go/test target/debug/leasehold
@@ -86,6 +56,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - run: rustup toolchain install 1.90.0 --profile minimal
+      - uses: Swatinem/rust-cache@v2
       - run: cargo +1.90.0 test --locked --package leasehold-client --package leasehold-clock
 
   # The client runs on Windows, and its cluster in WSL.

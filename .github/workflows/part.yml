@@ -1,0 +1,50 @@
+# Runs one part of .ci/run, with a build cache for that part.
+name: Part of CI
+
+on:
+  workflow_call:
+    inputs:
+      part: { description: The arguments of .ci/run, type: string, required: true }
+      minutes: { description: The time limit, type: number, required: true }
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.minutes }}
+    env:
+      # Pinned, because lints and the instruction counts of tests/cost depend on the compiler.
+      RUSTUP_TOOLCHAIN: 1.95.0
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - uses: actions/cache@v4
+        with:
+          key: ${{ inputs.part }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.*', 'clients/python/Cargo.*') }}
+          path: |
+            ~/.cargo/registry/cache
+            target/debug
+            target/release
+            target/lints
+            target/platforms
+            clients/python/target
+      - name: Prepare the runner
+        run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+          # The builds need this disk space.
+          sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+          # Some tests run programs of the checkout as other users.
+          chmod o+x "$HOME"
+          # tests/minimal-debian can write only files that belong to root.
+          sudo chown -R root . "$HOME/.cargo"
+      # As root, because the suites create namespaces and containers.
+      - run: sudo --preserve-env env "PATH=$PATH:/usr/sbin" "HOME=$HOME" .ci/run ${{ inputs.part }}
+      - name: Let the cache action read the files
+        run: sudo chown -R "$USER" . "$HOME/.cargo"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with: { name: "logs of ${{ inputs.part }}", path: target/suites/*.log }
