@@ -1,5 +1,6 @@
 """Generates the pages in docs/reference from the sources. The CLI's own tests generate commands.md, and the monitoring tests metrics.md."""
 
+import math
 import re
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorSet
@@ -48,7 +49,7 @@ def retry_advice(status, applied, delay):
     if applied == "MAYBE_APPLIED":
         is_fault = status in ("Unknown", "Internal")
         return "Only with the same request id, or the same token and nonzero sequence." if is_fault else "Yes, as a new write with the next sequence."
-    return "Not applied, but the same request fails until the cause is gone." if delay == "NEVER" else "Yes, after a backoff. It was not applied."
+    return "Do not retry automatically. The request was not applied." if delay == "NEVER" else "Yes, after a backoff. It was not applied."
 
 
 def errors():
@@ -68,10 +69,19 @@ def errors():
             )
 
 
-def sizes():
+def limits():
     source = "".join(file.read_text() for file in sorted(TYPES.glob("*.rs")))
     constants = re.findall(r"(?m)((?:^///.*\n)+)pub const \w+_MAX: usize = ([\d_]+)(?: << (\d+))?;", source)
     yield markdown_table(["Limit", "Value"], [[uncomment(about)[0], f"{int(base) << int(shift or 0):,}"] for about, base, shift in constants])
+
+    yield "## Fixed limits of the servers"
+    rows = []
+    for group, server in {"node_limits! {": "node", "OF_NODES:": "node", "OF_STORES:": "store", "OF_PORTS:": "both"}.items():
+        table = (ROOT / "crates/limits/src/table.rs").read_text().split(group)[1].split("\n}")[0]
+        for name, value, unit in re.findall(r'(\w+_max) = ([1-9][^,]*|MIB),\s+"(.*)", \w+;', table):
+            number = math.prod({"KIB": 1 << 10, "MIB": 1 << 20}.get(factor) or int(factor) for factor in value.split(" * "))
+            rows.append([f"`{name}`", server, f"{number:,} {unit}"])
+    yield markdown_table(["Name", "Server", "Value"], rows)
 
 
 def type_link(name, package):

@@ -16,7 +16,7 @@ PAGES = {
     "node-config.md": reference.config("leasehold.toml"),
     "store-config.md": reference.config("store.toml"),
     "errors.md": reference.errors(),
-    "limits.md": reference.sizes(),
+    "limits.md": reference.limits(),
     **{f"{package}-api.md": reference.api(package) for package in ("lease", "store", "admin")},
 }
 # Where reasons are defined, and the code that precedes each of their string literals.

@@ -28,7 +28,8 @@ fn row(arg: &Arg) -> String {
     }
     text.extend(arg.get_env().map(|name| format!(" [env: `{}`]", name.display())));
     let short = arg.get_short().map_or_else(String::new, |short| format!("-{short}, "));
-    format!("| `{short}{arg}` | {text} |\n")
+    let name = arg.to_string().replace('|', "\\|");
+    format!("| `{short}{name}` | {text} |\n")
 }
 
 /// One table for each heading of the help.
