@@ -15,8 +15,8 @@ def pytest_addoption(parser):
 
 def pytest_configure():
     os.environ["PATH"] = ":".join([*(f"{ROOT}/target/{tool}/bin" for tool in ("python", "tools", "go")), os.environ["PATH"]])
-    # Handle these like Ctrl-C, so that the fixtures clean up.
-    for number in signal.SIGTERM, signal.SIGHUP:
+    # Handle these like Ctrl-C, so that the fixtures clean up. In a background job, children would otherwise inherit an ignored SIGINT.
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, signal.default_int_handler)
 
 
