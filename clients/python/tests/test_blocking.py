@@ -1,5 +1,6 @@
 """The blocking API. `tests/conformance` tests the protocol below it."""
 
+import asyncio  # noqa: F401 (used by `eval`)
 import itertools
 import math
 import os
