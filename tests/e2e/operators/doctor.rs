@@ -287,7 +287,8 @@ async fn run_against(cluster: &testkit::Cluster, line: &str) -> Output {
 }
 
 /// The nodes run in this process, so that the test can inject a faulty clock, disk and network.
-#[tokio::test(flavor = "multi_thread")]
+/// With only two threads for all three, a busy machine stalls them until healthy links time out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 12)]
 async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 3).unwrap();

@@ -199,7 +199,7 @@ async fn a_write_that_is_found_stale_after_attempts_that_were_definitely_not_app
 
 /// Runs five writes with random faults: under a lease, with explicit sequence numbers, or
 /// concurrently. Returns how many had a definite outcome.
-async fn run_faulty_writes(seed: u64) -> usize {
+async fn run_faulty_writes(seed: u64, request_timeout: std::time::Duration) -> usize {
     const FAULTS: [WriteFault; 9] = [
         WriteFault::AnsweredWithNext,
         WriteFault::AppliedThenStreamBreaks,
@@ -214,9 +214,8 @@ async fn run_faulty_writes(seed: u64) -> usize {
     let Fixture { store, address, guard, .. } = fixture().await;
     let mut random = fastrand::Rng::with_seed(seed);
     store.inject_faults((0..random.usize(..20)).map(|_| FAULTS[random.usize(..FAULTS.len())]));
-    // Short enough that some writes time out.
     let config =
-        StoreConfig { endpoints: vec![address], request_timeout: ms(60), ..StoreConfig::default() };
+        StoreConfig { endpoints: vec![address], request_timeout, ..StoreConfig::default() };
     let client = StoreClient::with_config(config).unwrap();
     let fenced = client.fenced(&guard);
     let (mut written, mut refused) = (String::new(), Vec::new());
@@ -248,9 +247,16 @@ async fn run_faulty_writes(seed: u64) -> usize {
 
 #[tokio::test]
 async fn reported_write_outcomes_are_correct_under_random_faults() {
-    let runs = stream::iter(0..200).map(run_faulty_writes).buffer_unordered(20);
-    let definite: usize = runs.collect::<Vec<_>>().await.into_iter().sum();
-    assert!((1..1_000).contains(&definite), "{definite} of 1000 answers were definite");
+    // Some writes must time out, but not all. A busy machine needs a longer timeout for that.
+    for timeout in [60, 600, 6_000].map(ms) {
+        let runs = stream::iter(0..200).map(|seed| run_faulty_writes(seed, timeout));
+        let definite: usize = runs.buffer_unordered(20).collect::<Vec<_>>().await.into_iter().sum();
+        assert!(definite < 1_000, "no outcome was unknown");
+        if definite > 0 {
+            return;
+        }
+    }
+    panic!("no outcome was definite");
 }
 
 #[tokio::test]
