@@ -7,7 +7,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorS
 
 from testkit import ROOT, markdown_table
 
-TYPES = ROOT / "crates/types/src"
+TYPES_SOURCE = "".join(file.read_text() for file in sorted(ROOT.glob("crates/types/src/*.rs")))
 ERROR_TITLES = {
     "Fault": "Faults of nodes and stores",
     "Refusal": "Refusals of the cluster",
@@ -53,11 +53,10 @@ def retry_advice(status, applied, delay):
 
 
 def errors():
-    source = "".join(file.read_text() for file in sorted(TYPES.glob("*.rs")))
-    exit_codes = dict(re.findall(r"pub const (\w+): u8 = (\d+);", source))
+    exit_codes = dict(re.findall(r"pub const (\w+): u8 = (\d+);", TYPES_SOURCE))
     for enum, title in ERROR_TITLES.items():
         yield f"## {title}"
-        rows = source.split(f"pub enum {enum} {{")[1].split("\n}")[0]
+        rows = TYPES_SOURCE.split(f"pub enum {enum} {{")[1].split("\n}")[0]
         for comment, reason, status, exit_code, applied, delay in ERROR_ROW.findall(rows):
             meaning, *remedy = uncomment(comment)
             assert remedy, f"the comment of {reason} needs a second paragraph that says what to do"
@@ -70,8 +69,7 @@ def errors():
 
 
 def limits():
-    source = "".join(file.read_text() for file in sorted(TYPES.glob("*.rs")))
-    constants = re.findall(r"(?m)((?:^///.*\n)+)pub const \w+_MAX: usize = ([\d_]+)(?: << (\d+))?;", source)
+    constants = re.findall(r"(?m)((?:^///.*\n)+)pub const \w+_MAX: usize = ([\d_]+)(?: << (\d+))?;", TYPES_SOURCE)
     yield markdown_table(["Limit", "Value"], [[uncomment(about)[0], f"{int(base) << int(shift or 0):,}"] for about, base, shift in constants])
 
     yield "## Fixed limits of the servers"
