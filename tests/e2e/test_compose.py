@@ -131,7 +131,7 @@ class TestWithoutTls:
     def test_the_published_web_ui_shows_a_healthy_cluster(self, client, addresses):
         def is_healthy():
             with suppress(OSError):
-                return json.loads(http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-Page": "1"}))["verdict"] == "healthy"
+                return json.loads(http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-UI": "1"}))["verdict"] == "healthy"
 
         wait_for(is_healthy, "the web UI to show a healthy cluster", pause=0.5)
         assert "<title>" in http_get(f"http://{addresses[7600]}/")
@@ -179,7 +179,7 @@ class TestWithoutTls:
         for refused in put(late), client.attempt("status"):
             assert refused.returncode == 69 and "unbound" in refused.stderr, refused
         wait_for(
-            lambda: "unbound" in http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-Page": "1"}),
+            lambda: "unbound" in http_get(f"http://{addresses[7600]}/api/health", {"Leasehold-UI": "1"}),
             "the web UI to report the store",
             pause=0.5,
         )

@@ -173,7 +173,7 @@ fn poll_files<T>(
         match made {
             Ok((made, contents)) => {
                 used = contents;
-                tracing::info!(?files, "changed files are in use");
+                tracing::info!(?files, "reloaded changed files");
                 newest.send_replace(Arc::new(made));
             }
             Err(error) => {

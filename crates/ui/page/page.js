@@ -196,7 +196,7 @@ function timeWindow(end = now()) {
 
 /** Calls the API. Throws a problem, which has a reason and a message. */
 async function call(path, body) {
-  const headers = { 'Leasehold-Page': sessionStorage.getItem('key') ?? '1' };
+  const headers = { 'Leasehold-UI': sessionStorage.getItem('key') ?? '1' };
   // Without TLS or loopback, others on the network could read the bearer token.
   const bearer = isSecureContext && sessionStorage.getItem('bearer');
   if (bearer) headers.Authorization = `Bearer ${bearer}`;

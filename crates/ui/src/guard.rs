@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq;
 use crate::Rejection;
 
 /// The custom header that every API call must carry. Its value is the key, if there is one.
-const OWN_HEADER: &str = "leasehold-page";
+const OWN_HEADER: &str = "leasehold-ui";
 
 /// Which requests the server accepts.
 #[derive(Clone, Debug, Default)]

@@ -121,7 +121,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
             let daemons = ["node-1", "node-2", "node-3", "store"];
             let done = daemons.iter().all(|name| {
                 let log = cluster.directory().join(format!("{name}.log"));
-                std::fs::read_to_string(log).unwrap().matches("changed files are in use").count()
+                std::fs::read_to_string(log).unwrap().matches("reloaded changed files").count()
                     >= count
             });
             done.then_some(())

@@ -81,7 +81,7 @@ class Victim:
     def request(self, method="POST", path="/api/force-release", ui=None, **changes):
         """Sends the web UI's request for a forced release with some changes. Returns the response and its body."""
         ui = ui or self.ui
-        headers = {"Origin": ui.origin, "Leasehold-Page": ui.key or "1", "Content-Type": "application/json"}
+        headers = {"Origin": ui.origin, "Leasehold-UI": ui.key or "1", "Content-Type": "application/json"}
         headers |= {name.replace("_", "-"): value for name, value in changes.items()}
         connection = http.client.HTTPConnection("127.0.0.1", ui.port, timeout=60)
         self.stack.callback(connection.close)
@@ -166,7 +166,7 @@ def test_a_script_on_another_site_reads_nothing_and_forces_no_release(browser, s
     visit_attacker(browser, stack)
     outcomes = browser.run(
         """const [api, key, body] = arguments;
-        const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
+        const headers = { 'Leasehold-UI': key, 'Content-Type': 'application/json' };
         return Promise.all([
             fetch(`${api}/history`, { headers }),
             fetch(`${api}/force-release`, { method: 'POST', headers, body }),
@@ -221,7 +221,7 @@ def test_dns_rebinding_reaches_nothing(browser, stack, cluster, ui, victim):
         proxy.target = ui.port
         return browser.run(
             """const [key, body] = arguments;
-            const headers = { 'Leasehold-Page': key, 'Content-Type': 'application/json' };
+            const headers = { 'Leasehold-UI': key, 'Content-Type': 'application/json' };
             return Promise.all([
                 fetch('/page.js'), fetch('/api/history', { headers }),
                 fetch('/api/force-release', { method: 'POST', headers, body }),

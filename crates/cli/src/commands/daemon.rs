@@ -74,7 +74,7 @@ impl DaemonArgs {
         }
         start_log(filter, log(&config).clone())?;
         let open_files_max = raise_open_files();
-        tracing::info!(open_files_max, "the limit of open files of this process");
+        tracing::info!(open_files_max, "file descriptor limit");
         Ok(Some(config))
     }
 }

@@ -224,12 +224,7 @@ mod tests {
 
     /// What `LINE --help` prints, independent of the terminal and the environment.
     fn help_of(line: &str) -> String {
-        fn without_values(command: clap::Command) -> clap::Command {
-            let hide =
-                |it: clap::Arg| if it.get_env().is_some() { it.hide_env_values(true) } else { it };
-            command.mut_args(hide).mut_subcommands(without_values)
-        }
-        let root = help::with_groups(without_values(Cli::command()).term_width(100));
+        let root = help::with_groups(Cli::command().term_width(100));
         let help = root.try_get_matches_from(line.split(' ').chain(["--help"])).unwrap_err();
         help.to_string().lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
     }
