@@ -90,7 +90,7 @@ services:
     volumes: ["lease-3:/data"]
 
   # Initialises the cluster and binds the store if all volumes are empty. After the first lease, it changes nothing. If it fails,
-  # `docker compose logs init` says what to do. A new cluster knows no earlier lease, so stop all holders before
+  # `docker compose logs init` says what to do. A new cluster is unaware of earlier leases, so stop all holders before
   # `down --volumes`.
   init:
     <<: *container

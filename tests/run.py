@@ -31,12 +31,12 @@ LINES_AFTER_FAILURE = 80
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
 GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
 WHEEL = "clients/python/test build"
-# It shares the libraries of the quick tests, and leaves their binary as it is.
+# This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
     "cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
     """--config 'build.build-dir="target"' --target-dir target/portable"""
 )
-# They are built before the first suite, because a build at idle priority would keep cargo's lock from other suites for minutes.
+# The unit tests are built before the first suite, because a build at idle priority would block other suites on cargo's lock for minutes.
 UNITS = "cargo test --locked --workspace --lib --bins --no-run"
 TURMOIL = "cargo test --locked --workspace --test turmoil"
 os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ['PATH']}"
@@ -83,7 +83,7 @@ def cpu_bound_suites(seed):
                 "bad_proofs_refused": 1_000,
             },
         ),
-        # The features are those of the build, so that no library is built again.
+        # Uses the same features as the main build, to avoid rebuilding libraries.
         Suite("tools", f"cargo test --locked --release {TOOLS} --features=leasehold-store/postgres --test '*'", None),
         # Without optimisation, because each of these programs would take minutes to link.
         Suite(
@@ -92,7 +92,7 @@ def cpu_bound_suites(seed):
             f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
             needs=UNITS,
         ),
-        # It needs the test clock of tokio, which the debug build has and the release build must not have.
+        # This suite needs the test clock of tokio, which the debug build has and the release build must not have.
         Suite("turmoil", TURMOIL, None, needs=f"{TURMOIL} --no-run"),
         Suite("platforms", "tests/platforms", "tests/platforms --long"),
         Suite(
@@ -132,7 +132,7 @@ def measuring_suites():
     attack = "target/release/leasehold-attack"
     return [
         Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long", {"attacks": 17, "honest_grants": 20_000}),
-        # At idle priority, its node could miss the timeout for its start.
+        # At idle priority, this suite's node could exceed its startup timeout.
         Suite("cost", "target/release/leasehold-cost check", None),
         Suite("memory", "pytest tests/e2e/test_memory.py", None),
         Suite("log-burst", None, "tests/e2e/log-burst"),
@@ -170,7 +170,7 @@ def timed_suites(seed):
             (RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
         Suite("conformance-mutations", None, "tests/conformance/mutations.py", {"planted_bugs_noticed": 43}, GO_DRIVER),
-        # As on a Mac, `sh` is bash. `grep` fails if the filters have lost their tests.
+        # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",
             f'PATH="$PWD/target/portable:$PATH" {PORTABLE} -- lock:: watchdog:: signals:: jobs:: kinds:: recipes:: '

@@ -20,14 +20,14 @@ const Forever time.Duration = math.MaxInt64
 
 const (
 	ttlDefault = 30 * time.Second
-	// The cluster's limits for a claim in a queue: its ttl, and its wait.
+	// The cluster's limits for the ttl and the wait time of a queued claim.
 	waitingTTLMax = 30 * time.Second
 	waitMax       = 24 * time.Hour
 	// The timeout for reading the current holder after a failed wait.
 	explainTimeout = time.Second
 )
 
-// Options are the terms of a lease. The zero value asks for an exclusive lease of 30 s, and does not wait.
+// Options configure a lease. The zero value asks for an exclusive lease of 30 s, and does not wait.
 type Options struct {
 	// TTL is how long the lease lasts without a renewal: 1 ms to 24 h. The client renews it after a third of this time.
 	// The cluster raises it to its setting ttl_min, and refuses more than its ttl_max. Default: 30 s, or ttl_max if
@@ -39,22 +39,22 @@ type Options struct {
 	Wait time.Duration
 
 	// Notice is the time that the work gets to stop: 1 ms to a third of the ttl. If renewals fail, the lease's context
-	// ends this long before the lease does. Notice is final, even if a later renewal succeeds. Default: a tenth of the
-	// ttl.
+	// ends this long before the lease does. This stop notice is final, even if a later renewal succeeds. Default: a
+	// tenth of the ttl.
 	Notice time.Duration
 
 	// MaxHold limits how long hung work can keep the lease: 1 ms or more. This long after the lease was returned, its
 	// context ends, and the client stops renewing it. The lease stays valid for the rest of its ttl. Default: no limit.
 	MaxHold time.Duration
 
-	// HoldAtLeast keeps the resource closed until this long after the grant, so that a short job runs on only one of
-	// the hosts that start it. If set, both it and LockDelay apply even after [Lease.Release]. It has the same range as
-	// LockDelay, and cannot be combined with Wait or Shared. Default: none.
+	// HoldAtLeast keeps the resource locked until this long after the grant, so that a short job runs on only one of
+	// the hosts that start it. If set, both HoldAtLeast and LockDelay apply even after [Lease.Release]. It has the same
+	// range as LockDelay, and cannot be combined with Wait or Shared. Default: none.
 	HoldAtLeast time.Duration
 
-	// LockDelay keeps the resource closed for this long after the lease: 1 ms to 24 h, and at most the cluster's
+	// LockDelay keeps the resource locked for this long after the lease ends: 1 ms to 24 h, and at most the cluster's
 	// lock_delay_max. It gives late writes time to arrive at storage that cannot check tokens. Only [Lease.Release]
-	// ends a lease without it. Default: none.
+	// ends a lease without this delay. Default: none.
 	LockDelay time.Duration
 
 	// Shared requests a read lock. Any number can be held concurrently, but never together with an exclusive lease.
@@ -81,7 +81,7 @@ func (o Options) check() error {
 		return badField("Options.LockDelay", o.LockDelay, "0, or 1 ms to 24 h, such as 60 * time.Second")
 	case isTooShort(o.Notice) || o.Notice > noticeMax:
 		return badField("Options.Notice", o.Notice,
-			fmt.Sprintf("0, or 1 ms to %v, a third of the ttl; for a longer notice, raise Options.TTL", noticeMax))
+			fmt.Sprintf("0, or 1 ms to %v, a third of the ttl; for a longer stop notice, raise Options.TTL", noticeMax))
 	case isTooShort(o.MaxHold):
 		return badField("Options.MaxHold", o.MaxHold, "0, or at least 1 ms, such as 45 * time.Minute")
 	case isTooShort(o.HoldAtLeast):
@@ -115,9 +115,9 @@ func checkText(field, text string) error {
 // storage may still be in flight. It waits up to [Config.Timeout] for the cluster's response, and only logs a failure,
 // because the work is over.
 //
-// Do returns the error of [Client.Acquire] or of work. If the lease got notice or was lost before work returned, the
-// work may be incomplete. Then the error matches [ErrLost], even if work returned nil, so a leader loop needs only this
-// test. It also matches [ErrNotice] if the notice came before the loss.
+// Do returns the error of [Client.Acquire] or of work. If the lease got a stop notice or was lost before work returned,
+// the work may be incomplete. Then the error matches [ErrLost], even if work returned nil, so a leader loop needs only
+// this check. It also matches [ErrNotice] if the notice came before the loss.
 func (c *Client) Do(
 	ctx context.Context, resource string, options Options, work func(ctx context.Context, lease *Lease) error,
 ) (err error) {
@@ -140,7 +140,7 @@ func (c *Client) Do(
 	return err
 }
 
-// endWork ends the lease of Do or RunShards. It returns an error only if the lease had notice or was lost.
+// endWork ends the lease of Do or RunShards. It returns an error only if the lease got a stop notice or was lost.
 func (l *Lease) endWork(hasSucceeded bool) error {
 	notice, ctx := l.readClock(), context.Background()
 	if left := l.Remaining(); left > 0 {
@@ -151,12 +151,12 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 	}
 	loss := l.end(ctx, hasSucceeded)
 	if loss != nil && !errors.Is(loss, ErrLost) {
-		l.client.config.Logger.Warn("leasehold: the work is over, but the end of its lease is not confirmed",
+		l.client.config.Logger.Warn("leasehold: the work has finished, but the lease release is not confirmed",
 			"resource", l.resource, "error", loss)
 		loss = nil
 	}
 	if notice != nil && notice.Is(ErrNotice) {
-		return fmt.Errorf("%w; before that: %w", cmp.Or(loss, l.Check()), notice)
+		return fmt.Errorf("%w; previous error: %w", cmp.Or(loss, l.Check()), notice)
 	}
 	return loss
 }
@@ -198,7 +198,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 			return lease, nil
 		}
 		failure, overdue := detailsOf(err), time.Since(began)-wait
-		why := failure.Metadata["why"] // of the reason ENDED
+		why := failure.Metadata["why"] // set if the reason is ENDED
 		hasExpired, isWaitOver := why == "expired", why == "wait over" || failure.Reason == "WAIT_OVER"
 		ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
 		switch {
@@ -207,7 +207,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 			return nil, c.mentionOwnLease(resource, c.waitOver(ctx, resource, options.Wait))
 		case failure.Reason == "HELD":
 			return nil, c.mentionOwnLease(resource, failure)
-		case (why == "released" || why == "forced") && overdue < 0: // An operator has ended the grant before it arrived.
+		case (why == "released" || why == "forced") && overdue < 0: // An operator has already ended the new lease.
 		case hasExpired && overdue < c.config.Timeout:
 		case hasExpired:
 			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired before it arrived", resource)
@@ -282,9 +282,10 @@ func (c *Client) claim(
 		// The application never received the lease, so no work runs under it.
 		cancellation := c.cancel(request.RequestID, ttl, true)
 		if options.worker != "" {
-			// A worker waits even after the end of ctx, because its process may exit as soon as it has left.
+			// A shard worker waits even if ctx is cancelled, because its process may exit right after it leaves the
+			// group.
 			if err := cancellation.wait(context.Background()); err != nil {
-				c.config.Logger.Warn("leasehold: the end of a claim is not confirmed",
+				c.config.Logger.Warn("leasehold: the release or cancellation of a claim is not confirmed",
 					"resource", request.Resource, "error", err)
 			}
 		} else if failure.Reason != "" && !failure.isFault() {

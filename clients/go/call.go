@@ -18,15 +18,15 @@ const (
 	attemptMax = time.Minute
 )
 
-// A call is a request with all its attempts. Retries are safe, because a claim has a request id, a note and a write
-// have a sequence number, and a read changes nothing. A write without one sets mayRetry.
+// A call is a request with all its attempts. Retries are safe: claims have request ids, notes and writes have sequence
+// numbers, and reads change nothing. A write without a sequence number sets mayRetry.
 type call struct {
 	method   string
 	request  func() any // builds the message for one attempt
 	deadline time.Time
 	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
 	interval time.Duration
-	// after makes the first attempt go to the next node after this one, if it is set.
+	// after, if set, sends the first attempt to this node's successor in the ring.
 	after *node
 	// mayRetry, if set, is called before each retry.
 	mayRetry func() bool
@@ -46,7 +46,7 @@ type attempt[T any] struct {
 }
 
 // run retries a call on one node after another, until an attempt has a definite response or the deadline has passed. A
-// timeout starts another attempt and does not end the first, because its node may only be slow.
+// timeout starts another attempt and does not cancel the earlier attempt, because the node may only be slow.
 func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
 	if ctx.Err() != nil {
 		return nil, interrupted(ctx, nil)
@@ -97,7 +97,7 @@ type retrier[T any] struct {
 	cluster       *cluster
 	outcomes      chan *attempt[T]
 	first, latest *attempt[T]
-	timeout       time.Duration // of the latest attempt, or 0 after its fault
+	timeout       time.Duration // timeout of the latest attempt; 0 after it has failed
 	faults        faults
 }
 
@@ -111,7 +111,8 @@ func (r *retrier[T]) send(ctx context.Context) time.Duration {
 	limit, request := min(r.cluster.timeout, attemptMax), r.request()
 	r.timeout = r.cluster.hedge()
 	if r.interval > 0 {
-		// Each attempt lasts two intervals, so that two nodes keep the claim alive and one may be silent.
+		// Each attempt lasts two intervals, so that two attempts overlap. The claim then survives one unresponsive
+		// node.
 		limit, r.timeout = max(2*r.interval, r.timeout), r.interval
 		if r.first == nil {
 			r.timeout = min(r.timeout, time.Second)
@@ -193,7 +194,7 @@ type faults struct {
 	count int
 	since time.Time
 	nodes []*node
-	last  []*Error // in the order of nodes, which ends with the latest
+	last  []*Error // parallel to nodes; the most recent fault is last
 }
 
 func (f *faults) add(n *node, fault *Error) {

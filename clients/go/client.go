@@ -29,13 +29,13 @@ type Client struct {
 	wake   chan struct{} // wakes the renewer
 
 	cancels semaphore
-	gets    semaphore // of observers
+	gets    semaphore // limits the observers' Get calls
 	feeds   feeds
 
 	mu        sync.Mutex // may be locked while a Lease's mutex is held
 	leases    map[*Lease]struct{}
 	resources map[string]int // the number of leases on each resource
-	visitAt   clock.Moment   // when the renewer next visits the leases
+	visitAt   clock.Moment   // when the renewer next scans the leases
 }
 
 // New checks the configuration, and reads the files that it names. The client connects when it is first used. Call
@@ -96,7 +96,7 @@ func (s semaphore) enter(ctx context.Context, method string, timeout time.Durati
 	case <-ctx.Done():
 		return interrupted(ctx, nil)
 	case <-time.After(timeout):
-		return newError("QUEUE_FULL", "a %s has waited for %v behind %d unanswered ones",
+		return newError("QUEUE_FULL", "a %s has waited for %v behind %d pending requests",
 			method, timeout.Round(time.Millisecond), cap(s))
 	}
 }
@@ -111,8 +111,8 @@ type cancellation struct {
 	hadEnded bool
 }
 
-// cancel ends a claim, whether it waits or is held. After the request timeout it keeps retrying until the claim must
-// have expired. The caller is counted in c.claims.
+// cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
+// The caller is counted in c.claims.
 func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
 	try := func(limit time.Duration) (hadEnded bool, err error) {
@@ -131,7 +131,7 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 		if err != nil || answer.response.WasLive {
 			return false, err
 		}
-		// If a second attempt is unsettled, that attempt may have ended the claim.
+		// If a second attempt has an unknown outcome, that attempt may have ended the claim.
 		return cancel.unsettled == 1 || c.wasEndedByOthers(requestID, deadline), nil
 	}
 	c.claims.Add(1)
@@ -144,7 +144,7 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 			_, err = try(ttl)
 		}
 		if err != nil && c.cluster.ctx.Err() == nil {
-			c.config.Logger.Warn("leasehold: a claim could not be ended, so it stays until it expires", "error", err)
+			c.config.Logger.Warn("leasehold: could not release or cancel a claim; it remains until it expires", "error", err)
 		}
 	}()
 	return result

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// The time between two surveys: after a fault, and otherwise.
+	// The interval between surveys (node discovery rounds). The minimum applies after a fault.
 	surveyGapMin = time.Second
 	surveyGapMax = time.Minute
 	// When most endpoints have answered, a new client waits this long for the others.
@@ -23,14 +23,14 @@ const (
 // A cluster knows the nodes that the client may call, and the id of the cluster that they must belong to.
 //
 // An address does not identify a cluster, because another cluster can reuse it. So the client resolves all names, and
-// asks each address for its status: a survey. Only the first call waits for one.
+// asks each address for its status. This discovery round is called a survey. Only the first call waits for it.
 //
 //   - The id comes from the configuration, or else from the configured endpoints. A learned address never changes it.
 //   - Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
 //   - The client switches to a new cluster only if it holds no lease, no id is configured, and every endpoint belongs
 //     to the new cluster.
 //
-// A Store uses the same type: its nodes are the stores, and its id is that of their database.
+// A Store uses the same type: its nodes are the stores, and its id is the database id.
 type cluster struct {
 	service     *service
 	ctx         context.Context    // ends when the client is closed
@@ -46,7 +46,7 @@ type cluster struct {
 	conflict    *Error
 	leases      int
 	names       []*name
-	ring        []*node // the nodes in the order in which retries go to them
+	ring        []*node // the nodes in retry order
 	preferred   *node   // gets the first attempt of a call
 	hedgeAfter  time.Duration
 	warnedAt    time.Time
@@ -125,14 +125,14 @@ func (c *cluster) prefer(n *node) {
 	c.preferred, c.surveyGap = n, min(c.surveyGap, surveyGapMin)
 }
 
-// surveySoon brings the next survey forward, because an attempt has failed.
+// surveySoon schedules the next survey earlier, because an attempt has failed.
 func (c *cluster) surveySoon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.surveyGap = min(c.surveyGap, surveyGapMin)
 }
 
-// recordCluster records that another cluster has answered at n.
+// recordCluster records that n belongs to another cluster.
 func (c *cluster) recordCluster(n *node, clusterID string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,8 +159,8 @@ func (c *cluster) removeLease() {
 	c.leases--
 }
 
-// ready waits until the client knows its cluster. It fails if other clusters answer at all addresses. For a new claim,
-// one endpoint of another cluster is enough.
+// ready waits until the client knows its cluster. It fails if all addresses belong to other clusters. For a new claim,
+// it fails if any endpoint does.
 func (c *cluster) ready(ctx context.Context, deadline time.Time, isNewClaim bool) error {
 	for began := time.Now(); ; {
 		c.mu.Lock()
@@ -184,8 +184,8 @@ func (c *cluster) ready(ctx context.Context, deadline time.Time, isNewClaim bool
 	}
 }
 
-// decide confirms a cluster or follows a new one, if the responses of the endpoints allow it. Otherwise it returns why
-// not, and whether waiting is useless. The caller holds c.mu.
+// decide confirms a cluster or switches to a new one, if the responses of the endpoints allow it. Otherwise it returns
+// the error, and whether the error is permanent. The caller holds c.mu.
 func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	if c.isConfirmed && c.conflict == nil {
 		return true, nil
@@ -199,7 +199,7 @@ func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	}
 	if count.agreeing == count.all && !c.isPinned && c.leases == 0 {
 		// The logger belongs to the application, and must not block renewals.
-		go c.logger.Warn("leasehold: all endpoints belong to a new "+c.service.group+", so the client follows it",
+		go c.logger.Warn("leasehold: all endpoints belong to a new "+c.service.group+", so the client switches to it",
 			"old", c.id, "new", count.clusterID)
 		c.id = count.clusterID
 		c.names = slices.DeleteFunc(c.names, func(name *name) bool { return name.isLearned })
@@ -237,12 +237,12 @@ func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 	return true, nil
 }
 
-// A tally sums up the statuses of the endpoints. Each address of a name counts as one.
+// A tally sums up the statuses of the endpoints. Each address of a host name counts as one endpoint.
 type tally struct {
 	clusterID             string // the first id reported
 	all, agreeing, silent int
 	members               int      // the largest member count reported
-	failures              []*Error // of the endpoints without a cluster
+	failures              []*Error // errors of the endpoints that reported no cluster id
 }
 
 func (t *tally) add(status status) {

@@ -16,7 +16,7 @@ import (
 	leasehold "example.com/leasehold/clients/go"
 )
 
-func TestABadConfigIsRefusedWithItsCause(t *testing.T) {
+func TestInvalidConfigErrorExplainsTheCause(t *testing.T) {
 	t.Setenv("LEASEHOLD_ENDPOINTS", "")
 	one := []string{"127.0.0.1:1"}
 	for word, config := range map[string]leasehold.Config{
@@ -73,11 +73,11 @@ func TestAHolderFailsOverToDiscoveredNodes(t *testing.T) {
 	waitForRenewal(t, lease)
 }
 
-func TestASilentConnectionToABalancerIsReplaced(t *testing.T) {
+func TestUnresponsiveLoadBalancerConnectionIsReplaced(t *testing.T) {
 	t.Parallel()
 	relay := startRelay(t, startCluster(t, ""))
 	client := connect(t, leasehold.Config{Endpoints: []string{relay.address}})
-	// The ttl is too short for pings to find the silent connection.
+	// The ttl is too short for pings to detect the dead connection.
 	lease := acquire(t, client, "a", leasehold.Options{TTL: 9500 * time.Millisecond})
 	waitForRenewal(t, lease)
 	relay.silence()
@@ -101,7 +101,7 @@ func TestEndpointsOfTwoClustersAreAnError(t *testing.T) {
 	}
 }
 
-func TestAClientFollowsANewClusterOnlyWithoutALeaseAndWithoutAConfiguredID(t *testing.T) {
+func TestClientSwitchesClustersOnlyIfItHasNoLeaseAndNoClusterID(t *testing.T) {
 	t.Parallel()
 	old, successor := startCluster(t, ""), startCluster(t, "")
 	relay := startRelay(t, old)
@@ -123,7 +123,7 @@ func TestAClientFollowsANewClusterOnlyWithoutALeaseAndWithoutAConfiguredID(t *te
 	}
 }
 
-func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
+func TestOutageKeepsWaitersWaitingAndMakesLeasesUncertain(t *testing.T) {
 	t.Parallel()
 	node := startCluster(t, "")
 	relay := startRelay(t, node)
@@ -151,7 +151,7 @@ func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
 	waitFor(t, "a renewal", func() bool { return lease.State() == leasehold.Held })
 }
 
-func TestTheDefaultTTLFitsTheClusterAndAWaiterOutlastsItsGracePeriod(t *testing.T) {
+func TestDefaultTTLIsCappedAndAcquireWaitsForTheGracePeriodToEnd(t *testing.T) {
 	t.Parallel()
 	node := startCluster(t, "[cluster]\nttl_max = '20s'", "--grace-period", "12s")
 	client := connect(t, leasehold.Config{Endpoints: []string{node}})
@@ -210,7 +210,7 @@ func TestCredentialsAreReloadedAndErrorsIdentifyTheBadOne(t *testing.T) {
 	fails(t, err, "NOT_ALLOWED", "cn:nobody has no permissions", "hold")
 }
 
-func TestAnObserverWithoutAWatchSaysWhyAndRecovers(t *testing.T) {
+func TestObserverReportsAFailedWatchAndRecovers(t *testing.T) {
 	t.Parallel()
 	config := leasehold.Config{Endpoints: []string{startCluster(t, "[limits]\nstreams_per_client_max = 1")}}
 	client := connect(t, config)

@@ -42,8 +42,8 @@ type Config struct {
 	// Default: 10 s.
 	Timeout time.Duration
 
-	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA names the CA of the nodes' certificates, with the
-	// client's certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reads changed files within two seconds.
+	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA points to the nodes' CA certificate, with the client's
+	// certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reads changed files within two seconds.
 	TLS *tls.Config
 
 	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reads a changed file within two
@@ -70,7 +70,7 @@ func (c Config) withDefaults() (Config, error) {
 	return c, checkText("Config.Holder", c.Holder)
 }
 
-// addresses checks the endpoints, or else those of the environment, and returns them as host:port.
+// addresses checks the endpoints (by default from the environment), and returns them as host:port.
 func (s *service) addresses(endpoints []string, usesTLS bool) ([]string, error) {
 	if listed := os.Getenv(s.variable); len(endpoints) == 0 && listed != "" {
 		endpoints = strings.Split(listed, ",")
@@ -115,7 +115,7 @@ func defaultHolder() string {
 type credentials struct {
 	ca, cert, key, bearerFile string // paths, or empty
 
-	contents map[string][]byte // of the files in use, by path
+	contents map[string][]byte // the contents of the loaded files, by path
 	tls      atomic.Pointer[tls.Config]
 	bearer   atomic.Pointer[string]
 }
@@ -179,7 +179,7 @@ func (c *credentials) read() error {
 	return nil
 }
 
-// reload reads the files every second. It has its own goroutine, so that a slow disk delays no renewal.
+// reload reads the files every second. It has its own goroutine, so that a slow disk does not delay renewals.
 func (c *credentials) reload(ctx context.Context, logger *slog.Logger) {
 	for failed := false; len(c.contents) > 0 && sleep(ctx, time.Second); {
 		err := c.read()

@@ -2,8 +2,8 @@ package leasehold
 
 import "context"
 
-// A leaseContext ends when one of its leases gets notice. Its methods read the clock first, because the renewer's timer
-// can fire late after a pause.
+// A leaseContext ends when one of its leases gets a stop notice. Its methods read the clock first, because the
+// renewer's timer can fire late after a pause.
 //
 // It embeds a standard context, so package context cancels derived contexts synchronously, without a goroutine.
 type leaseContext struct {
@@ -11,7 +11,7 @@ type leaseContext struct {
 	leases []*Lease
 }
 
-// withLeases returns a context that ends with parent, and with the first notice of a lease.
+// withLeases returns a context that is cancelled with parent, or when any lease gets a stop notice.
 func withLeases(parent context.Context, leases ...*Lease) context.Context {
 	ctx, cancel := context.WithCancelCause(parent)
 	cancelOnNotice(leases, cancel)

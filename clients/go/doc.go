@@ -15,9 +15,9 @@
 // # Leases
 //
 // A lease is a lock with a time to live (ttl). The client renews it in the background, so the ttl limits only how long
-// others wait for a dead holder. If renewals fail, the holder first gets notice: the lease's context ends, and the work
-// has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the loss
-// before the cluster can grant the resource to another client.
+// others wait for a dead holder. If renewals fail, the holder first gets a stop notice: the lease's context ends, and
+// the work has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the
+// loss before the cluster can grant the resource to another client.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. An election is
 // a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows. [Client.RunShards] spreads
@@ -26,13 +26,13 @@
 // # Contexts after a pause
 //
 // A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context],
-// [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If notice is due, they end immediately,
-// with all derived contexts.
+// [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If the stop notice is due, they are
+// cancelled immediately, with all derived contexts.
 //
-// This is not possible in two cases: a select that is already waiting, and Err or Done of a context that was derived
-// before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to 200 ms
-// after the process runs again. So call Err of the lease's own context before each step. The requests of this package
-// read the clock through any derived context.
+// The context cannot read the clock in two cases: a select that is already waiting, and Err or Done of a context that
+// was derived before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to
+// 200 ms after the process runs again. So call Err of the lease's own context before each step. The requests of this
+// package read the clock through any derived context.
 //
 // # Fencing
 //

@@ -42,7 +42,7 @@ func inFreshModule(t *testing.T, files map[string]string, script string) (string
 
 func mainFile(program string) map[string]string { return map[string]string{"main.go": program} }
 
-func TestTheTestsOfTheReadmePassAndOneFailsWithoutTheFence(t *testing.T) {
+func TestReadmeTestsPassAndDetectMissingFencing(t *testing.T) {
 	t.Parallel()
 	files := map[string]string{}
 	for _, block := range blocks(t, "README.md", "go")[1:] {
@@ -83,7 +83,7 @@ func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
 	}
 }
 
-func TestTheWorkerOfTheShardsGuideSavesItsPositionAndLeavesAfterSIGTERM(t *testing.T) {
+func TestShardsGuideWorkerSavesItsPositionAndExitsOnSIGTERM(t *testing.T) {
 	client, _ := begin(t)
 	install, _, _ := strings.Cut(blocks(t, "README.md", "sh")[0], "leasehold dev")
 	dir, _ := inFreshModule(t, mainFile(blocks(t, "../../docs/shards.md", "go")[0]), install+"go build -o worker")

@@ -12,17 +12,17 @@ var (
 	// ErrHeld means that the resource was not free within [Options.Wait]. The reason is HELD, WAIT_OVER or
 	// IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
-	// ErrNotice is the cause of a lease's context that has ended while the lease was still valid: see [Options.Notice],
-	// [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
+	// ErrNotice is the [context.Cause] if a lease's context was cancelled while the lease was still valid: see
+	// [Options.Notice], [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
-	// ErrLost means that a lease is over: it has expired, the cluster has ended it, or this process has. The reason is
-	// LEASE_LOST, or one of [ErrStaleToken].
+	// ErrLost means that a lease is over: it has expired, or the cluster or this process has ended it. The reason is
+	// LEASE_LOST, or a reason listed for [ErrStaleToken].
 	ErrLost = errors.New("leasehold: the lease is lost")
 	// ErrStaleToken means that the store has refused the token, because a newer lease has replaced it. Such an error
 	// also matches [ErrLost]. The reason is STALE_TOKEN or BELOW_FLOOR.
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
-	ErrVersionMismatch = errors.New("leasehold: the key has another version")
+	ErrVersionMismatch = errors.New("leasehold: the key version does not match")
 	// ErrUnavailable means that the cluster or the store gave no definite response within [Config.Timeout]. A later
 	// call may succeed.
 	ErrUnavailable = errors.New("leasehold: the service is unavailable")
@@ -102,7 +102,7 @@ func detailsOf(err error) *Error {
 	return details
 }
 
-// interrupted returns the error of a call whose context has ended. It names the last fault, if there was one.
+// interrupted returns the error of a call whose context has ended. It includes the last fault, if there was one.
 func interrupted(ctx context.Context, fault *Error) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	if reason := detailsOf(cause).Reason; reason == "NOTICE" || reason == "LEASE_LOST" {

@@ -59,11 +59,11 @@ func (m Mutation) toWire() (map[string]any, error) {
 type FencedStore struct {
 	store *Store
 	lease *Lease       // nil for a grant from another process
-	grant func() Grant // a function, because a renewal can bring a new proof
+	grant func() Grant // a function, because a renewal can return a new proof
 }
 
-// Fenced returns the handle for the keys of a lease. It works after notice, and fails with [ErrLost] once the lease is
-// over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
+// Fenced returns the handle for the keys of a lease. It works after a stop notice, and fails with [ErrLost] once the
+// lease is over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
 func (s *Store) Fenced(lease *Lease) *FencedStore { return &FencedStore{s, lease, lease.Grant} }
 
 // FencedBy returns the handle for a token from another process. Its writes have no sequence numbers, because other
@@ -164,8 +164,8 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	if err := work(ctx); err != nil {
 		return true, err
 	}
-	// The record is sent even after a loss, because the store accepts it until the next holder has read the key. It
-	// needs no sequence, because the write is idempotent.
+	// The record is sent even after the lease is lost, because the store accepts it until the next holder has read the
+	// key. It needs no sequence number, because the write is idempotent.
 	record.Proof = f.request().Proof
 	_, err = f.send(context.WithoutCancel(ctx), &call{method: "Write"}, record)
 	return true, err
@@ -181,7 +181,7 @@ func (f *FencedStore) check() error {
 
 func (f *FencedStore) request() storeRequest {
 	grant := f.grant()
-	proof, _ := hex.DecodeString(grant.Proof) // It comes from a lease, or has passed FencedBy.
+	proof, _ := hex.DecodeString(grant.Proof) // A lease or FencedBy guarantees valid hex.
 	return storeRequest{Resource: grant.FencedAs, Token: grant.Token, ClusterID: grant.ClusterID, Proof: proof}
 }
 
@@ -207,9 +207,9 @@ func (f *FencedStore) send(ctx context.Context, write *call, request storeReques
 	switch failure, isOwn := err.(*Error); {
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
-	// These refusals use up the sequence, so all attempts get the same response.
+	// These refusals consume the sequence number, so all attempts get the same response.
 	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
-		err = newError("OUTCOME_UNKNOWN", "a write got no answer, and its retry was refused: %s", failure.Message)
+		err = newError("OUTCOME_UNKNOWN", "a write got no response, and its retry was refused: %s", failure.Message)
 	case write.unsettled == 0 && failure.isFault():
 		err = cmp.Or(f.check(), err)
 	}

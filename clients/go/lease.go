@@ -18,7 +18,8 @@ type State int
 const (
 	// Lost means that the lease is permanently lost. Stop acting.
 	Lost State = iota
-	// Stopping means that the lease is valid, but has notice. Save the state of the work, and release the lease.
+	// Stopping means that the lease is valid, but has received a stop notice. Save the state of the work, and release
+	// the lease.
 	Stopping
 	// Uncertain means that the lease is valid, but a renewal has failed or is overdue. Finish the current work, and
 	// start nothing new.
@@ -56,17 +57,17 @@ type Lease struct {
 	ctx          context.Context
 	lost         chan struct{}
 
-	writing  chan struct{} // has an element during a fenced write
-	sequence uint64        // of the last fenced write; guarded by writing
+	writing  chan struct{} // a semaphore, held during a fenced write
+	sequence uint64        // sequence number of the last fenced write; guarded by writing
 
 	mu         sync.Mutex
 	validUntil clock.Moment
-	overdueAt  clock.Moment // the lease is uncertain from then on
+	overdueAt  clock.Moment // when the state becomes Uncertain
 	renewUntil clock.Moment // the end of Options.MaxHold
 	isInUse    bool         // whether the application has received the lease
 	proof      []byte
 	schedule   schedule
-	cancels    []context.CancelCauseFunc // called on notice
+	cancels    []context.CancelCauseFunc // called on the stop notice
 	notice     *Error                    // nil before the notice
 	loss       *Error                    // nil while the lease is valid
 	release    *cancellation             // set if the application has ended the lease while it was valid
@@ -80,7 +81,7 @@ func newLease(c *Client, request acquireRequest, options Options, granted *attem
 		options: options, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
 		lost: make(chan struct{}), writing: make(chan struct{}, 1),
 	}
-	// The cluster's ttl_max may have shortened the default ttl, for which Options.Notice was checked.
+	// Clamp the notice period, because the cluster's ttl_max may have shortened the ttl since it was validated.
 	l.noticePeriod = min(cmp.Or(options.Notice, l.ttl/10), l.ttl/3)
 	l.ctx = withLeases(context.Background(), l)
 	l.extend(granted.sent, grant, now)
@@ -90,8 +91,8 @@ func newLease(c *Client, request acquireRequest, options Options, granted *attem
 // Resource returns the name that was given to [Client.Acquire].
 func (l *Lease) Resource() string { return l.resource }
 
-// Token returns the fencing token, which is larger than the tokens of all earlier leases that exclude this one. Send it
-// with every write. Shared leases that are held together have the same token.
+// Token returns the fencing token, which is larger than the tokens of all earlier leases that conflict with this lease.
+// Send it with every write. Shared leases that are held together have the same token.
 func (l *Lease) Token() uint64 { return l.token }
 
 // FencedAs returns the name under which storage must compare tokens: "jobs/pool#3" for slot 3 of "jobs/pool", and
@@ -105,7 +106,7 @@ func (l *Lease) Slot() (int, bool) { return l.slot, l.options.Slots > 0 }
 func (l *Lease) ClusterID() string { return l.clusterID }
 
 // Proof returns the proof of the grant for stores that check it, or nil if the cluster issues no proofs. A renewal can
-// bring a new one.
+// replace the proof.
 func (l *Lease) Proof() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,8 +116,8 @@ func (l *Lease) Proof() []byte {
 // String describes the lease for logs. It hides the request id, because any client that knows it can end the lease.
 func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fencedAs, l.token) }
 
-// Check returns nil if the lease is valid now, even after notice. Otherwise its error matches [ErrLost], and says why.
-// It reads the clock and makes no request, so it is cheap, and correct even after a pause of the process.
+// Check returns nil if the lease is valid now, even after a stop notice. Otherwise its error matches [ErrLost], and
+// says why. It reads the clock and makes no request, so it is cheap, and correct even after a pause of the process.
 //
 // The process can still pause after Check has returned. Only storage that checks [Lease.Token] stops a late write.
 func (l *Lease) Check() error {
@@ -151,7 +152,7 @@ func (l *Lease) State() State {
 }
 
 // Context returns a context that ends when the work must stop. Its [context.Cause] matches [ErrNotice], or [ErrLost] if
-// the lease was lost or released first. To save the state of the work after notice, use [context.WithoutCancel].
+// the lease was lost or released first. To save the state of the work after a stop notice, use [context.WithoutCancel].
 //
 // Each use of the context reads the clock, so it is correct even after a pause of the process. The package's
 // documentation covers derived contexts.
@@ -187,8 +188,8 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 // [Options.HoldAtLeast]. From this call on, [Lease.Check] fails, whatever the cluster answers.
 //
 // Release waits for the response until ctx ends or [Config.Timeout] has passed. After that, the release continues in
-// the background. If the lease was lost before this call, by the clock or by the cluster's response, the error matches
-// [ErrLost], and the lock-delay applies. Notice alone is not a loss.
+// the background. If the lease was lost before this call, according to the local clock or the cluster's response, the
+// error matches [ErrLost], and the lock-delay applies. A stop notice alone does not cause this error.
 //
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
 func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
@@ -212,7 +213,8 @@ func (l *Lease) end(ctx context.Context, workStopped bool) error {
 	return l.lostBecause("the cluster had ended it before the release")
 }
 
-// handOver marks the lease as the application's, and starts Options.MaxHold. It returns false after notice.
+// handOver marks the lease as delivered to the application, and starts Options.MaxHold. It returns false after a stop
+// notice.
 func (l *Lease) handOver() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -236,7 +238,7 @@ func (l *Lease) discard(ctx context.Context) error {
 	return l.Release(ctx)
 }
 
-// lose ends the lease, unless it is over.
+// lose marks the lease as lost, unless it has already ended.
 func (l *Lease) lose(why string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -245,14 +247,14 @@ func (l *Lease) lose(why string) {
 	}
 }
 
-// askToStop gives notice. The renewals continue.
+// askToStop sends the stop notice. The renewals continue.
 func (l *Lease) askToStop(why string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.giveNotice(l.noticeBecause(why))
 }
 
-// readClock gives notice or ends the lease, if that is due. It returns the notice, or nil.
+// readClock triggers the stop notice or the expiry, if either is due. It returns the notice, or nil.
 func (l *Lease) readClock() *Error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -260,7 +262,8 @@ func (l *Lease) readClock() *Error {
 	return l.notice
 }
 
-// remaining returns the time that is left. It gives notice or ends the lease, if that is due. The caller holds l.mu.
+// remaining returns the remaining validity. It triggers the stop notice or the expiry, if either is due. The caller
+// holds l.mu.
 func (l *Lease) remaining(now clock.Reading) time.Duration {
 	if l.loss != nil {
 		return 0
@@ -278,7 +281,7 @@ func (l *Lease) whyNotRenewed(now clock.Reading) string {
 	if l.renewUntil.Remaining(now) == 0 {
 		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", l.options.MaxHold)
 	}
-	return "no renewal was answered in time" + l.schedule.explanation()
+	return "no renewal was confirmed in time" + l.schedule.explanation()
 }
 
 func (l *Lease) noticeBecause(why string) *Error {
@@ -308,7 +311,7 @@ func (l *Lease) finish(why string, workStopped bool) *cancellation {
 	return l.client.cancel(l.requestID, l.ttl, skipsLockDelay)
 }
 
-// extend applies the response to a request that was sent at sent, and reports whether it extends the lease. The caller
+// extend applies a response, and reports whether it extends the lease. sent is the request's send time. The caller
 // holds l.mu, or has the only reference to l.
 //
 // The cluster applied the request after it was sent, so the lease lasts at least ValidFor from then. The clocks of the

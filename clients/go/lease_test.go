@@ -48,7 +48,7 @@ func TestDoReleasesAfterSuccess(t *testing.T) {
 	acquire(t, client, resource, leasehold.Options{})
 }
 
-func TestDoAbandonsAfterAnErrorAndReturnsIt(t *testing.T) {
+func TestDoAbandonsTheLeaseAndReturnsTheCallbackError(t *testing.T) {
 	client, resource := begin(t)
 	err := client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { return errWork })
 	if err != errWork {
@@ -59,7 +59,7 @@ func TestDoAbandonsAfterAnErrorAndReturnsIt(t *testing.T) {
 	matches(t, err, leasehold.ErrHeld)
 }
 
-func TestDoAbandonsAfterAPanicAndPassesItOn(t *testing.T) {
+func TestDoAbandonsTheLeaseAndPropagatesAPanic(t *testing.T) {
 	client, resource := begin(t)
 	defer func() {
 		if value := recover(); value != errWork {
@@ -71,7 +71,7 @@ func TestDoAbandonsAfterAPanicAndPassesItOn(t *testing.T) {
 	client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { panic(errWork) })
 }
 
-func TestDoRenewsAfterACancellationUntilTheWorkReturns(t *testing.T) {
+func TestCancelledDoKeepsRenewingUntilTheCallbackReturns(t *testing.T) {
 	client, resource := begin(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -84,7 +84,7 @@ func TestDoRenewsAfterACancellationUntilTheWorkReturns(t *testing.T) {
 	acquire(t, client, resource, leasehold.Options{})
 }
 
-func TestDoEndsTheContextAndReportsALossWhateverTheWorkReturns(t *testing.T) {
+func TestDoCancelsTheContextAndAlwaysReportsALostLease(t *testing.T) {
 	client, resource := begin(t)
 	for _, result := range []error{nil, errWork} {
 		err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
@@ -101,7 +101,7 @@ func TestDoEndsTheContextAndReportsALossWhateverTheWorkReturns(t *testing.T) {
 	}
 }
 
-func TestDoRunsNoWorkWithoutTheLease(t *testing.T) {
+func TestDoSkipsTheCallbackIfAcquireFails(t *testing.T) {
 	client, resource := begin(t)
 	held := acquire(t, client, resource, leasehold.Options{})
 	work := func(context.Context, *leasehold.Lease) error { panic("the work runs") }
@@ -133,7 +133,7 @@ func TestReleaseWithACancelledContextContinuesInTheBackground(t *testing.T) {
 	must(t, lease.Abandon(t.Context()))
 }
 
-func TestDoReportsALossThatOnlyTheReleaseFinds(t *testing.T) {
+func TestDoReportsALeaseLossDetectedDuringRelease(t *testing.T) {
 	client, resource := begin(t)
 	// On a busy machine the client retries a slow release, and then cannot detect the loss.
 	waitFor(t, "the loss", func() bool {
@@ -188,7 +188,7 @@ func TestAcquireAllLeavesNoLeaseAndNoLockDelayAfterARefusal(t *testing.T) {
 	}
 }
 
-func TestBadOptionsAreRefusedWithTheirName(t *testing.T) {
+func TestInvalidOptionErrorIdentifiesTheOption(t *testing.T) {
 	client, resource := begin(t)
 	for word, options := range map[string]leasehold.Options{
 		"Options.TTL is 30ns": {TTL: 30},

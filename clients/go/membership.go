@@ -29,7 +29,7 @@ func (w *shardWorker) join(ctx context.Context) (*Lease, error) {
 		w.hasChecked.Store(true)
 	}
 	warning := time.AfterFunc(cmp.Or(w.options.TTL, ttlDefault)+2*time.Second, func() {
-		w.logger.Warn("leasehold: the worker has waited more than a ttl for its name; two live workers may have the same name")
+		w.logger.Warn("leasehold: the worker has waited more than a ttl to register its name; two live workers may have the same name")
 	})
 	defer warning.Stop()
 	return w.client.Acquire(ctx, w.prefix+w.name,
@@ -43,7 +43,7 @@ func (w *shardWorker) note(isFailing bool) string {
 // checkCount fails if a worker with a smaller token, or the holder of a shard, uses a different shard count.
 func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, token uint64) error {
 	mismatch := func(worker string, count int) error {
-		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s has that number; "+
+		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
 			"to change it, stop all workers, and move the data to a group with a new name", count, worker, w.group))
 	}
 	for _, state := range workers {
@@ -75,7 +75,7 @@ func (w *shardWorker) serve(membership context.Context, lease *Lease) {
 	w.spawn(func() { w.announceFailures(membership, lease, failed) })
 	w.followWorkers(membership, lease, workers)
 	if notice := lease.readClock(); notice != nil && w.client.open.Err() == nil {
-		w.logger.Warn("leasehold: the worker stops its shards, and joins again", "error", notice)
+		w.logger.Warn("leasehold: the worker is stopping its shards and rejoining the group", "error", notice)
 	}
 	// The end of the membership has cancelled the claims. The release makes the other workers queue for the shards.
 	w.spawn(func() { _ = lease.endWork(true) })

@@ -69,8 +69,8 @@ func (n *node) String() string {
 	return n.name + " (" + n.address + ")"
 }
 
-// link returns the link for a new attempt. It replaces a silent link, because a load balancer may choose another node
-// for a new connection. The attempts on the old link continue.
+// link returns the link for a new attempt. It replaces an unresponsive link, because a load balancer may choose another
+// node for a new connection. The attempts on the old link continue.
 func (n *node) link(lane lane) *link {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -118,7 +118,7 @@ func (l *link) dial(context.Context, string, string) (net.Conn, error) {
 	}
 	opened := raw
 	if config := n.cluster.credentials.tls.Load().Clone(); config != nil {
-		host, _, _ := net.SplitHostPort(n.name) // The name has passed isAddress.
+		host, _, _ := net.SplitHostPort(n.name) // isAddress has validated the name.
 		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), []string{"h2"}
 		encrypted := tls.Client(raw, config)
 		if err := encrypted.HandshakeContext(ctx); err != nil {
@@ -237,7 +237,7 @@ func (l *link) send(ctx context.Context, method, clusterID string, header http.H
 	}
 	var failure wireError
 	if l.read(answer.Body, &failure) != nil || failure.Code == "unimplemented" {
-		return nil, newError("OUTCOME_UNKNOWN", "%s answers %q; check that it is a %s",
+		return nil, newError("OUTCOME_UNKNOWN", "%s responded with %q; check that it is a %s",
 			l.node, answer.Status, service.server)
 	}
 	return nil, l.node.serverError(&failure)
@@ -289,5 +289,5 @@ func (n *node) connectionError(err error) *Error {
 }
 
 func (n *node) silence(waited time.Duration) *Error {
-	return newError("OUTCOME_UNKNOWN", "%s has not answered for %v", n, waited.Round(time.Millisecond))
+	return newError("OUTCOME_UNKNOWN", "%s has not responded for %v", n, waited.Round(time.Millisecond))
 }

@@ -12,7 +12,7 @@ import (
 	"example.com/leasehold/clients/go/internal/clock"
 )
 
-// intoNotice leaves less than a tenth of a ttl of 1 h.
+// intoNotice is long enough to trigger the stop notice of a lease with a ttl of 1 h.
 const intoNotice = 55 * time.Minute
 
 func isClosed(channel <-chan struct{}) bool {
@@ -24,7 +24,7 @@ func isClosed(channel <-chan struct{}) bool {
 	}
 }
 
-func TestEveryContextMethodReadsTheClock(t *testing.T) {
+func TestEveryContextMethodDetectsAPassedDeadlineWithoutATimer(t *testing.T) {
 	client := connect(t, leasehold.Config{})
 	for name, hasEnded := range map[string]func(own, derived, nested context.Context) bool{
 		"Err":    func(own, _, _ context.Context) bool { return own.Err() != nil },
@@ -61,7 +61,7 @@ func TestEveryContextMethodReadsTheClock(t *testing.T) {
 	fails(t, context.Cause(lease.Context()), "LEASE_LOST")
 }
 
-func TestAfterNoticeTheWorkSavesItsStateAndDoReleasesTheLease(t *testing.T) {
+func TestCallbackCanSaveStateAfterAStopNoticeAndDoReleasesTheLease(t *testing.T) {
 	client, store, resource := connect(t, leasehold.Config{}), openStore(t), newResource(t)
 	err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
 		clock.Suspend(intoNotice)
@@ -77,7 +77,7 @@ func TestAfterNoticeTheWorkSavesItsStateAndDoReleasesTheLease(t *testing.T) {
 	acquire(t, client, resource, leasehold.Options{})
 }
 
-func TestMaxHoldGivesNoticeByItselfAndEndsTheRenewals(t *testing.T) {
+func TestMaxHoldTriggersAStopNoticeAndStopsRenewals(t *testing.T) {
 	client := connect(t, leasehold.Config{})
 	limited := acquire(t, client, newResource(t), leasehold.Options{MaxHold: 50 * time.Millisecond})
 	<-limited.Context().Done()
@@ -90,7 +90,7 @@ func TestMaxHoldGivesNoticeByItselfAndEndsTheRenewals(t *testing.T) {
 	fails(t, limited.Release(t.Context()), "LEASE_LOST", "max_hold")
 }
 
-func TestAcquireAllRestartsAfterNoticeAndMaxHoldExcludesTheWait(t *testing.T) {
+func TestAcquireAllRestartsAfterAStopNoticeAndMaxHoldExcludesWaitTime(t *testing.T) {
 	client, prefix := connect(t, leasehold.Config{}), newResource(t)
 	a, b := prefix+"/a", prefix+"/b"
 	blocker := acquire(t, client, b, leasehold.Options{TTL: 24 * time.Hour})

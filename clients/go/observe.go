@@ -21,7 +21,7 @@ const backlogMax = 1_000
 //
 // If the observer has had no working watch for [Config.Timeout], it yields [ErrUnavailable], and again after each
 // further timeout. The last holder may then be out of date. Continue the loop: after the outage, the observer yields
-// the current holder, even if it is the same. Every other error ends the sequence, as the end of ctx does.
+// the current holder, even if it is the same. Every other error ends the sequence, and so does cancelling ctx.
 func (c *Client) Observe(ctx context.Context, resource string) iter.Seq2[*Holder, error] {
 	return func(yield func(*Holder, error) bool) {
 		ctx, unbind := bind(ctx, c.open)
@@ -49,7 +49,7 @@ type observation struct {
 
 func (o observation) isFinal() bool { return o.err != nil && !errors.Is(o.err, ErrUnavailable) }
 
-// An observer is the bounded queue of one loop over Observe, so that a slow loop delays no other.
+// An observer is the bounded queue of one loop over Observe, so that a slow loop does not delay other loops.
 type observer struct {
 	wake    chan struct{}
 	mu      sync.Mutex

@@ -23,7 +23,7 @@ type schedule struct {
 	sendAt clock.Moment
 	latest *renewal // nil before the first attempt
 	faults int
-	fault  *Error // of the latest attempt
+	fault  *Error // the error of the latest attempt
 }
 
 // A renewal is one attempt to renew some leases.
@@ -46,7 +46,7 @@ func (s *schedule) explanation() string {
 	return ", because this process was paused"
 }
 
-// keep hands a new lease to the renewer. The caller is counted in c.claims.
+// keep registers a new lease with the renewer. The caller is counted in c.claims.
 func (c *Client) keep(lease *Lease) error {
 	defer c.visitBy(lease.schedule.sendAt) // after the unlock
 	c.mu.Lock()
@@ -87,7 +87,7 @@ func (c *Client) held() []*Lease {
 	return slices.AppendSeq(make([]*Lease, 0, len(c.leases)), maps.Keys(c.leases))
 }
 
-// visitBy makes the renewer visit all leases at this moment or before.
+// visitBy makes the renewer scan all leases no later than this moment.
 func (c *Client) visitBy(moment clock.Moment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,8 +100,8 @@ func (c *Client) visitBy(moment clock.Moment) {
 	}
 }
 
-// renewer is the goroutine that renews all leases, gives notice, and ends the leases whose validity has run out. It
-// never waits for a response.
+// renewer is the goroutine that renews all leases, sends stop notices, and ends the leases whose validity has run out.
+// It never waits for a response.
 func (c *Client) renewer() {
 	for timer := time.NewTimer(never); ; {
 		select {
@@ -177,7 +177,8 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 	return next
 }
 
-// renew makes one attempt. Its response counts even if later attempts have begun, but it never revives a lost lease.
+// renew makes one attempt. Its response is applied even if later attempts have begun, but it never revives a lost
+// lease.
 func (c *Client) renew(r *renewal) {
 	var request renewRequest
 	var response renewResponse

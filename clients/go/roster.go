@@ -86,8 +86,8 @@ func (r *roster) apply(event wireEvent, now time.Time) (isFlapping bool) {
 	return event.Kind == "EVENT_KIND_GRANTED" && len(expiries) >= 2
 }
 
-// limit returns the maximum number of shards that a worker takes. Failing workers count each other, so that shares stay
-// even while all work fails.
+// limit returns the maximum number of shards that a worker takes. Failing workers do not exclude each other, so that
+// shares stay even while all work fails.
 func (r *roster) limit(token uint64) int {
 	m, own := r.members[token], r.members[r.own]
 	if m.count != own.count || r.damped[token] || m.isFailing && !own.isFailing {

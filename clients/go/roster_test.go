@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSharesMatchARoundRobinAssignment(t *testing.T) {
+func TestShardCountsPerWorkerMatchRoundRobin(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 1_000 {
 		count := 1 + random.IntN(20)

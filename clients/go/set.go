@@ -31,7 +31,7 @@ func (c *Client) AcquireAll(ctx context.Context, resources []string, options Opt
 	return &LeaseSet{leases, withLeases(context.Background(), leases...)}, nil
 }
 
-// acquireAll returns a lease without notice for each resource.
+// acquireAll returns a lease for each resource. None of them has a stop notice.
 func (c *Client) acquireAll(ctx context.Context, resources []string, options Options) ([]*Lease, error) {
 	err := options.check()
 	for _, resource := range resources {
@@ -62,7 +62,7 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 		if err != nil {
 			return nil, err
 		}
-		// A lease got notice while the client waited for another. Start over to preserve the lock order.
+		// A lease got a stop notice while the client waited for another. Start over to preserve the lock order.
 		if limit := cmp.Or(options.Wait, c.config.Timeout); time.Since(began) >= limit {
 			return nil, newError("WAIT_OVER", "%q were not held together within %v", resources, limit)
 		}

@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	// The maximum number of queued claims per worker. A larger hand-over takes several rounds.
+	// The maximum number of queued claims per worker. A larger rebalance takes several rounds.
 	shardClaimsMax = 64
-	// The bounds of the backoff after work that has ended without notice.
+	// The backoff range for work that returns before its stop notice.
 	workBackoffMin = time.Second
 	workBackoffMax = 30 * time.Second
 	// How long a failure is remembered after its backoff ends.
 	failureMemory = 30 * time.Second
 )
 
-// ShardOptions are the terms of a worker of [Client.RunShards]. The zero value is valid.
+// ShardOptions configure a worker of [Client.RunShards]. The zero value is valid.
 type ShardOptions struct {
 	// TTL is the [Options.TTL] of the worker and its shards. The shards of a dead worker are idle for this long.
 	TTL time.Duration
@@ -53,10 +53,10 @@ type Shard struct {
 // Shard 7 of "orders" is the slot "orders#7", so [Client.Get] and [Client.Observe] find its worker. A worker needs the
 // permissions "hold" and "inspect" on "orders" and under "orders/workers/".
 //
-// The context of work has the values of ctx. It ends with notice: the shard must move, the worker leaves, or renewals
-// fail. The lease stays valid until [Lease.Lost] is closed, so work can save its state with [context.WithoutCancel].
-// The worker never releases a shard whose work still runs. But a lost shard can start again immediately, even in this
-// process.
+// The context of work has the values of ctx. It is cancelled by a stop notice: the shard must move, the worker leaves,
+// or renewals fail. The lease stays valid until [Lease.Lost] is closed, so work can save its state with
+// [context.WithoutCancel]. The worker never releases a shard whose work still runs. But a lost shard can start again
+// immediately, even in this process.
 //
 //   - If work returns nil after notice, the worker releases the shard without a lock-delay. After an error it abandons
 //     the shard, because a request may still be in flight. It logs each error except that of the context.
@@ -64,7 +64,7 @@ type Shard struct {
 //     If all its work fails, healthy workers take over.
 //   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic crashes the process.
 //
-// When ctx ends, the worker leaves: RunShards gives notice to all shards, waits for their work, and waits up to
+// When ctx ends, the worker leaves: RunShards sends a stop notice to all shards, waits for their work, and waits up to
 // [Config.Timeout] for the releases. Then it returns nil. It logs outages and exceeded quotas, and retries forever.
 // After any other error, it leaves and returns the error. If the group uses a different count, the reason is BAD_FIELD.
 func (c *Client) RunShards(
@@ -106,15 +106,15 @@ type shardWorker struct {
 
 	leave      context.CancelFunc
 	tasks      sync.WaitGroup // the goroutines that RunShards waits for
-	hasChecked atomic.Bool    // whether the first check of the count has passed
+	hasChecked atomic.Bool    // whether the first shard count check has passed
 	hasWarned  atomic.Bool    // limits warnings to one per backoff, because many claims fail together
 
 	mu           sync.Mutex      // is never locked while a Lease's mutex is held
-	membership   context.Context // ends when the worker leaves, or its own lease gets notice
+	membership   context.Context // ends when the worker leaves, or its own lease gets a stop notice
 	workers      *roster
 	share        int
 	claims       []*shardClaim       // oldest first
-	shards       []*Lease            // without notice, oldest first
+	shards       []*Lease            // shards without a stop notice, oldest first
 	failures     map[int]workFailure // by shard
 	failingUntil time.Time           // the worker advertises itself as failing until this time
 	failed       chan<- struct{}     // signals a change of failingUntil
@@ -173,7 +173,7 @@ func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
 	switch failure := detailsOf(err); {
 	case ctx.Err() != nil:
 	case failure.Is(ErrUnavailable), strings.HasPrefix(failure.Reason, "TOO_MANY_"), failure.Reason == "ENDED",
-		failure.isFault() && w.hasChecked.Load(): // At the start, another cluster or CA is a configuration error.
+		failure.isFault() && w.hasChecked.Load(): // At startup, a cluster id or CA mismatch is a configuration error.
 		if !w.hasWarned.Swap(true) {
 			defer w.hasWarned.Store(false)
 			w.logger.Warn("leasehold: a worker request failed; retrying in 1s", "error", err)
@@ -233,7 +233,7 @@ func (w *shardWorker) claimShard(ctx context.Context, claim *shardClaim) {
 		if w.accept(ctx, claim, lease) {
 			w.runShard(withLeases(context.WithoutCancel(ctx), lease), lease)
 		} else {
-			_ = lease.endWork(true) // No work has run, so a loss does not matter.
+			_ = lease.endWork(true) // No work has run, so a lost lease does not matter.
 		}
 		return
 	}
@@ -257,7 +257,7 @@ func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
 	defer markReturned()
 	context.AfterFunc(ctx, func() { w.onNotice(running, lease) })
 	hasSucceeded := false
-	defer func() { _ = lease.endWork(hasSucceeded) }() // Its error only repeats the notice or the loss.
+	defer func() { _ = lease.endWork(hasSucceeded) }() // The error would only repeat the stop notice or lease loss.
 
 	err := w.work(ctx, &Shard{lease, lease.slot})
 	markReturned()
@@ -265,13 +265,13 @@ func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
 	case ctx.Err() == nil:
 		// The worker keeps the lease, because its next claim would get the same slot immediately.
 		pause := w.recordFailure(lease.slot)
-		w.logger.Warn("leasehold: the work on a shard has ended without notice, and starts again after a backoff",
+		w.logger.Warn("leasehold: the work on a shard ended without a stop notice; restarting it after a backoff",
 			"shard", lease.slot, "backoff", pause, "error", err)
 		sleep(ctx, pause)
 	case err == nil:
 		hasSucceeded = true
 	case !errors.Is(err, ctx.Err()) && !errors.Is(err, context.Cause(ctx)):
-		w.logger.Warn("leasehold: the work on a shard has failed after notice", "shard", lease.slot, "error", err)
+		w.logger.Warn("leasehold: the work on a shard failed after the stop notice", "shard", lease.slot, "error", err)
 	}
 }
 
@@ -282,7 +282,7 @@ func (w *shardWorker) onNotice(running context.Context, lease *Lease) {
 	w.rebalance()
 	w.mu.Unlock()
 	if sleep(running, lease.ttl) {
-		w.logger.Warn("leasehold: the work on a shard still runs a ttl after notice; it must return when its context ends",
+		w.logger.Warn("leasehold: the work on a shard is still running one ttl after the stop notice; it must return when its context ends",
 			"shard", lease.slot)
 	}
 }

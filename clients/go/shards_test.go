@@ -30,11 +30,11 @@ func runFirstShard(
 	return err
 }
 
-func TestOnlyWorkThatReturnsNilSkipsTheLockDelayOfItsShard(t *testing.T) {
+func TestShardLockDelayIsSkippedOnlyIfTheCallbackReturnsNil(t *testing.T) {
 	client, prefix := begin(t)
 	for name, c := range map[string]struct {
 		result func(context.Context) error
-		reason string // of the next Acquire
+		reason string // the error reason of the next Acquire
 	}{
 		"nil":     {func(context.Context) error { return nil }, ""},
 		"Cause":   {context.Cause, "IN_LOCK_DELAY"},
@@ -53,7 +53,7 @@ func TestOnlyWorkThatReturnsNilSkipsTheLockDelayOfItsShard(t *testing.T) {
 	}
 }
 
-func TestTheContextOfAShardReadsTheClock(t *testing.T) {
+func TestShardContextIsCancelledAfterSuspend(t *testing.T) {
 	client := connect(t, leasehold.Config{})
 	must(t, runFirstShard(t, client, newResource(t), func(ctx context.Context, _ func()) error {
 		if clock.Suspend(intoNotice); ctx.Err() == nil {
@@ -71,7 +71,7 @@ func TestClosingTheClientEndsItsWorker(t *testing.T) {
 	matches(t, client.RunShards(ctx, group, 1, "a", leasehold.ShardOptions{}, work), leasehold.ErrClosed)
 }
 
-func TestBadArgumentsOfAWorkerFailBeforeAnyRequest(t *testing.T) {
+func TestInvalidWorkerArgumentsFailBeforeAnyRequest(t *testing.T) {
 	client, _ := begin(t)
 	must(t, client.Close()) // Each request now fails with CLOSED.
 	type options = leasehold.ShardOptions

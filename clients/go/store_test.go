@@ -65,7 +65,7 @@ func TestAWriteIsAtomicAndChecksVersions(t *testing.T) {
 	hasValue(t, data, "a", "")
 }
 
-func TestTheStoresListHasAllPages(t *testing.T) {
+func TestStoreListFetchesAllPages(t *testing.T) {
 	client, resource := begin(t)
 	data := openStore(t).Fenced(acquire(t, client, resource, leasehold.Options{}))
 	var puts []leasehold.Mutation
@@ -110,7 +110,7 @@ func TestAWriteWhoseResponseIsLostIsAppliedOnce(t *testing.T) {
 	hasValue(t, passedOn, "log", "ab")
 }
 
-func TestAWriteGoesToTheStoreThatAnswers(t *testing.T) {
+func TestWriteFailsOverToAReachableStore(t *testing.T) {
 	client, resource := begin(t)
 	address := os.Getenv("LEASEHOLD_STORE")
 	relays := []*relay{startRelay(t, address), startRelay(t, address)}
@@ -179,7 +179,7 @@ func TestGrantFromEnvWritesToAStoreWithTLS(t *testing.T) {
 	}
 }
 
-func TestOnceRecordsOnlySuccessfulWorkEvenAfterItsLease(t *testing.T) {
+func TestOnceRecordsOnlySuccessfulRunsEvenIfTheLeaseHasEnded(t *testing.T) {
 	client, resource := begin(t)
 	store := openStore(t)
 	for round, result := range []error{errWork, nil, nil} {
@@ -194,7 +194,7 @@ func TestOnceRecordsOnlySuccessfulWorkEvenAfterItsLease(t *testing.T) {
 	}
 }
 
-func TestTheStoreRefusesBadInputWithItsCause(t *testing.T) {
+func TestStoreErrorExplainsInvalidInput(t *testing.T) {
 	client, resource := begin(t)
 	ctx, store, lease := t.Context(), openStore(t), acquire(t, client, resource, leasehold.Options{})
 	data := store.Fenced(lease)

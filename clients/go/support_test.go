@@ -253,7 +253,8 @@ func (r *relay) silence() {
 	r.silent = len(r.sockets)
 }
 
-// switchTo closes all connections, and passes new ones to the target. Without a target, it closes them, too.
+// switchTo closes all connections, and forwards new connections to the target. Without a target, it also closes new
+// connections.
 func (r *relay) switchTo(target string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -30,7 +30,7 @@ func (c *cluster) survey(name *name) {
 
 // lookUp resolves a name, and queries any new nodes. On failure, it keeps the old nodes.
 func (c *cluster) lookUp(name *name) {
-	host, port, _ := net.SplitHostPort(name.address) // The address has passed isAddress.
+	host, port, _ := net.SplitHostPort(name.address) // isAddress has validated the address.
 	ips, err := net.DefaultResolver.LookupHost(c.ctx, host)
 
 	c.mu.Lock()
@@ -42,7 +42,7 @@ func (c *cluster) lookUp(name *name) {
 		name.failure = newError("UNREACHABLE", "%s has no IP address: %v", host, err)
 		return
 	}
-	slices.Sort(ips) // Name servers rotate their responses, but retries need one order.
+	slices.Sort(ips) // Name servers rotate their responses, but retries need a stable order.
 	old := name.nodes
 	name.nodes = nil
 	for _, ip := range ips[:min(len(ips), addressesMax)] {
@@ -50,7 +50,7 @@ func (c *cluster) lookUp(name *name) {
 		if at := slices.IndexFunc(old, func(other *node) bool { return other.address == n.address }); at >= 0 {
 			n = old[at]
 		} else {
-			n.status = status{isSilent: true, failure: newError("UNREACHABLE", "%s does not answer", n)}
+			n.status = status{isSilent: true, failure: newError("UNREACHABLE", "%s does not respond", n)}
 			c.unanswered++
 			go c.ask(name, n)
 		}
@@ -77,7 +77,7 @@ func (c *cluster) ask(name *name, n *node) {
 	case answer.Role == "NODE_ROLE_REMOVED":
 		failure = newError("NODE_REMOVED", "%s was removed from its cluster; update the endpoints", n)
 	case answer.ClusterID == "":
-		failure = newError("NO_LEADER", "%s belongs to no cluster yet; run `leasehold cluster init`", n)
+		failure = newError("NO_LEADER", "%s does not belong to a cluster yet; run `leasehold cluster init`", n)
 	}
 
 	c.mu.Lock()

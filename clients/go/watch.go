@@ -17,9 +17,9 @@ type watcher struct {
 	resource string
 	publish  func(observation)
 
-	last     *observation // nil before the first
-	deadline time.Time    // for the next working watch
-	node     *node        // of the last watch
+	last     *observation // nil before the first result
+	deadline time.Time    // deadline for establishing the next watch
+	node     *node        // the node of the last watch
 }
 
 // run returns when ctx ends, or after it has published a final error.

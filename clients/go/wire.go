@@ -14,7 +14,7 @@ type service struct {
 	path     string // the URL prefix of its methods
 	server   string
 	group    string // what all its servers must share: "cluster" or "database"
-	conflict string // the reason of the error if they do not
+	conflict string // the error reason for an id mismatch
 	setting  string // the field of Config with its addresses
 	variable string // the environment variable with the default addresses
 }

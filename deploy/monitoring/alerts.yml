@@ -34,7 +34,7 @@ groups:
           summary: "The store {{ $labels.instance }} has no data. Mount its volume, restore a backup, or run `leasehold data adopt`."
           runbook: docs/alerts.md#storeunbound
 
-      # The window is shorter than `for`, so that the faults of one failover page nobody.
+      # The window is shorter than `for`, so that errors during a single failover do not fire the alert.
       - alert: Faults
         expr: |
           sum by (cluster, job) (rate(leasehold_requests_total{outcome="fault"}[2m]))
@@ -45,7 +45,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail with a server fault."
           runbook: docs/alerts.md#faults
 
-      # The window is shorter than `for`, so that a single clock step on the Prometheus host pages nobody. The second line demands
+      # The window is shorter than `for`, so that a single clock step on the Prometheus host is ignored. The second line requires
       # a drift of 0.2 s, because the jitter of a few scrapes looks like a wrong rate.
       - alert: ClockRate
         expr: |
@@ -82,7 +82,7 @@ groups:
           summary: "The node {{ $labels.instance }} cannot reach the member {{ $labels.peer }}."
           runbook: docs/alerts.md#peerunreachable
 
-      # `last_over_time` bridges a leader change. The second line exempts a cluster of one node, which has no peer.
+      # `last_over_time` covers the gap during a leader change. The second line exempts a cluster of one node, which has no peer.
       - alert: NoSpareVoter
         expr: |
           max by (cluster) (last_over_time(leasehold_spare_voters[1m])) == 0

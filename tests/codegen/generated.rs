@@ -35,12 +35,13 @@ fn generate(root: &Path, out: &Path) {
     let public_code = tonic_prost_build::configure().codec_path("crate::PlainCodec").out_dir(out);
     // The client library builds no servers.
     let public_code = public_code.server_mod_attribute(".", r#"#[cfg(feature = "server")]"#);
-    // The command and the page show these messages as JSON.
+    // The CLI and the web UI show these messages as JSON.
     let shown = ["Gap", "LeaderSpan", "ResourceSummary", "SlotMap", "SlotHolder", "StaleRefusal"];
     let public_code = shown.iter().fold(public_code, |code, message| {
         code.type_attribute(message, r#"#[cfg_attr(feature = "admin", derive(serde::Serialize))]"#)
     });
-    // A session moves each message a dozen times, and these parts have hundreds of bytes.
+    // These fields are boxed, because they have hundreds of bytes and a session moves each message
+    // many times.
     let large = [
         "Claim.standing.lease",
         "Claim.standing.waiting",
@@ -68,7 +69,7 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn the_generated_code_is_what_the_proto_files_say() {
+fn the_generated_code_matches_the_proto_files() {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let (root, committed) = (project.join("proto"), project.join("crates/api/src/generated"));
     if std::env::var_os("GENERATE").is_some() {

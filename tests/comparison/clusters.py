@@ -129,7 +129,7 @@ def free_ports(count):
 
 
 class System:
-    """The nodes of another system. `endpoints` are where the load goes."""
+    """The nodes of another system. The load generator connects to `endpoints`."""
 
     def __init__(self, directory):
         self.directory = directory / self.name

@@ -7,7 +7,7 @@ from clusters import PEERS, cpu_of, log_progress, memory_of, wait_for_locks
 from testkit import Process, expect
 
 LOCKS_PER_CLIENT = 100
-# The system, its method in `leasehold-peers hold`, and what has a ttl.
+# The system, its method in `leasehold-peers hold`, and the object that the ttl applies to.
 WAYS = [("leasehold", None, "lock"), ("etcd", "etcd-separate", "lock"), ("etcd", "etcd-shared", "client"), ("zookeeper", "zookeeper", "client")]
 
 

@@ -90,7 +90,7 @@ def peak_of(*nodes):
 
 
 def start_and_catch_up(cluster, node):
-    """Starts a stopped node. Returns the seconds until it has applied all entries from before its start."""
+    """Starts a stopped node. Returns the seconds until it has applied all entries that it has missed."""
     index, began = cluster.highest("applied_index"), time.monotonic()
     node.start(cluster.binary)
     wait_for(
@@ -197,7 +197,7 @@ def million(cluster):
         rest = cluster.hold(missing, min(missing, 64), ttl="1h")
         wait_for(lambda: cluster.locks() == 1_000_000, "the rest of the million within the default limits", rest, timeout=60)
     seen |= {"taken in s": round(time.monotonic() - began, 1), "changes of term while taking them": cluster.highest("term") - term}
-    # That is the whole quota of one client address, and the pairs come from the same address.
+    # These leases use up the quota of one client address, and the acquire-release load uses the same address.
     cluster.run("cluster", "set", "claims_max", 4_000_000)
     cluster.run("cluster", "set", "claim_bytes_max", 256 * MIB)
     return seen | restart(cluster)

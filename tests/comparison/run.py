@@ -132,7 +132,7 @@ def unpack_etcd(target):
 
 
 def etcd_command(given, may_install):
-    """The given etcd, or a recent one in the PATH, or that of Debian 13."""
+    """The given etcd, or a recent one in the PATH, or the Debian 13 package."""
     command, target = given or "etcd", HERE / "target" / "etcd"
     if not given and etcd_version(command) < ETCD_MIN:
         unpacked = target / "usr" / "bin" / "etcd"
@@ -152,7 +152,7 @@ def build_drivers():
         raise Failure(f"cargo build --release --locked failed in {HERE.name}")
 
 
-# The other systems in the order of their turns: name in the report, cluster, locking method, workloads.
+# The other systems in measurement order: name in the report, cluster, locking method, workloads.
 COLUMNS = [
     ("etcd", "etcd", "etcd-lock", {"pair", "handover", "renew"}),
     ("etcd", "etcd", "etcd-txn", {"pair"}),

@@ -114,7 +114,7 @@ class Cluster:
         return None
 
     def call(self, method, refusals=(), **request):
-        """Calls LeaseService bypassing the relays, until a node gives a definite response. Only `refusals` may refuse it."""
+        """Calls LeaseService bypassing the relays, until a node gives a definite response. Refusals other than `refusals` fail the test."""
 
         def attempt():
             for address in self.addresses:

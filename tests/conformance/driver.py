@@ -31,7 +31,7 @@ def expect(is_true, complaint):
 
 
 class Work:
-    """The work on one shard under one token. Its times say when the runner has read the events."""
+    """The work on one shard under one token. Its timestamps are taken when the runner reads the events."""
 
     def __init__(self, event):
         self.shard, self.token = event["shard"], int(event["token"])
@@ -72,7 +72,7 @@ class Request:
         expect(naming in answer.get("message", ""), f"the message must contain {naming!r}, but got {answer}")
 
     def lease(self):
-        """The lease of an acquire. The rival attacks it from now on."""
+        """Returns the acquired lease. From now on, the rival client tries to acquire the same resource."""
         lease = Lease(self)
         self.driver.leases.append(lease)
         return lease
@@ -85,7 +85,7 @@ class Lease:
         self.answer, self.driver, self.id = request.succeeds(), request.driver, request.id
         self.resource, self.ttl = request.fields["resource"], request.fields["ttl"]
         self.token, self.promised, self.ended_at = int(self.answer["token"]), 0, math.inf
-        # The rival holds this during an attempt, so that it takes no resource which the scenario has just freed.
+        # The rival holds this lock during an attempt, so that it does not acquire a resource that the scenario has just freed.
         self.lock = threading.Lock()
         self.remaining = self._note_promise(request)
 
@@ -138,7 +138,7 @@ class Driver:
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
         self.lost_at, self.notices, self.leaders, self.outages, self.bad_lines = {}, {}, [], set(), []
         threading.Thread(target=self._read, daemon=True).start()
-        # The start of a program can take long on a busy machine, and must not count for its first real request.
+        # Wait for the driver to start, so that a slow startup does not count towards its first real request.
         self.send("suspend", duration=0).wait(testkit.TIMEOUT)
 
     def _read(self):

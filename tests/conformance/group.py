@@ -67,7 +67,7 @@ class Group:
             raise Failure(f"{failure}; the workers run { {it.name: len(it.running()) for it in shares} }") from None
 
     def expect_starts(self, count):
-        """Each move of a shard is one more start."""
+        """Checks how often work has started. Each shard move adds one start."""
         expect(len(self.work()) == count, f"work has started {len(self.work())} times, instead of {count}")
 
     def verify(self):

@@ -22,7 +22,7 @@ from scenarios import SCENARIOS
 from testbed import Testbed, in_background
 from testkit import Failure
 
-# An fsync is free there.
+# A tmpfs, where an fsync takes no time.
 MEMORY = Path("/dev/shm")
 
 # Few clusters start at a time, so that they leave CPU time to the scenarios that run already.

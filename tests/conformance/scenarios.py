@@ -60,7 +60,7 @@ def wait_behind_rival(testbed, driver, resource, ttl=TTL, wait=FOREVER):
 
 
 def silence_next_node(testbed):
-    """The node that gets the next request becomes silent, but still answers pings. Returns its relay."""
+    """The node that gets the next request stops answering calls, but still answers pings. Returns its relay."""
 
     def silence(connection):
         connection.relay.hold(REQUESTS, RESPONSES)
@@ -76,7 +76,7 @@ def kill_leader(testbed):
 
 
 def expect_early_loss(lease):
-    """The loss must follow from a renewal's response, which is due after a third of the ttl."""
+    """The client must learn of the lease loss from its next renewal, which is due after a third of the ttl."""
     left = (lease.promised - lease.wait_for_loss()) * 1000
     expect(left > lease.ttl / 2, f"the loss was reported late, with {left:.0f} of {lease.ttl} ms left")
 
@@ -211,7 +211,7 @@ def a_grant_that_aged_in_transit_is_renewed_before_it_is_returned(testbed):
 @scenario(9)
 def a_waiter_whose_grant_has_expired_gets_a_newer_token(testbed):
     driver = testbed.start_driver()
-    # After a pause the grant's response arrives late, and after a reset it never does.
+    # The response with the grant is delayed by a pause, or lost in a connection reset.
     for resource, begin, end in [
         ("paused", driver.pause, lambda: driver.signal(signal.SIGCONT)),
         ("cut-off", lambda: testbed.hold(REQUESTS, RESPONSES), testbed.reset),
@@ -268,7 +268,7 @@ def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(testbed):
     wait_for(testbed.withheld, "a renewal's answer in the relay")
     testbed.hold(REQUESTS, RESPONSES, CONTROL)
     lease.wait_for_loss()
-    # Only the late response arrives, because the refusal of a later renewal would hide a revival.
+    # Deliver only the late response. If it wrongly revived the lease, a refused renewal would hide that bug.
     testbed.hold(REQUESTS)
     for _ in range(20):
         expect(lease.check() is None, "the lost lease is valid again")
@@ -329,7 +329,7 @@ def the_first_check_after_a_long_pause_fails(testbed):
 @scenario(18)
 def a_suspension_counts_for_check_and_for_the_watcher(testbed):
     driver = testbed.start_driver()
-    # A `check` without the clock passes if the watcher happens to come first, so this is repeated.
+    # Repeat the test, because a `check` that ignores the clock can pass if the background timer fires first.
     for number in range(5):
         lease = driver.acquire(f"checked/{number}", HOUR)
         testbed.stays_held(0, lease)
@@ -392,7 +392,7 @@ def a_lease_that_the_cluster_has_ended_is_reported_as_lost(testbed):
 def a_client_stays_with_its_cluster_when_another_takes_the_addresses(testbed):
     other, driver = testbed.start_cluster("other"), testbed.connected_driver()
     new_holder = other.acquire("a")
-    # With a lease that outlives the scenario, the client may never follow the other cluster.
+    # While the client holds a lease, it must not switch to the other cluster.
     lease, _ = driver.acquire("a"), driver.acquire("long", HOUR)
     # This client has no reason to call a node before its next acquire.
     unsuspecting = testbed.connected_driver()
@@ -527,7 +527,7 @@ def notice_comes_before_the_end_and_a_renewal_does_not_undo_it(testbed):
 @scenario(27)
 def the_first_query_after_a_suspension_gets_notice(testbed):
     driver = testbed.start_driver()
-    # An answer without the clock is right if a timer happens to come first, so this is repeated.
+    # Repeat the test, because a library that ignores the clock can pass if its timer fires first.
     for number in range(5):
         lease = driver.acquire(f"a/{number}", HOUR)
         testbed.stays_held(0, lease)
@@ -595,7 +595,7 @@ def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(testbed):
     late.signal(signal.SIGCONT)
     testbed.wait_for_count("late", "queueLength", 1)
 
-    # It also queues again if an operator ends its grant before that has arrived.
+    # The client also queues again if an operator ends its lease before the response arrives.
     testbed.hold(RESPONSES)
     testbed.cluster.release(held)
     testbed.cluster.call("Release", resource="late", token=str(testbed.wait_for_holder("late")))
@@ -615,7 +615,7 @@ def a_failed_wait_names_the_holder_and_says_if_it_is_the_same_client(testbed):
         expect("this client" not in request.answer["message"], f"the wrong holder: {request.answer}")
         return "the-rival" in request.answer["message"]
 
-    # A library leaves the name out if its read is slow.
+    # A library may omit the holder's name if the lookup is slow.
     testbed.rival.acquire("other")
     wait_for(named, "the holder's name in the error")
 

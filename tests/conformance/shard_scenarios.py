@@ -70,7 +70,7 @@ def a_worker_with_another_count_fails_and_takes_and_moves_nothing(testbed):
         expect(cluster.call("List")["nextToken"] == token, "a worker with another count has joined")
         cluster.release(other)
 
-    # The other count appears after the first check. A lease without a count is not a worker.
+    # The conflicting shard count appears after the first check. A lease without a shard count does not belong to a worker.
     obstacle, late = cluster.acquire("orders/workers/late"), group.start(driver, "late", slots=17)
     testbed.wait_for_count(late.resource, "queueLength", 1)
     elder = group.start(driver, "elder")
@@ -169,7 +169,7 @@ def a_worker_keeps_its_shards_if_its_watch_breaks_and_joins_again_if_it_loses_it
     a = group.start(testbed.start_driver(), "a")
     group.wait_for_shares({a: 4})
 
-    # The event of this join is lost with the watch.
+    # The join event is lost when the watch breaks.
     testbed.hold(RESPONSES)
     b = group.start(direct, "b", ttl=TTL)
     testbed.wait_for_count("orders", "queueLength", 2)

@@ -3,7 +3,7 @@
     leasehold dev -- python3 tests/conformance/smoke.py
     leasehold dev --tls -- python3 tests/conformance/smoke.py
 
-Acquires, waits, renews, releases, watches and writes; exits 0 only if every step did what it says.
+Acquires, waits, renews, releases, watches and writes; exits 0 only if every step succeeded.
 """
 
 import importlib

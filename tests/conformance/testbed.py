@@ -64,7 +64,7 @@ class Rival:
                 self.try_to_take(lease)
 
     def verify(self):
-        """The oracle. A busy machine makes grants later and promises shorter, so it causes no false alarm."""
+        """The oracle. A busy machine only delays grants and shortens the promised validity, so it cannot cause false positives."""
         self.is_over.set()
         self.attack.result()
         for resource, token, granted_at in self.grants:
@@ -112,7 +112,7 @@ class Testbed:
         return driver
 
     def hold(self, *kinds):
-        """Lets all relays hold these kinds of traffic."""
+        """Makes all relays hold back these kinds of traffic."""
         for relay in self.cluster.relays:
             relay.hold(*kinds)
 
@@ -120,7 +120,7 @@ class Testbed:
         self.hold()
 
     def reset(self):
-        """Drops what the relays hold, by a reset of all connections, and resumes."""
+        """Resets all connections, which drops the held traffic, and resumes forwarding."""
         for relay in self.cluster.relays:
             relay.reset()
         self.resume()
@@ -145,7 +145,7 @@ class Testbed:
         return lambda: wait_for(lambda: results, "the client's next request")[0]
 
     def rerun_events(self, recording, resource):
-        """Delivers the recording of an Acquire, like a late copy of it. Returns whether it was granted."""
+        """Replays a recorded Acquire as a delayed duplicate. Returns whether it was granted."""
         answers = bytearray()
 
         def is_decided():
@@ -172,7 +172,7 @@ class Testbed:
         wait_for(lambda: not self.cluster.token("timer"), "the expiry of a lease", WAIT_TIMEOUT + ttl / 1000)
 
     def stays_held(self, duration, *leases):
-        """Checks the leases for `duration` and at least once. Returns the most time that was left."""
+        """Checks the leases for `duration` and at least once. Returns the longest remaining validity."""
         until, most = time.monotonic() + duration / 1000, 0
         while True:
             is_last = time.monotonic() >= until

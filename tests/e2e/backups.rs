@@ -52,7 +52,7 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
     let mut stalled = cluster.command(&["cluster", "restore", "-", "a:1", "--timeout=1ms"]);
     let mut stalled = stalled.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let _open = stalled.stdin.take();
-    assert!(format!("{:?}", stalled.wait_with_output()).contains("no data came"));
+    assert!(format!("{:?}", stalled.wait_with_output()).contains("no data arrived"));
     for (code, input) in [(2, "true"), (1, "head -c 99999"), (0, "cat")] {
         let script = format!("{input} data.backup | leasehold data restore - --config store.toml");
         sh(&cluster, code, &script);
@@ -63,7 +63,7 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keep_prunes_old_backups_of_the_same_kind_only_after_a_complete_backup() {
+async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful_backup() {
     let cluster = start().await;
     let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");
     let [old, future, newest, foreign] = [2001, 2998, 2999, 2000].map(|it| name("store", it));
@@ -80,7 +80,7 @@ async fn keep_prunes_old_backups_of_the_same_kind_only_after_a_complete_backup()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_survivor_backs_up_its_last_entry_without_a_quorum() {
+async fn a_backup_from_a_restarted_node_without_a_quorum_includes_its_last_entry() {
     let mut cluster = Cluster::start(1).await;
     // Each commit needs both nodes, so the survivor has every entry.
     let [survivor, lost] = [cluster.start_new_node(), cluster.start_new_node()];

@@ -59,7 +59,7 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
 }
 
 #[tokio::test]
-async fn a_lease_from_the_queue_has_its_whole_ttl_when_acquire_ends() {
+async fn acquire_returns_a_full_ttl_after_waiting() {
     let cluster = stable_cluster(1).await;
     // The claim waits for about 9 s. The margin of 5 s is for a stall of the CLI.
     assert_eq!(code(&cluster.cli(&["--timeout=1m", "acquire", "r", "--ttl", "9s"]).await), 0);
@@ -137,7 +137,7 @@ async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
         String::from_utf8(wait_for_exit_code(&cluster, &["status"], 1).await.stderr).unwrap();
     let refused = format!("{} (connection refused)", cluster.address(first));
     assert!(
-        stderr.contains("1 of 3 nodes does not answer") && stderr.contains(&refused),
+        stderr.contains("1 of 3 nodes does not respond") && stderr.contains(&refused),
         "{stderr}"
     );
     // One address is enough, because the CLI learns the other addresses from that node.
@@ -152,13 +152,13 @@ async fn status_distinguishes_a_missing_member_from_a_lost_quorum() {
         last = String::from_utf8(output.stderr.clone()).unwrap();
         (code(&output) == 69 && !text(&output).contains("leader ")).then_some(())
     });
-    assert!(last.contains("2 of 3 nodes do not answer"), "{last}");
+    assert!(last.contains("2 of 3 nodes do not respond"), "{last}");
 
     // `acquire` prints the same advice twice: while it retries, and when it fails.
     let acquire = cluster.cli(&["acquire", "r", "--timeout", "6s"]).await;
     let stderr = String::from_utf8(acquire.stderr.clone()).unwrap();
     assert_eq!(
-        (code(&acquire), stderr.matches("2 of 3 nodes do not answer").count()),
+        (code(&acquire), stderr.matches("2 of 3 nodes do not respond").count()),
         (69, 2),
         "{stderr}"
     );
@@ -195,7 +195,7 @@ async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
     let (status, health) = tokio::join!(cluster.cli(&status), cluster.cli(&health));
     assert_eq!((code(&status), code(&health)), (0, 0), "{status:?} {health:?}");
     assert_eq!(text(&status).matches("(up)").count(), 2, "{status:?}");
-    assert!(text(&status).contains("runs, but cannot be checked from here"), "{status:?}");
+    assert!(text(&status).contains("running, but cannot be checked from here"), "{status:?}");
     assert!(text(&status).contains("warning: the response from node-"), "{status:?}");
 
     let hung = (cluster.wait_for_leader().await + 1) % 3;
@@ -206,13 +206,13 @@ async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
         wait_for_exit_code(&cluster, &["status", "--endpoints", &quick, "--timeout=1h"], 1).await;
     cluster.resume(hung);
     let stderr = String::from_utf8_lossy(&status.stderr);
-    assert!(stderr.contains("1 of 3 nodes does not answer"), "{status:?}");
+    assert!(stderr.contains("1 of 3 nodes does not respond"), "{status:?}");
     let settings = cluster.cli(&["cluster", "set", "--endpoints", &quick, "--timeout=30s"]).await;
     assert_eq!(code(&settings), 0, "{settings:?}");
 }
 
 #[tokio::test]
-async fn the_wait_for_a_first_leader_ends_with_the_timeout() {
+async fn waiting_for_the_first_leader_respects_the_timeout() {
     let cluster = Cluster::start(1).await;
     let output = cluster.cli(&["observe", "r", "--first", "--timeout", "8s"]).await;
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -263,7 +263,7 @@ async fn a_lease_whose_token_cannot_be_printed_is_released() {
 }
 
 #[tokio::test]
-async fn a_full_cluster_exits_71_and_a_taken_resource_75() {
+async fn the_exit_code_is_71_for_a_full_cluster_and_75_for_a_held_resource() {
     let node_config = "[cluster]\nclaims_max = 4\n".to_owned();
     let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     for resource in ["a", "b"] {
@@ -276,7 +276,7 @@ async fn a_full_cluster_exits_71_and_a_taken_resource_75() {
 }
 
 #[tokio::test]
-async fn bad_usage_exits_2_and_a_missing_cluster_69() {
+async fn the_exit_code_is_2_for_bad_usage_and_69_for_an_unreachable_cluster() {
     let run =
         |arguments: &[&str]| std::process::Command::new(binary()).args(arguments).output().unwrap();
     for arguments in [
@@ -318,7 +318,7 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
 }
 
 #[tokio::test]
-async fn tokens_of_dev_have_their_real_size_and_grow_over_restarts_and_new_clusters() {
+async fn tokens_in_dev_mode_have_production_size_and_increase_across_restarts_and_clusters() {
     let directory = tempfile::tempdir().unwrap();
     let mut last = 1 << 50;
     for (start, data) in ["kept", "kept", "kept", "new"].into_iter().enumerate() {
@@ -342,7 +342,7 @@ async fn tokens_of_dev_have_their_real_size_and_grow_over_restarts_and_new_clust
 }
 
 #[tokio::test]
-async fn dev_without_a_command_leaves_nothing_behind_when_it_is_killed() {
+async fn dev_without_a_command_cleans_up_when_it_is_killed() {
     let mut dev = std::process::Command::new(binary())
         .arg("dev")
         .stdout(Stdio::piped())

@@ -97,7 +97,7 @@ fn a_daemon_without_a_terminal_ignores_hup_usr1_usr2_and_pipe_even_during_startu
 }
 
 #[test]
-fn hup_does_not_end_a_development_cluster_without_a_terminal() {
+fn sighup_does_not_stop_a_dev_cluster_without_a_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let mut dev = Process::start(directory.path(), |command| {
         command.arg(binary()).args(["--log", "info", "dev", "--nodes", "1", "--data-dir", "dev"])
@@ -123,7 +123,7 @@ fn a_foreground_daemon_shuts_down_gracefully_when_its_terminal_closes() {
 }
 
 #[test]
-fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
+fn a_daemon_notifies_systemd_only_after_a_successful_start() {
     for subcommand in ["server", "store"] {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("config"), config(subcommand)).unwrap();
@@ -142,7 +142,7 @@ fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
         let mut message = [0; 64];
         let length = manager.recv(&mut message).unwrap();
         assert_eq!(&message[..length], b"READY=1");
-        // The first daemon has the ports and the data directory.
+        // The first daemon still holds the ports and the data directory.
         assert_eq!(start().child.wait().unwrap().code(), Some(1));
         manager.set_nonblocking(true).unwrap();
         assert!(manager.recv(&mut message).is_err());
@@ -160,7 +160,7 @@ async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to
     // The other user may be unable to reach the directory of the build.
     let program = root.path().join("leasehold");
     assert!(Command::new("cp").arg(binary()).arg(&program).status().unwrap().success());
-    // The daemon, the volume's owner and mode, and what root does there first.
+    // The daemon, the volume's owner and mode, and a setup command that runs as root.
     let cases = [
         ("server", 0, 0o2775, ""),
         ("server", USER, 0o700, "start"),

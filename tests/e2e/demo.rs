@@ -5,7 +5,7 @@ use crate::harness::{binary, text};
 /// The picture in the documentation is drawn from a run of the demo. Its description quotes the
 /// output.
 #[test]
-fn the_demo_observes_every_step() {
+fn the_demo_completes_every_step() {
     let arguments = ["--output", "json", "demo"];
     let output = std::process::Command::new(binary()).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}\n{output:?}", text(&output));

@@ -51,7 +51,7 @@ async fn leases_survive_a_leader_crash_and_tokens_keep_increasing() {
 }
 
 #[tokio::test]
-async fn all_nodes_killed_at_once_lose_nothing_that_was_acknowledged() {
+async fn acknowledged_changes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3).await;
     let mut leases = Vec::new();
     for at in 0..20 {
@@ -230,7 +230,7 @@ async fn a_wiped_node_does_not_count_towards_the_quorum() {
 }
 
 #[tokio::test]
-async fn sigterm_hands_leadership_over_and_exits_cleanly() {
+async fn sigterm_transfers_leadership_and_exits_cleanly() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();

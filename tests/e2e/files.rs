@@ -58,7 +58,7 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
 }
 
 #[tokio::test]
-async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_complete() {
+async fn a_backup_overwrites_only_a_backup_of_the_same_kind_and_only_when_complete() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

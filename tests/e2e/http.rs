@@ -158,7 +158,7 @@ async fn every_method_returns_a_valid_example_for_a_misspelled_request() {
 }
 
 #[tokio::test]
-async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
+async fn an_invalid_request_gets_a_descriptive_error_and_has_no_effect() {
     let cluster = stable_cluster(1).await;
     let (path, good) = (format!("{LEASE}/Acquire"), acquire("a").to_string());
     let with = |field: &str, value: Value| {
@@ -331,7 +331,7 @@ async fn a_partial_request_times_out_but_idle_and_waiting_connections_stay_open(
 }
 
 #[tokio::test]
-async fn a_full_port_closes_a_connection_whose_next_request_has_already_arrived() {
+async fn the_connection_limit_also_evicts_connections_with_a_pipelined_request() {
     let node_config = "[limits]\nconnections_max = 16\n".to_owned();
     let cluster = stable_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Watch"));

@@ -85,7 +85,7 @@ fn force_release(cluster: &Cluster, resource: &str, token: &str) {
 }
 
 #[tokio::test]
-async fn hold_at_least_is_waived_only_if_the_job_fails_by_itself_and_leaves_no_process() {
+async fn the_minimum_hold_time_is_skipped_only_if_the_job_fails_and_no_process_remains() {
     let cluster = Cluster::start(1).await;
     let daemon = "launch new-session sh -c 'echo > up; while [ -e up ]; do sleep 0.05; done' &
         until [ -e up ]; do sleep 0.02; done; exit 1";
@@ -132,7 +132,7 @@ async fn durations_above_the_cluster_limits_are_refused_and_leave_the_resource_f
 }
 
 #[tokio::test]
-async fn max_run_stops_a_job_with_124_whatever_the_job_does_and_once_does_not_record_it() {
+async fn a_job_that_exceeds_max_run_always_exits_124_and_is_not_recorded_as_done() {
     let cluster = Cluster::start(1).await;
     for (verb, on_term) in [("lock", "''"), ("once", "'exit 0'"), ("elect --again", "-")] {
         let arguments = format!("{verb} r --max-run 2s --kill-after 1s");
@@ -162,7 +162,7 @@ async fn max_run_also_stops_a_job_while_lock_or_its_watchdog_is_suspended() {
 }
 
 #[tokio::test]
-async fn kill_after_delays_sigkill_unless_the_lease_is_lost() {
+async fn the_kill_after_option_delays_sigkill_unless_the_lease_is_lost() {
     let cluster = Cluster::start(1).await;
     let script = format!("trap 'echo term' TERM; echo token $LEASEHOLD_TOKEN; {FOREVER}");
     let mut short = Job::start(&cluster, "lock a --kill-after 100ms", &script);
@@ -186,7 +186,7 @@ async fn kill_after_delays_sigkill_unless_the_lease_is_lost() {
 }
 
 #[tokio::test]
-async fn term_cmd_only_spares_child_processes_sigterm_but_not_sigkill() {
+async fn with_term_cmd_only_child_processes_get_sigkill_but_not_sigterm() {
     let cluster = Cluster::start(1).await;
     let script = format!(
         "trap 'touch finish' TERM
@@ -209,13 +209,13 @@ async fn term_cmd_only_spares_child_processes_sigterm_but_not_sigkill() {
 }
 
 #[tokio::test]
-async fn a_job_that_succeeds_after_an_unnoticed_forced_release_ends_with_76() {
+async fn a_successful_job_exits_76_if_its_lease_was_force_released() {
     let mut cluster = Cluster::start(1).await;
     let script = "echo token $LEASEHOLD_TOKEN; echo job $$; until [ -e end ]; do sleep 0.02; done";
     let mut job = Job::start(&cluster, "lock r --ttl 1h --timeout 1m", script);
     let script = job.line("job", 1).parse().unwrap();
     pause(Pid::from_child(&job.process));
-    // The restart closes the session, so that the node cannot tell `lock` of the forced release.
+    // The restart closes the session, so that the node cannot notify `lock` of the forced release.
     cluster.kill(0);
     cluster.start_node(0);
     force_release(&cluster, "r --timeout 1m", &job.line("token", 1));
@@ -226,7 +226,7 @@ async fn a_job_that_succeeds_after_an_unnoticed_forced_release_ends_with_76() {
 }
 
 #[tokio::test]
-async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
+async fn elect_with_the_again_flag_campaigns_after_each_lease_loss_until_stopped() {
     let mut cluster = Cluster::start(1).await;
     let script = format!(
         "trap 'echo signal' HUP TERM; echo token $LEASEHOLD_TOKEN; echo watchdog $PPID; {FOREVER}"
@@ -242,7 +242,8 @@ async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
     job.line("token", 3);
     cluster.kill(0);
     job.line("leasehold: the lease on r is lost", 2);
-    // The job cannot lead now, so it gets these signals in its backoff or its campaign.
+    // The job cannot become the leader now, so it gets these signals in its backoff or its
+    // campaign.
     [Signal::HUP, Signal::USR1, Signal::USR2].into_iter().for_each(|signal| job.signal(signal));
     cluster.start_node(0);
 
@@ -300,7 +301,7 @@ async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
         assert_eq!(job.log().contains("not reentrant"), status == 75, "{inner} inside {outer}");
     }
 
-    // A daemon may wait, because it outlives the `lock` around it.
+    // A daemon may wait for the lock, because it outlives the enclosing `lock`.
     let daemon = "launch new-session leasehold lock r --wait 1m echo daemon &
         until leasehold get r | grep -q waits; do sleep 0.05; done";
     let job = Job::start(&cluster, "lock r --wait 1m", daemon);

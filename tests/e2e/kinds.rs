@@ -96,7 +96,7 @@ async fn force_release_ends_more_shared_leases_than_fit_into_one_log_entry() {
 /// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist
 /// together, and their data is separate.
 #[tokio::test]
-async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_lease() {
+async fn a_stale_write_to_a_slot_does_not_affect_later_slot_or_exclusive_holders() {
     let cluster = Cluster::start(1).await;
     let (client, store) = connect(&cluster);
     let slot = || client.acquire("pool").slots(2);
@@ -127,7 +127,7 @@ async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_l
 }
 
 #[tokio::test]
-async fn every_read_finds_a_slot_by_its_name() {
+async fn every_read_operation_accepts_a_slot_name() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let mut watch = client.watch("pool#1", None).await.unwrap();
@@ -152,7 +152,7 @@ async fn every_read_finds_a_slot_by_its_name() {
 }
 
 #[tokio::test]
-async fn get_counts_the_shards_of_each_worker_and_names_those_without_an_owner() {
+async fn get_counts_shards_per_worker_and_lists_unowned_shards() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let (mut workers, mut shards) = (Vec::new(), Vec::new());
@@ -182,7 +182,7 @@ async fn get_counts_the_shards_of_each_worker_and_names_those_without_an_owner()
 }
 
 #[tokio::test]
-async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_releases() {
+async fn the_lock_delay_applies_if_the_client_releases_a_lease_lost_in_an_outage() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let ttl = Duration::from_secs(8);
@@ -235,7 +235,7 @@ async fn an_observer_follows_leaders_and_notes_across_a_node_restart() {
 }
 
 #[tokio::test]
-async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
+async fn multiple_resources_are_acquired_in_a_fixed_order_and_all_or_nothing() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let blocker = client.acquire("b").await.unwrap();
@@ -287,7 +287,7 @@ async fn get_shows_holders_notes_lock_delays_and_the_queue() {
 }
 
 #[tokio::test]
-async fn a_script_renews_sets_the_note_of_and_releases_a_shared_lease_by_its_request_id() {
+async fn a_shared_lease_can_be_renewed_annotated_and_released_by_request_id() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         token=$(leasehold acquire file --shared --ttl 1h)
@@ -305,7 +305,7 @@ async fn a_script_renews_sets_the_note_of_and_releases_a_shared_lease_by_its_req
 }
 
 #[tokio::test]
-async fn a_command_knows_its_slot_and_writes_only_what_its_lease_protects() {
+async fn a_command_receives_its_slot_number_and_can_write_only_to_its_own_resource() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         leasehold acquire pool --slots 2 --ttl 1h > /dev/null
@@ -321,7 +321,7 @@ async fn a_command_knows_its_slot_and_writes_only_what_its_lease_protects() {
 }
 
 #[tokio::test]
-async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
+async fn the_lock_delay_applies_after_a_command_is_killed_but_not_after_a_normal_exit() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         for subcommand in lock 'lock --shared' 'lock --slots=1' elect once; do
@@ -348,7 +348,7 @@ async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
 }
 
 #[tokio::test]
-async fn killed_children_leave_a_lock_delay_and_only_an_operator_ends_it_early() {
+async fn killed_child_processes_trigger_a_lock_delay_that_only_an_operator_can_clear() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         for job in 'exit 137' 'sleep 600 & exit 0'; do
@@ -363,7 +363,7 @@ async fn killed_children_leave_a_lock_delay_and_only_an_operator_ends_it_early()
 }
 
 #[tokio::test]
-async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_live_ones() {
+async fn clearing_the_lock_delay_of_a_dead_reader_does_not_release_live_readers() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let reader = || client.acquire("file").shared().ttl(HOUR).lock_delay(HOUR);
@@ -378,7 +378,7 @@ async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_l
 }
 
 #[tokio::test]
-async fn a_refusal_has_advice_for_the_kind_of_lease() {
+async fn the_hint_in_a_refusal_depends_on_the_lease_kind() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let slot = || client.acquire("pool").slots(3).ttl(HOUR);
@@ -392,7 +392,7 @@ async fn a_refusal_has_advice_for_the_kind_of_lease() {
         (format!("force-release pool --token {closed_token} --reason x"), "--work-stopped"),
         (format!("force-release pool#0 --token {token} --reason x"), "pool#0 is a slot"),
         (format!("renew pool#0 --token {token}"), "pool#0 is a slot"),
-        ("acquire pool --slots 3".into(), "earlier claims wait"),
+        ("acquire pool --slots 3".into(), "earlier claims are queued"),
         (
             "lock two --slots 2 -- sh -c 'leasehold data list two --token $LEASEHOLD_TOKEN'".into(),
             "two#0",
@@ -404,7 +404,7 @@ async fn a_refusal_has_advice_for_the_kind_of_lease() {
 }
 
 #[tokio::test]
-async fn an_observer_warns_when_its_nodes_do_not_answer() {
+async fn an_observer_warns_when_the_nodes_are_unresponsive() {
     let mut cluster = Cluster::start(1).await;
     let errors = cluster.directory().join("observer");
     let mut command = cluster.command(&["--timeout", "5s", "observe", "api"]);
@@ -418,10 +418,10 @@ async fn an_observer_warns_when_its_nodes_do_not_answer() {
     observer.wait().unwrap();
 }
 
-/// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the
-/// job at the same time.
+/// A service manager sends TERM to all processes. Then `once` sees the signal and the job's exit at
+/// the same time.
 #[tokio::test]
-async fn once_records_nothing_if_sigterm_races_with_the_exit_of_the_job() {
+async fn once_does_not_record_a_job_if_sigterm_races_with_its_exit() {
     let cluster = Cluster::start(1).await;
     let script =
         "ONCE=$$ exec leasehold once job -- sh -c 'kill -STOP $ONCE; kill $ONCE; echo $PPID'";
@@ -445,7 +445,7 @@ async fn once_warns_when_it_kills_the_leftover_processes_of_a_successful_job() {
 }
 
 #[tokio::test]
-async fn once_records_only_a_job_that_succeeds_and_runs_nothing_without_the_store() {
+async fn once_records_only_successful_jobs_and_requires_a_reachable_store() {
     let mut cluster = Cluster::start(1).await;
     let script = r#"
         leasehold once job -- false || echo $?

@@ -60,7 +60,7 @@ impl Drop for LockedJob {
 }
 
 #[tokio::test]
-async fn the_command_runs_with_resource_and_token_and_its_status_passes_through() {
+async fn lock_passes_the_resource_and_token_to_the_command_and_returns_its_exit_code() {
     let cluster = Cluster::start(1).await;
     let script = "echo $LEASEHOLD_RESOURCE $LEASEHOLD_TOKEN; exit 42";
     let first = cluster.cli(&["lock", "job", "--", "sh", "-c", script]).await;
@@ -106,7 +106,7 @@ async fn two_contenders_never_run_concurrently() {
 }
 
 #[tokio::test]
-async fn a_resource_held_by_another_exits_75_without_running_the_command() {
+async fn lock_exits_75_without_running_the_command_if_the_resource_is_held() {
     let cluster = Cluster::start(1).await;
     let job = start_job(&cluster, "held", "1h");
     let refused = cluster.cli(&["lock", "held", "--wait", "300ms", "--", "echo", "ran"]).await;
@@ -149,7 +149,7 @@ async fn leftover_processes_are_stopped_unless_they_have_their_own_session() {
 }
 
 #[tokio::test]
-async fn the_command_reads_the_standard_input_of_lock() {
+async fn the_command_inherits_stdin() {
     let cluster = Cluster::start(1).await;
     let output = cluster.program("sh").args(["-c", "echo in | leasehold lock r cat"]).output();
     assert_eq!(text(&output.unwrap()), "in");
@@ -157,7 +157,7 @@ async fn the_command_reads_the_standard_input_of_lock() {
 
 /// The watchdog starts after the wait, so it must share the clock of `lock`.
 #[tokio::test]
-async fn a_suspended_lock_that_has_waited_long_stops_its_command_before_the_next_grant() {
+async fn the_command_stops_before_the_next_grant_if_lock_is_suspended_after_a_long_wait() {
     let cluster = Cluster::start(1).await;
     assert!(cluster.cli(&["acquire", "r", "--ttl", "6s"]).await.status.success());
     let job = start_job(&cluster, "r", "8s");
@@ -179,7 +179,7 @@ async fn a_signal_that_was_ignored_stays_ignored_by_lock_and_its_command() {
 }
 
 #[tokio::test]
-async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
+async fn lock_stops_its_command_and_exits_76_during_a_partition() {
     let mut cluster = Cluster::start(1).await;
     let mut job = start_job(&cluster, "cut", "6s");
     cluster.kill(0);

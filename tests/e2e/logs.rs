@@ -43,11 +43,11 @@ async fn a_graceful_shutdown_logs_no_error_and_transfers_leadership() {
     assert_eq!(cluster.stop_with_signal(leader, Signal::TERM).code(), Some(0));
     let log = cluster.log(leader);
     assert!(log.contains("stopped") && !log.contains("ERROR"), "{log}");
-    assert!(!log.contains("leadership was not handed over"), "{log}");
+    assert!(!log.contains("leadership transfer did not finish"), "{log}");
 }
 
 #[tokio::test]
-async fn a_lost_majority_and_its_return_are_logged_once() {
+async fn quorum_loss_and_recovery_are_each_logged_once() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];

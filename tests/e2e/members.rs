@@ -106,7 +106,7 @@ async fn cluster_init_is_idempotent() {
     let starts = || cluster.log(1).matches("listening name").count();
     wait_for("the wiped node to listen", || (starts() == 2).then_some(()));
     let error = run_failing(&cluster, &[&["init"], &all[..]].concat()).await;
-    assert!(error.contains("is initialised already, without"), "{error}");
+    assert!(error.contains("is already initialised, without"), "{error}");
     let next = cluster.acquire(acquire("next", "ann", TTL)).await.unwrap();
     assert!(next.token > granted.token);
 }
@@ -134,7 +134,7 @@ async fn adding_and_removing_members_loses_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
+async fn a_single_member_can_be_replaced_and_then_refuses_calls() {
     let mut cluster = Cluster::start(1).await;
     let mut held = HeldLeases::hold(&cluster).await;
     let at = cluster.start_new_node();
@@ -164,7 +164,7 @@ async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
 }
 
 #[tokio::test]
-async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_leases() {
+async fn member_addresses_can_be_updated_without_losing_leases() {
     let mut cluster = Cluster::start(3).await;
     let token =
         cluster.acquire(acquire("kept", "ann", TIMEOUT * 10)).await.unwrap().token.to_string();
@@ -196,7 +196,7 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
     run_ok(&cluster, &["readdress", &one, &two, &three]).await;
     run_noop(&cluster, &["readdress", &one, &two, &three]).await;
 
-    // The log has the addresses, so a restart needs no command.
+    // The addresses are stored in the Raft log, so they survive a restart.
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.start_node(at));
     wait_for("all nodes to commit", || {
@@ -228,20 +228,20 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
         (&[&restore[..], &[&new]].concat(), "--single"),
         (&["init", "--single", &new, &three], "--single is for one node"),
         (&["init", "--single", &three], "`leasehold status`"),
-        (&["init", "--single", &one], "is not single"),
+        (&["init", "--single", &one], "multi-node cluster"),
         (&["init", &new, &new], "the same node"),
         (&["init", &one, &foreign], "different clusters"),
-        (&["init", &foreign, &new], "is initialised already, without"),
-        (&[&restore[..], &["--single", &foreign]].concat(), "of which this is a backup"),
-        (&["readdress", &one, &three], "its disk is empty"),
+        (&["init", &foreign, &new], "is already initialised, without"),
+        (&[&restore[..], &["--single", &foreign]].concat(), "source of this backup"),
+        (&["readdress", &one, &three], "has an empty disk"),
         (&["add", &foreign], "belongs to cluster"),
         (&["add", &misnamed], "cluster_name"),
         (&["remove", "nobody"], &format!("node-3 ({three}, id ")),
         (&["remove", &foreign], "is not a member"),
         (&["transfer-leader", "nobody"], "is not a member"),
         (&["replace", "node3", &new], "is not a member"),
-        (&["replace", "node-3", &two], "is another member"),
-        (&["replace", "node-2"], "on its old disk"),
+        (&["replace", "node-3", &two], "a different member"),
+        (&["replace", "node-2"], "has its old disk"),
     ];
     for (mistake, reason) in mistakes {
         assert_usage_error(&cluster, &[&[ours.as_str()], mistake].concat(), reason).await;
@@ -286,18 +286,18 @@ async fn a_member_that_lost_its_disk_is_replaced_under_its_own_name() {
 }
 
 #[tokio::test]
-async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
+async fn a_membership_change_that_would_lose_the_quorum_is_refused_with_voter_counts() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);
     cluster.wait_for_leader().await;
     let error = run_failing(&cluster, &["remove", "node-2"]).await;
-    assert!(error.contains("2 of its 2 members must answer, but only 1 do"), "{error}");
+    assert!(error.contains("2 of its 2 members must respond, but only 1 do"), "{error}");
     run_ok(&cluster, &["remove", "node-3"]).await;
     assert_eq!(voters(&cluster, 0).await, ["node-1", "node-2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_change_is_completed_by_the_same_command() {
+async fn rerunning_the_command_completes_an_interrupted_membership_change() {
     let mut cluster = Cluster::start(3).await;
     let mut held = HeldLeases::hold(&cluster).await;
     for round in 0..6 {
@@ -332,7 +332,7 @@ async fn an_interrupted_change_is_completed_by_the_same_command() {
 
 #[tokio::test]
 async fn an_interrupted_replace_with_duplicate_member_names_can_be_completed() {
-    // The only member of a cluster stays until its successor votes.
+    // The only member of a cluster stays until its replacement is a voter.
     for (size, new_votes) in [(3, false), (1, true)] {
         let mut cluster = Cluster::start(size).await;
         let new = cluster.start_new_node();
@@ -349,7 +349,7 @@ async fn an_interrupted_replace_with_duplicate_member_names_can_be_completed() {
             add: successor.node.into_iter().collect(),
             remove_node_ids: vec![old.node_id],
         };
-        // Each call takes one step.
+        // Each call performs one step of the membership change.
         let is_halfway =
             |one: &Member| one.node_id == successor.node_id && one.is_voter == new_votes;
         let steps = async {
@@ -377,12 +377,12 @@ async fn an_interrupted_replace_with_duplicate_member_names_can_be_completed() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_says_what_it_waits_for() {
+async fn an_uninitialised_node_reports_what_it_is_waiting_for() {
     let mut cluster = Cluster::start(1).await;
     let new = cluster.start_new_node();
     let address = cluster.address(new).to_owned();
     let log = wait_for("a line in the log", || {
-        Some(cluster.log(new)).filter(|log| log.contains("belongs to no cluster yet"))
+        Some(cluster.log(new)).filter(|log| log.contains("not belong to a cluster yet"))
     });
     assert!(log.contains(&format!("leasehold cluster add {address}")), "{log}");
     assert!(log.contains("`leasehold cluster replace node-2`"), "{log}");
@@ -421,7 +421,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_logs_the_commands_that_apply_its_changed_cluster_section() {
+async fn a_member_logs_the_commands_needed_to_apply_changed_cluster_settings() {
     let mut cluster = Cluster::start(1).await;
     // The first key has its default, and the second cannot be lowered. `ttl_min` must change first.
     let section = "\n[cluster]\nclaims_max = 2000000\nended_memory = '9s'\n\
@@ -444,7 +444,7 @@ async fn a_member_logs_the_commands_that_apply_its_changed_cluster_section() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_not_replaced_twice_nor_joined_by_a_node_at_its_address() {
+async fn a_member_cannot_be_replaced_twice_and_its_address_cannot_be_added_again() {
     let mut cluster = Cluster::start(3).await;
     let [late, quick] = [0; 2].map(|_| cluster.start_new_node());
     cluster.kill(late);
@@ -496,7 +496,7 @@ async fn two_wiped_members_of_three_form_a_new_cluster_only_with_a_grace_period(
 }
 
 #[tokio::test]
-async fn a_store_that_has_seen_a_token_makes_init_ask_for_a_grace_period() {
+async fn init_requires_a_grace_period_if_the_store_has_seen_a_token() {
     let mut cluster = Cluster::start(1).await;
     let token = text(&cluster.cli(&["acquire", "job"]).await);
     let put = cluster.cli(&["data", "put", "job", "key", "value", "--token", token.trim()]).await;

@@ -110,7 +110,7 @@ async fn every_subcommand_refuses_mixed_endpoints_and_a_cluster_id_mismatch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_of_the_leader() {
+async fn a_client_does_not_switch_to_another_cluster_found_at_the_leader_address() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
     let other = init_single_node(&cluster, stray, &[]).await;
@@ -146,7 +146,7 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
         run(&cluster, &format!("--endpoints {} cluster set", cluster.address(stray))).await;
     assert!(text(&settings).contains("ttl_max = 1day"), "{settings:?}");
     let status = run(&cluster, &format!("--endpoints {follower} --output json status")).await;
-    assert!(text(&status).contains(&format!("cluster {other} answers there")), "{status:?}");
+    assert!(text(&status).contains(&format!("address belongs to cluster {other}")), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -188,9 +188,9 @@ async fn a_cluster_in_its_grace_period_is_reported_as_unavailable() {
     for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output =
             run(&cluster, &format!("--endpoints {} {subcommand}", cluster.address(node))).await;
-        assert_fails(&output, 69, &["grants nothing for another 3"]);
+        assert_fails(&output, 69, &["does not grant leases for another 3"]);
     }
-    // A second restore must not forget the leases for which this cluster waits.
+    // A second restore must preserve the grace period of the first restore.
     let (address, backup) = (cluster.address(node), cluster.directory().join("backup"));
     let saved =
         run(&cluster, &format!("--endpoints {address} cluster backup {}", backup.display())).await;
@@ -218,7 +218,7 @@ async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stray_cluster_of_one_gets_no_claim_while_most_endpoints_hang() {
+async fn a_foreign_single_node_cluster_is_not_used_while_most_endpoints_hang() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
     let other = init_single_node(&cluster, stray, &[]).await;
@@ -241,7 +241,7 @@ async fn a_client_whose_only_endpoint_was_removed_finds_the_other_members() {
     assert_eq!(leader.map(|leader| leader.token), Some(lease.token()));
     let status = run(&cluster, &format!("--endpoints {} status", cluster.address(0))).await;
     assert!(
-        text(&status).contains("node-2") && !text(&status).contains("answers there"),
+        text(&status).contains("node-2") && !text(&status).contains("this address belongs to"),
         "{status:?}"
     );
 }

@@ -130,7 +130,7 @@ async fn the_nightly_job_completes_once_a_night_even_if_its_host_crashes() {
 }
 
 #[tokio::test]
-async fn a_short_cron_job_runs_on_one_of_five_hosts_that_start_together_or_in_turn() {
+async fn a_short_cron_job_runs_on_only_one_of_five_hosts_even_with_staggered_starts() {
     let cluster = stable_cluster(3).await;
     let hosts = Hosts::new(&cluster);
     let names = ["a", "b", "c", "d", "e"];
@@ -197,7 +197,7 @@ impl Hosts<'_> {
 }
 
 #[tokio::test]
-async fn the_sixth_caller_of_an_api_waits_until_one_of_five_is_done() {
+async fn a_semaphore_with_five_slots_blocks_the_sixth_caller() {
     let cluster = Cluster::start(1).await;
     let hosts = Hosts::new(&cluster);
     let _callers =
@@ -208,7 +208,7 @@ async fn the_sixth_caller_of_an_api_waits_until_one_of_five_is_done() {
 }
 
 #[tokio::test]
-async fn a_writer_runs_after_the_readers_before_it_and_before_those_after_it() {
+async fn readers_and_writers_run_in_fifo_order() {
     let cluster = Cluster::start(1).await;
     let hosts = Hosts::new(&cluster);
     let _readers = ["a", "b"].map(|host| hosts.start(host, "reader.sh", "search.sh"));

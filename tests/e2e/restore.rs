@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::timing::status;
 use crate::harness::{Cluster, Options};
 
-/// No setting has its default, and no two are equal.
+/// Every setting has a distinct, non-default value.
 const SETTINGS: &str = r#"[cluster]
 claim_bytes_max = 70000
 claims_max = 901

@@ -75,7 +75,7 @@ enum Phase {
     Waiting,
     Starting,
     Running,
-    /// The job has exited, and its stubborn child still runs.
+    /// The job has exited, but a child that ignores TERM still runs.
     Stopping,
 }
 
@@ -248,7 +248,7 @@ impl Scenario {
         self.has(&ENDING, Target::includes_command)
     }
 
-    /// Whether the command is surely asked to end before the job exits.
+    /// Whether the command is guaranteed to get a termination signal before the job exits.
     fn interrupts(&self) -> bool {
         let mut ending = self.signals.iter().filter(|(signal, _)| ENDING.contains(signal));
         let first = ending.find(|(_, target)| {
@@ -364,8 +364,8 @@ impl<'a> ScenarioRun<'a> {
         let _ = self.command.stdin.as_mut().unwrap().write_all(line.as_bytes());
     }
 
-    /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next
-    /// holder.
+    /// Polls until `is_reached`. Checks at each poll that the job does not run concurrently with
+    /// the next holder.
     async fn wait_until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -393,7 +393,7 @@ impl<'a> ScenarioRun<'a> {
     /// Waits until the job has trapped `signal` more than `before` times, or has ended.
     async fn wait_until_trapped(&mut self, signal: Signal, before: usize) {
         self.wait_until(&format!("{signal} reaches the job"), |it| {
-            // A shell runs no trap during a `read` that began just after the signal.
+            // A shell does not run traps during a `read` that began just after the signal.
             let _ = it.command.stdin.as_ref().unwrap().write_all(b"\n");
             it.count(signal.as_str()) > before || !it.is_running("job")
         })
@@ -541,7 +541,7 @@ async fn run(fixture: &Fixture, number: usize, scenario: &Scenario) -> (i32, Wat
 }
 
 #[tokio::test]
-async fn lock_and_once_keep_their_promises_under_every_series_of_signals() {
+async fn the_lock_and_once_commands_stay_safe_under_every_signal_sequence() {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
     let cluster = Cluster::start(1).await;
     let endpoints = vec![cluster.endpoints()];

@@ -27,7 +27,7 @@ async fn wipe_store(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_binds_an_empty_store_only_before_the_first_token_and_adopt_refuses_old_ones() {
+async fn init_binds_an_empty_store_only_before_any_grant_and_adopt_fences_old_tokens() {
     let mut cluster = Cluster::start(1).await;
     let init = format!("cluster init --single {}", cluster.address(0));
     wipe_store(&mut cluster).await;
@@ -103,7 +103,7 @@ async fn status_fails_for_a_cluster_whose_disk_was_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prune_makes_room_for_new_resources_and_fences_out_no_current_holder() {
+async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
     let options = Options { store_config: "resources_max = 10".into(), ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;
     let fence = |resource: &str, token| format!("data fence {resource} --token {token}");
@@ -119,7 +119,7 @@ async fn prune_makes_room_for_new_resources_and_fences_out_no_current_holder() {
 
     run(&cluster, 2, "data prune order/pool#").await;
     let pruned = run(&cluster, 0, "data prune order/").await;
-    let floor = format!("is {slot}, held back by the lease of \"ann\" on order/pool");
+    let floor = format!("is {slot}, limited by the lease of \"ann\" on order/pool");
     assert!(pruned.starts_with("4 marks deleted") && pruned.contains(&floor), "{pruned}");
     run(&cluster, 73, &fence("order/4", slot - 1)).await;
     for line in [fence("order/pool#0", slot), fence("leader", leader), order(5), "status".into()] {

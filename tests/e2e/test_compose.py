@@ -122,7 +122,7 @@ class TestWithoutTls:
 
     compose_file = "docker-compose.yml"
 
-    def test_the_readme_leads_to_a_refused_late_write(self):
+    def test_the_readme_steps_end_with_a_refused_stale_write(self):
         start, use = (block("../README.md", words, "sh") for words in ("docker compose up", "status late"))
         assert "leader" in run("bash", "-ec", start, cwd="..", input="")
         output = run("bash", "-c", start + use, cwd="..", input="")
@@ -136,7 +136,7 @@ class TestWithoutTls:
         wait_for(is_healthy, "the web UI to show a healthy cluster", pause=0.5)
         assert "<title>" in http_get(f"http://{addresses[7600]}/")
 
-    def test_a_lease_survives_down_and_up(self, client):
+    def test_a_lease_survives_compose_down_and_up(self, client):
         token = int(client.run("acquire", "compose/kept", "--ttl", "10m"))
         compose("down")
         assert not container("lease-1")
@@ -170,7 +170,7 @@ class TestWithoutTls:
         assert client.attempt(*put, "late", "--token", first).returncode == 73
         assert client.run("data", "get", "compose/job", "owner").strip() == "next"
 
-    def test_an_emptied_store_refuses_a_late_writer_until_it_is_bound_and_afterwards(self, client, addresses):
+    def test_a_wiped_store_refuses_a_stale_writer_before_and_after_it_is_bound(self, client, addresses):
         late = int(client.run("acquire", "compose/emptied", "--ttl", "10m"))
         put = lambda token: client.attempt("data", "put", "compose/emptied", "owner", "me", "--token", token)
         compose("down")
@@ -187,7 +187,7 @@ class TestWithoutTls:
         assert put(late).returncode == 73
         client.run("lock", "compose/next", "--", client.binary, "data", "put", "compose/next", "owner", "me")
 
-    def test_the_advice_of_the_log_and_of_status_repairs_a_lost_node_and_a_lost_majority(self, client):
+    def test_suggested_fixes_recover_from_node_loss_and_quorum_loss(self, client):
         wipe_volumes("lease-2")
         shell(remedy("cluster replace", lambda: compose("logs", "lease-2")))
         wait_for_verdict_healthy()
@@ -201,7 +201,7 @@ class TestWithoutTls:
         wait_for_verdict_healthy()
         assert "54321" in client.run("cluster", "set")
 
-    def test_lost_volumes_give_no_second_holder(self, client):
+    def test_volume_loss_does_not_cause_two_concurrent_holders(self, client):
         client.run("lock", "compose/last", "--", client.binary, "data", "put", "compose/last", "owner", "me")
         compose("down")
         run("docker", "volume", "rm", *[f"{PROJECT}_{node}" for node in NODES])

@@ -205,13 +205,13 @@ def overlap(fence, old, new):
     return fence.write(row, old, a + 1), fence.write(row, new, b + 1), fence.read(row, new)
 
 
-def test_an_update_is_lost_only_without_the_stamp(database, tokens):
+def test_an_update_is_lost_only_if_the_token_is_not_written_before_the_read(database, tokens):
     old, new = tokens
     assert overlap(database.connect(), old, new) == (False, True, 1)
     assert overlap(database.connect(database.without_stamp), old, new) == (True, True, 1)
 
 
-def test_no_order_of_statements_loses_an_update(database, tokens):
+def test_updates_are_not_lost_in_any_statement_interleaving(database, tokens):
     old, new = tokens
     fence, balances = database.connect(), set()
     for order in sorted(set(itertools.permutations([old, new] * database.statements))):
@@ -239,7 +239,7 @@ def test_only_a_new_lease_stops_a_delayed_write(database, tokens):
     assert fence.read(row, new) == 1 and not fence.write(row, old, 2)
 
 
-def test_a_mark_protects_one_row_until_it_is_deleted(database, tokens):
+def test_a_row_is_fenced_until_it_is_deleted(database, tokens):
     old, new = tokens
     fence, row, other = database.connect(), next(ROWS), next(ROWS)
     assert fence.read(other, old) == fence.read(row, new) == 0 and fence.read(row, old) is None
@@ -248,12 +248,12 @@ def test_a_mark_protects_one_row_until_it_is_deleted(database, tokens):
     assert fence.read(row, old) == 0 and fence.write(row, old, 1)
 
 
-def test_the_module_has_the_statements_of_the_rule(sqlite):
+def test_the_module_uses_the_documented_sql_statements(sqlite):
     for line in block(DOCUMENT, "-- stamp").splitlines():
         assert f'"{line.split(";")[0]}"' in sqlite.source(), line
 
 
-def test_an_int_column_cannot_keep_a_token(mysql, tokens):
+def test_an_int_column_is_too_small_for_a_token(mysql, tokens):
     old, _ = tokens
     fence = mysql.connect()
     sql(fence, "set sql_mode = ''")
@@ -261,7 +261,7 @@ def test_an_int_column_cannot_keep_a_token(mysql, tokens):
     assert fence.read(1, old) is None and sql(fence, "select fence from accounts") == [2147483647]
 
 
-def test_a_write_of_an_equal_value_needs_matched_rows(mysql, tokens):
+def test_writing_an_unchanged_value_requires_the_matched_row_count(mysql, tokens):
     old, _ = tokens
     fence, row = mysql.connect(), next(ROWS)
     assert fence.write(row, old, fence.read(row, old))
@@ -280,7 +280,7 @@ def test_an_error_does_not_abort_a_transaction(mysql, tokens):
     assert mysql.connect().read(row, old) == 1
 
 
-def test_a_snapshot_has_old_data_in_all_but_the_stamped_row(mysql, tokens):
+def test_a_transaction_snapshot_is_stale_except_for_the_fenced_row(mysql, tokens):
     old, new = tokens
     a, b, row, other = mysql.connect(), mysql.connect(), next(ROWS), next(ROWS)
     assert a.read(row, old) == a.read(other, old) == 0
@@ -291,7 +291,7 @@ def test_a_snapshot_has_old_data_in_all_but_the_stamped_row(mysql, tokens):
     sql(b, "commit")
 
 
-def test_numbers_in_lua_lose_an_update_only_with_real_tokens(redis, tokens):
+def test_lua_number_comparison_loses_an_update_only_with_full_size_tokens(redis, tokens):
     old, new = tokens
     for function in "tostring", "cjson.encode":
         rounded = f"{function}(tonumber(ARGV[1]))"
@@ -300,7 +300,7 @@ def test_numbers_in_lua_lose_an_update_only_with_real_tokens(redis, tokens):
         assert overlap(fence, old, new) == (True, True, 1)
 
 
-def test_strings_without_their_lengths_let_a_shorter_token_write(redis, tokens):
+def test_string_comparison_without_a_length_check_accepts_a_shorter_stale_token(redis, tokens):
     _, new = tokens
     fence, row = redis.connect([("#token < #fence or (#token == #fence and token < fence)", "token < fence")]), next(ROWS)
     assert fence.read(row, new) == fence.read(row, 9) == 0 and fence.write(row, 9, 1)

@@ -28,7 +28,7 @@ def test_curl_takes_renews_and_releases_a_lease_and_writes(cluster):
     assert cluster.run("data", "get", "jobs/report", "status").strip() == "done", "nothing was written"
 
 
-def test_curl_works_over_tls_with_each_version_of_http_and_plain_http_gets_a_hint():
+def test_curl_works_over_tls_with_each_http_version_and_plain_http_gets_a_hint():
     command = block("http.md", "--cacert").rstrip()
     variants = [f"{command} --http1.1 -w %{{http_version}}.", f"{command} -w %{{http_version}}.", command.replace("https:", "http:")]
     output = run(LEASEHOLD, "dev", "--tls", "--", "bash", "-ec", "\n".join(variants))
@@ -46,7 +46,7 @@ def test_buf_curl_watches_and_calls_with_reflection_or_with_the_proto_files(dire
     assert refused.returncode and "invalid_argument" in refused.stderr, refused.stderr
 
 
-def test_plain_grpc_works_with_only_the_packages_that_the_document_names(directory, cluster):
+def test_plain_grpc_works_with_only_the_documented_packages(directory, cluster):
     pins = tomllib.loads((ROOT / "tests" / "pyproject.toml").read_text())["project"]["dependencies"]
     (directory / "pins.txt").write_text("\n".join(pin for pin in pins if pin.startswith("grpcio")))
     (directory / "proto").symlink_to(ROOT / "proto")
@@ -96,7 +96,7 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
     assert outcome == (0, ["1", "2", "3"]) and is_free(cluster), f"with a silent node: {outcome}"
 
 
-def test_the_nodejs_program_skips_a_dead_node_and_is_refused_as_a_rival_and_as_a_late_writer(directory, cluster):
+def test_the_nodejs_example_handles_a_dead_node_a_held_resource_and_a_stale_token(directory, cluster):
     (directory / "report.mjs").write_text(block("http.md", "// report.mjs"))
     environment = cluster.environment() | {"LEASEHOLD_ENDPOINTS": ",".join(["127.0.0.1:2", *cluster.endpoints])}
     program = ["node", directory / "report.mjs"]
@@ -109,7 +109,7 @@ def test_the_nodejs_program_skips_a_dead_node_and_is_refused_as_a_rival_and_as_a
     assert late.returncode == 1 and str(1 << 62) in late.stderr and is_free(cluster), late.stderr
 
 
-def test_cargo_shards_prints_what_the_document_shows_and_recompiles_no_library():
+def test_cargo_shards_prints_the_documented_output_without_rebuilding_libraries():
     run("cargo", "build", "--locked", "--workspace", "--example", "shards", cwd=ROOT)
     command, *shown = block("shards.md", "$ cargo shards").splitlines()
     done = attempt(*command.split()[1:], "--fast", cwd=ROOT)

@@ -13,7 +13,7 @@ def peak_mib(node):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
 
 
-def test_a_restart_and_a_catch_up_by_snapshot_need_at_most_a_quarter_more_memory_than_running(directory):
+def test_restart_and_snapshot_install_need_at_most_25_percent_extra_memory(directory):
     cluster = Cluster(directory, settings="[snapshots]\nbytes = 25000000\nkeep = 10\n")
     node = cluster.follower()
 
@@ -47,7 +47,7 @@ def test_a_restart_and_a_catch_up_by_snapshot_need_at_most_a_quarter_more_memory
     load = cluster.spawn("load", "bench", "renew", "--resources", 4000, "--clients", 4, "--duration", "1h")
     wait_for(lambda: len(snapshots() - before) == 2, "a snapshot on both other nodes", load, pause=0.3)
     load.stop(signal.SIGKILL)
-    # The other follower has run through the load that this node must catch up with.
+    # The other follower has processed the same entries without a restart, so it serves as the baseline.
     running = max(running, min(peak_mib(other) for other in cluster.nodes if other is not node))
     before = snapshots()
     start("a catch-up")

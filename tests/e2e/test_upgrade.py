@@ -140,7 +140,7 @@ def test_a_rolling_upgrade_with_one_rollback_loses_no_lease_and_no_request(clust
     assert_downgrade_fails(first)
 
 
-def test_a_member_that_is_down_keeps_the_log_at_the_old_version(cluster):
+def test_the_log_version_is_not_upgraded_while_a_member_is_down(cluster):
     """The upgraded nodes have never learned the version of the third node."""
     first, second, third = cluster.nodes
     for node in cluster.nodes:
@@ -158,12 +158,12 @@ def test_a_new_cluster_starts_with_the_newest_version_and_refuses_an_old_node(di
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "10s")
     assert not uses_new_data(cluster), "the cluster was initialised with the old version, and has changed to the new one"
     old = cluster.new_node("node-4").start(OLD)
-    is_refused = lambda: "an older version of leasehold runs" in cluster.attempt("cluster", "--timeout", "3s", "add", old.address).stderr
+    is_refused = lambda: "runs an older version of leasehold" in cluster.attempt("cluster", "--timeout", "3s", "add", old.address).stderr
     wait_for(is_refused, "the refusal of the old node", old.process, timeout=60)
     assert_downgrade_fails(cluster.nodes[0])
 
 
-def test_a_node_that_applies_the_new_rule_too_early_is_detected(cluster):
+def test_a_node_that_enables_new_version_behaviour_too_early_is_detected(cluster):
     cluster.nodes[0].stop()
     cluster.nodes[0].start(NEW, LEASEHOLD_APPLIES_AT_ONCE="1")
     cluster.run("acquire", "one", "--ttl", "5s", "--wait", "10s")

@@ -26,7 +26,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn each_way_to_ask_for_help_shows_the_groups_of_commands() {
+fn every_help_variant_shows_the_command_groups() {
     for (arguments, status) in
         [(&["--help"][..], 0), (&["-h"], 0), (&["help"], 0), (&[], 2), (&["--store=a:1"], 2)]
     {
@@ -81,7 +81,7 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
 }
 
 #[test]
-fn an_invalid_value_exits_2_and_names_the_field() {
+fn an_invalid_value_exits_2_and_reports_the_field() {
     let long = "n".repeat(257);
     let table: [(&[&str], &str); 6] = [
         (&["--endpoints", "127.0.0.1:9", "acquire", ""], "resource"),
@@ -99,7 +99,7 @@ fn an_invalid_value_exits_2_and_names_the_field() {
 }
 
 #[test]
-fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
+fn every_command_fails_in_time_if_the_server_is_hung_dead_or_unknown() {
     let subcommands = "\
         acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, \
         elect r --wait 1s -- true, renew r --token 1, release r --token 1, \
@@ -166,7 +166,7 @@ fn check_accepts_a_valid_config_without_binding_ports() {
 }
 
 #[test]
-fn a_daemon_needs_no_file_and_prints_its_effective_config() {
+fn a_daemon_prints_its_effective_config_without_a_config_file() {
     let check = |subcommand, variables: &str| {
         let variables = variables.split_whitespace().filter_map(|it| it.split_once('='));
         Command::new(binary()).args([subcommand, "--check"]).envs(variables).output().unwrap()
@@ -206,7 +206,7 @@ fn a_daemon_needs_no_file_and_prints_its_effective_config() {
 }
 
 #[test]
-fn a_bad_config_exits_78_and_names_the_key() {
+fn a_bad_config_exits_78_and_reports_the_key() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("bad.toml");
     for subcommand in ["server", "store"] {
@@ -239,7 +239,7 @@ fn server_config(data_dir: &str, ports: [u16; 2]) -> String {
 }
 
 #[test]
-fn a_node_that_cannot_start_exits_1_and_says_every_cause() {
+fn a_node_that_cannot_start_exits_1_and_prints_the_error_chain() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("node.toml");
     let run = |data_dir: &str, ports: [u16; 2]| {
@@ -275,7 +275,7 @@ fn completions_exist_for_every_shell() {
 }
 
 #[test]
-fn a_temporary_directory_that_cannot_be_made_is_an_error_that_names_the_remedy() {
+fn a_failure_to_create_a_temp_directory_suggests_a_fix() {
     for arguments in [&["demo"][..], &["dev", "--", "true"], &["bench", "pair"]] {
         let mut command = Command::new(binary());
         command.args(arguments).env_remove("LEASEHOLD_ENDPOINTS").env("TMPDIR", "/dev/null");

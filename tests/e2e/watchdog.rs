@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::harness::timing::LONG_TTL;
 use crate::harness::{SEES_DAEMONS, TIMEOUT, binary, is_running, wait_for};
 
-/// The ttl of the tests that wait for the bound, which is the watchdog's deadline.
+/// The ttl of the tests that wait for the watchdog's deadline.
 const SHORT_TTL: Duration = Duration::from_secs(6);
 
 /// A shell that starts a child in its group, prints both process ids, and never ends.
@@ -78,7 +78,7 @@ impl Watchdog {
         let _ = self.socket.write_all(format!("{message}\n").as_bytes());
     }
 
-    /// Sends a new bound: one ttl after this reading.
+    /// Sends a new deadline: one ttl after this clock reading.
     fn send_bound(&mut self, from: &Reading) {
         self.send(&json!({"Bound": {
             "monotonic": from.monotonic, "raw": from.raw, "boot": from.boot,
@@ -136,7 +136,7 @@ fn none_runs(pids: &[u32; 2]) -> bool {
 }
 
 #[test]
-fn nothing_runs_before_the_supervisor_says_go() {
+fn the_command_does_not_start_before_the_go_message_from_the_supervisor() {
     let directory = tempfile::tempdir().unwrap();
     let marker = directory.path().join("ran");
     let script = format!("echo > {}", marker.display());
@@ -148,7 +148,7 @@ fn nothing_runs_before_the_supervisor_says_go() {
 }
 
 #[test]
-fn the_death_of_the_watchdog_does_not_start_the_command() {
+fn the_command_does_not_start_if_the_watchdog_dies() {
     let mut watchdog = Watchdog::arm("echo ran", LONG_TTL);
     watchdog.signal(Signal::KILL);
     assert_eq!(watchdog.read_line(), "");
@@ -169,11 +169,11 @@ fn a_go_message_after_the_deadline_does_not_start_the_command() {
 }
 
 #[test]
-fn a_resent_bound_does_not_extend_the_deadline() {
+fn a_duplicate_deadline_message_does_not_extend_the_deadline() {
     let (mut watchdog, pids) = Watchdog::start_job(SHORT_TTL);
     let first = watchdog.granted;
     wait_for("the end of the command", || {
-        // Repeats the first bound, which must not extend the time.
+        // Resends the first deadline, which must not extend the command's run time.
         watchdog.send_bound(&first);
         none_runs(&pids).then_some(())
     });

@@ -34,8 +34,8 @@ type Cluster struct {
 // Start runs "leasehold dev --nodes 1" until the test ends, or its process dies. That takes about a second.
 //
 // For the duration of the test, Start replaces all LEASEHOLD_* variables with the addresses of this cluster. So the
-// application and its child processes find it, and no variable leads them to production. As with [testing.T.Setenv],
-// the test must not be parallel. Its subtests may be.
+// application and its child processes find it, and cannot connect to production by accident. As with
+// [testing.T.Setenv], the test must not be parallel. Its subtests may be.
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t}
@@ -85,11 +85,11 @@ func (c *Cluster) startServers(endpoint string) (node, store string) {
 	c.must(dev.Start())
 	c.t.Cleanup(func() {
 		if err := errors.Join(input.Close(), dev.Wait()); err != nil {
-			c.t.Errorf("leaseholdtest: `%s dev` has failed: %v\n%s", c.binary, err, &log)
+			c.t.Errorf("leaseholdtest: `%s dev` failed: %v\n%s", c.binary, err, &log)
 		}
 	})
 	if _, err := fmt.Fscanln(output, &node, &store); err != nil {
-		c.t.Fatalf("leaseholdtest: `%s dev` has printed no addresses: %v", c.binary, err)
+		c.t.Fatalf("leaseholdtest: `%s dev` printed no addresses: %v", c.binary, err)
 	}
 	return node, store
 }
@@ -106,8 +106,8 @@ func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
 }
 
 // CutOff closes the connections of all the application's clients to the node, and refuses new ones until
-// [Cluster.Reconnect]. Their leases get notice and expire, so give them a short ttl. The store stays reachable, and
-// [Cluster.TakeOver] still works.
+// [Cluster.Reconnect]. Their leases get a stop notice and expire, so give them a short ttl. The store stays reachable,
+// and [Cluster.TakeOver] still works.
 func (c *Cluster) CutOff() { c.relay.disconnect() }
 
 // Reconnect ends [Cluster.CutOff].

@@ -30,7 +30,7 @@ func waitFor(t *testing.T, state string, isReached func() bool) {
 	}
 }
 
-func TestTakeOverFencesEveryKindOfLeaseWhateverTheEnvironmentSays(t *testing.T) {
+func TestTakeOverFencesEveryLeaseKindAndIgnoresEnvironmentVariables(t *testing.T) {
 	t.Setenv("LEASEHOLD_CA", "production.pem")
 	t.Setenv("LEASEHOLD_CLUSTER_ID", "production")
 	cluster := leaseholdtest.Start(t)
@@ -50,7 +50,7 @@ func TestTakeOverFencesEveryKindOfLeaseWhateverTheEnvironmentSays(t *testing.T) 
 	}
 }
 
-func TestTakeOverPassesALockDelayAndAWaiterDuringACutOff(t *testing.T) {
+func TestTakeOverBypassesLockDelayAndWaitersWhileTheClientIsCutOff(t *testing.T) {
 	cluster := leaseholdtest.Start(t)
 	options := leasehold.Options{Wait: leasehold.Forever, LockDelay: time.Hour}
 	lease, err := cluster.Client.Acquire(t.Context(), "a", options)

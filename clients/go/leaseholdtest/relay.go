@@ -12,7 +12,7 @@ type relay struct {
 
 	mu      sync.Mutex
 	target  string                // empty while the relay is off
-	sockets map[net.Conn]struct{} // of the clients
+	sockets map[net.Conn]struct{} // the client connections
 }
 
 func startRelay() (*relay, error) {

@@ -33,12 +33,13 @@ type claim struct {
 	Token  json.Number
 }
 
-// TakeOver ends the leases and lock-delays of a resource by force, and returns the lease of a rival. The store has seen
-// the rival's token, so it refuses the old one. Release the lease to let the application continue.
+// TakeOver ends the leases and lock-delays of a resource by force, and returns the lease of a competing client (the
+// rival). The store has seen the rival's token, so it refuses the old one. Release the lease to let the application
+// continue.
 //
-// As after a long pause, the old holder does not know of its loss. It finds out with its next renewal, within a third
-// of its ttl. Clients that already wait get the lease and lose it in turn, because the rival cannot overtake them. For
-// a semaphore, the rival gets the lowest free slot.
+// As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next renewal,
+// within a third of its ttl. Clients that already wait get the lease and lose it in turn, because the rival cannot
+// overtake them. For a semaphore, the rival gets the lowest free slot.
 //
 // TakeOver calls [testing.T.Fatal] if it fails.
 func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
@@ -70,7 +71,8 @@ func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 			return lease
 		case <-time.After(pollInterval):
 		}
-		// The rival queues first, so that the old holder cannot reacquire first. A long queue may hide the rival.
+		// The rival queues before the forced release, so that the old holder cannot reacquire the lease. The output
+		// truncates long queues, so it may omit the rival.
 		state, isRival := c.read(resource), func(waiter claim) bool { return waiter.Holder == name }
 		if slices.ContainsFunc(state.Queue, isRival) || state.QueueLength > len(state.Queue) {
 			forceErr = c.forceRelease(resource, state, name)

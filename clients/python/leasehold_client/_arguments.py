@@ -111,7 +111,7 @@ class Settings:
             if self.ca is None and address.startswith("https://"):
                 raise ValueError(f"{address} {_NEEDS_TLS}")
         if (self.cert is None) != (self.key is None):
-            raise ValueError("cert and key belong together: give both, or none")
+            raise ValueError("cert and key must be set together")
 
 
 class Options(TypedDict, total=False):
@@ -146,7 +146,7 @@ class Request:
         self.max_hold = optional_seconds("max_hold")
         self.note = text("note", options.get("note", ""))
         if self.shared and self.slots:
-            raise ValueError("got shared and slots, expected only one: a lease is shared, or it holds a slot")
+            raise ValueError("shared and slots cannot be used together")
 
 
 class ShardsRequest(Request):

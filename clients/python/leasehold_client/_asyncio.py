@@ -88,11 +88,11 @@ class AsyncClient(BaseClient):
     ) -> None:
         """Runs the `async def` function `work` in a new task for each shard of this worker. See `Client.run_shards`.
 
-        A cancellation makes the worker leave, as `stop` does. The work gets notice and is not cancelled, so it can
+        A cancellation makes the worker leave, as `stop` does. The work is asked to stop, not cancelled, so it can
         still save its state. A second cancellation ends the wait, and releases no shard whose work still runs.
 
         Await this call before the main task ends, because `asyncio.run` then cancels all tasks, including the
-        shards' tasks. It also does so after SystemExit, a second Ctrl-C, or in Python 3.10 the first one. Cancelled work
+        shards' tasks. It also does so after SystemExit, a second Ctrl-C, or any Ctrl-C in Python 3.10. Cancelled work
         counts as failed. So let a signal handler set `stop`.
         """
         _shards.check_arguments(work, stop, is_async=True)
@@ -170,7 +170,7 @@ class _AsyncOwner(Owner, AsyncBlock):
 class AsyncLease(BaseLease, _AsyncOwner):
     """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
 
-    Neither notice nor a loss cancels the holder's task. Call `should_stop`, or await `wait_notice` concurrently.
+    A stop notice or lease loss does not cancel the task. Call `should_stop`, or await `wait_notice` concurrently.
     """
 
     async def set_note(self, note: str) -> None:

@@ -55,13 +55,13 @@ class Client(BaseClient):
                 the resource is held. `math.inf` waits forever, even while the cluster cannot be reached.
             shared: Requests a read lock. Any number of clients can hold one, but never together with a writer.
             slots: Requests one slot of a semaphore of this size. All clients should use the same count.
-            lock_delay: How long the resource stays closed after the lease has ended in any way but a release. This
+            lock_delay: How long the resource stays locked after the lease has ended in any way but a release. This
                 gives late writes time to reach storage that cannot check tokens.
-            hold_at_least: Keeps the resource closed until this long after the grant, even after a release. Then a
+            hold_at_least: Keeps the resource locked until this long after the grant, even after a release. Then a
                 short job runs on only one of the hosts that start it. Not allowed with `wait` or `shared`.
-            notice: The holder gets notice when only this much of the validity is left: see `Lease.should_stop`.
+            notice: The holder gets a stop notice when only this much validity is left: see `Lease.should_stop`.
                 Default: a tenth of the ttl. At most a third.
-            max_hold: A time limit for hung work. This long after the call returns, the holder gets notice and the
+            max_hold: A time limit for hung work. This long after the call returns, the holder is told to stop and the
                 renewals stop. The lease stays valid for the rest of its ttl. Default: no limit.
             note: Text for other clients, such as this holder's address: one line of at most 1,024 bytes.
 
@@ -134,12 +134,12 @@ class Client(BaseClient):
 
             client.run_shards("orders", 64, work, worker=socket.gethostname())
 
-        The workers share the shards evenly. Before a shard moves, its work gets notice, and must return. If the work
-        raises, or returns without notice, that is logged to "leasehold_client". The shard then starts again after a
+        The workers share the shards evenly. Before a shard moves, its work is told to stop and must return. If the work
+        raises or returns too early, that is logged to "leasehold_client". The shard then starts again after a
         backoff of 1 to 30 s. Outages are logged there too, and do not end this call.
 
         The worker leaves when `stop` is set, and before any exception propagates, such as KeyboardInterrupt or
-        SystemExit. It gives notice to all work, waits for it, and releases the shards. A second interrupt ends this
+        SystemExit. It asks all work to stop, waits for it, and releases the shards. A second interrupt ends this
         wait, and releases no shard whose work still runs. The threads are daemons, so the program can then exit.
 
         Args:
@@ -283,7 +283,7 @@ class Lease(BaseLease, _BlockingOwner):
 class LeaseSet(BaseLeaseSet[Lease], _BlockingOwner):
     """The leases from `Client.acquire_all`: a mapping from each resource to its `Lease`, in byte order.
 
-    The set has notice, or is lost, as soon as one lease is. `with`, `release` and `abandon` end all leases.
+    A stop notice or loss of any lease applies to the whole set. `with`, `release` and `abandon` end all leases.
     """
 
     _lease_class = Lease

@@ -1,4 +1,4 @@
-"""The native client behind a `Client` or a `Store`. A fork replaces it, and so does a test cluster."""
+"""The native client behind a `Client` or a `Store`. It is replaced after a fork and by a test cluster."""
 
 from __future__ import annotations
 

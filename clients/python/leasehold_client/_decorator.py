@@ -76,5 +76,5 @@ def setting(variable: ContextVar[T], lease: T) -> Iterator[None]:
 
 def current(variable: ContextVar[T]) -> T:
     if (lease := variable.get(None)) is None:
-        raise LookupError("no `locked` function runs in this thread, greenlet or task: pass the lease as an argument")
+        raise LookupError("no `locked` function is running in this thread, greenlet or task: pass the lease as an argument")
     return lease

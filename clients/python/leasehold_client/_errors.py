@@ -26,7 +26,7 @@ class Error(Exception):
     """The base of this package's exceptions. A bad argument raises `ValueError` or `TypeError` instead.
 
     Attributes:
-        reason: The stable name of the error, such as "HELD". The proto files list those of the servers. The client
+        reason: The stable name of the error, such as "HELD". The proto files list the servers' reasons. The client
             adds "LEASE_LOST", "CLOSED" after `close`, and "FORKED" for a call that a forked child has inherited.
         metadata: Machine-readable details, such as {"resource": "jobs/report"}.
     """

@@ -35,7 +35,7 @@ class BaseShard(Generic[AnyLease]):
         self.lease = self._lease_class([lease])
 
     def should_stop(self) -> bool:
-        """Returns whether the work has notice. If so, save its state, and return.
+        """Returns whether the work has received a stop notice. If so, save its state, and return.
 
         Fenced writes still work, unless the lease is lost. This call sends nothing.
         """

@@ -98,9 +98,9 @@ class Owner:
         self._natives = natives
 
     def should_stop(self) -> bool:
-        """Returns whether the holder has notice. If so, save the state of the work, and release.
+        """Returns whether the holder has received a stop notice. If so, save the state of the work, and release.
 
-        Notice comes when at most `notice` of the validity is left, after `max_hold`, and with a loss or a release. It
+        It comes when the remaining validity drops to `notice`, after `max_hold`, and on loss or release. It
         is final. `check` and fenced writes work until the lease is lost. This call reads the clock, and sends nothing.
         """
         return any(native.should_stop() for native in self._natives)
@@ -153,7 +153,7 @@ class BaseLease(Owner):
 
         "held": The lease is valid, and the cluster answers renewals.
         "uncertain": The lease is valid, but a renewal is unanswered. Finish current work, and start nothing new.
-        "stopping": The lease is valid, but the holder has notice. See `should_stop`.
+        "stopping": The lease is valid, but the holder has a stop notice. See `should_stop`.
         "lost": The lease is permanently lost. That includes a release.
         """
         return self._native.state()[0]

@@ -88,8 +88,8 @@ pub(crate) fn finish() -> Option<Call> {
     }))
 }
 
-/// Runs a future as a task, because its timeouts must not pass while Python waits for the GIL. The
-/// task starts at the first poll, and ends when the result is dropped.
+/// Runs a future as a task, because its timeouts must not expire while Python waits for the GIL.
+/// The task starts at the first poll, and ends when the result is dropped.
 pub(crate) async fn as_task<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
 ) -> T {

@@ -63,7 +63,8 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
 
 /// The exception for a call that was in flight during a fork, in the child.
 pub(crate) fn inherited() -> PyErr {
-    let message = "this call began before a fork, and belongs to the parent process; call again";
+    let message = "this call began before a fork, and belongs to the parent process; repeat the \
+        call in this process";
     python::Error::new_err((message, "FORKED"))
 }
 

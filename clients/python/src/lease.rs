@@ -56,7 +56,7 @@ impl SharedGuard {
         let (answer, servers) = (self.guard().end(work_stopped), Arc::clone(&self.shared.servers));
         let limit = servers.timeout;
         servers.explain(async move {
-            let why = || format!("the release got no answer within {limit:?}");
+            let why = || format!("the release got no response within {limit:?}");
             timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
         })
     }
@@ -113,7 +113,7 @@ impl Lease {
 }
 
 /// Warns if the lease is still valid, except during interpreter shutdown. A `__del__` would run
-/// Python code for every lease, and Python ignores what a signal handler raises there.
+/// Python code for every lease, and Python ignores exceptions that a signal handler raises there.
 impl Drop for Lease {
     fn drop(&mut self) {
         if self.is_shard || self.valid().is_err() || is_exiting() {
@@ -194,7 +194,7 @@ fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bo
         if !is_reached() {
             let mut changes: Vec<_> = leases.iter().map(|held| held.guard().changes()).collect();
             let any = select_all(changes.iter_mut().map(|it| Box::pin(it.wait_for(wanted))));
-            // The clock decides in both cases, because a timer can fire late.
+            // The result comes from the clock in both cases, because a timer can fire late.
             let _ = timeout(duration(seconds), any).await;
         }
         Ok(is_reached())

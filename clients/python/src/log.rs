@@ -1,6 +1,6 @@
 //! Passes the warnings of the library's shard workers from `tracing` to Python's log.
 //!
-//! They wait in a queue, because Rust's threads must not call Python.
+//! The warnings are queued, because Rust's threads must not call Python.
 
 use std::cell::OnceCell;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Explains why the nodes or the stores give no response, with the checks of `leasehold status`.
+//! Explains why the nodes or the stores do not respond, with the checks of `leasehold status`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -90,12 +90,12 @@ impl Shards {
         Some((Shard { number: shard.number(), running: Local::new(Some(shard).into()) }, lease))
     }
 
-    /// Begins to leave now. The call waits for the work and for the releases.
+    /// Starts leaving the group. The call waits for the work and for the releases.
     fn leave(&self) -> PyResult<Call> {
         let worker = Arc::clone(self.0.get()?);
         drop(worker.shards.leave());
         for unused in worker.granted.lock().drain(..) {
-            // Wait for notice, because finishing earlier would count as a failure.
+            // Wait for the stop notice, because finishing earlier would count as a failure.
             Process::current()?.runtime.spawn(async move {
                 unused.notice().await;
                 unused.finish();

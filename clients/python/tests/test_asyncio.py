@@ -1,4 +1,4 @@
-"""What asyncio adds: cancellation, and event loops."""
+"""Tests of asyncio-specific behaviour: cancellation and event loops."""
 
 import asyncio
 import gc
@@ -30,7 +30,7 @@ def test_one_client_serves_several_event_loops(client, resource):
 
 
 @pytest.mark.parametrize("is_granted", [False, True])
-def test_a_cancelled_acquire_leaves_nothing_behind(cluster, client, resource, is_granted):
+def test_a_cancelled_acquire_does_not_leak_a_claim(cluster, client, resource, is_granted):
     async def main():
         first = client.acquire(resource)
         task = asyncio.create_task(waiter.acquire(resource, ttl=300, wait=math.inf, lock_delay=600))
@@ -49,10 +49,10 @@ def test_a_cancelled_acquire_leaves_nothing_behind(cluster, client, resource, is
     client.acquire(resource, wait=100)
 
 
-def test_timeouts_that_race_with_grants_leave_nothing_behind(client, resource):
+def test_a_timeout_that_races_with_a_grant_does_not_leak_a_lease(client, resource):
     async def main():
         timeout, outcomes = 0.001, {"granted": 0, "timed out": 0}
-        # The timeout follows the time that a grant takes.
+        # The timeout adapts to the grant latency.
         while min(outcomes.values()) < 50:
             try:
                 lease = await asyncio.wait_for(racer.acquire(resource, ttl=300, wait=100, lock_delay=600), timeout)
@@ -69,7 +69,7 @@ def test_timeouts_that_race_with_grants_leave_nothing_behind(client, resource):
     client.acquire(resource, wait=100)
 
 
-def test_an_acquire_that_is_left_in_a_closed_loop_is_cancelled(cluster, client, resource):
+def test_a_pending_acquire_is_cancelled_if_its_event_loop_is_closed(cluster, client, resource):
     _held = client.acquire(resource)
     loop = asyncio.new_event_loop()
     loop.create_task(AsyncClient().acquire(resource, ttl=300, wait=math.inf))
@@ -80,7 +80,7 @@ def test_an_acquire_that_is_left_in_a_closed_loop_is_cancelled(cluster, client, 
     cluster.wait_for_queue(resource, 0)
 
 
-def test_a_cancelled_block_abandons_its_lease(client, resource):
+def test_cancellation_inside_async_with_abandons_the_lease(client, resource):
     async def main():
         with pytest.raises(asyncio.CancelledError):
             async with AsyncClient().acquire(resource, lock_delay=600):
@@ -92,7 +92,7 @@ def test_a_cancelled_block_abandons_its_lease(client, resource):
         client.acquire(resource)
 
 
-def test_a_cancelled_release_continues(client, resource):
+def test_a_cancelled_release_continues_in_the_background(client, resource):
     async def main():
         lease = await AsyncClient().acquire(resource, ttl=300, lock_delay=600)
         asyncio.current_task().cancel()
@@ -103,7 +103,7 @@ def test_a_cancelled_release_continues(client, resource):
     client.acquire(resource, wait=100)
 
 
-def test_the_end_of_a_block_reports_a_loss(cluster, resource):
+def test_exiting_async_with_raises_if_the_lease_was_lost(cluster, resource):
     async def main():
         async with AsyncClient() as client, client.acquire(resource, ttl=3) as lease:
             cluster.force_release(lease)
@@ -113,7 +113,7 @@ def test_the_end_of_a_block_reports_a_loss(cluster, resource):
         asyncio.run(main())
 
 
-def test_an_observer_misses_no_change_after_a_cancelled_step(client, resource):
+def test_an_observer_does_not_miss_changes_after_a_cancelled_await(client, resource):
     async def main():
         leaders = AsyncClient().observe(resource)
         assert await anext(leaders) is None

@@ -17,7 +17,7 @@ from leasehold_client import Client, Error, Held, Holder, LeaseLost, Refused, St
 from testkit import free_port
 
 
-def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
+def test_a_lease_is_exclusive_until_its_with_block_exits(client, resource):
     with client.acquire(resource, ttl=timedelta(minutes=1), lock_delay=600, note="here") as lease:
         assert (lease.resource, lease.fenced_as, lease.slot) == (resource, resource, None)
         assert lease.check() == lease.token and lease.state != "lost" and 0 < lease.remaining < 60
@@ -45,7 +45,7 @@ def test_an_exception_abandons_the_lease_and_propagates(client, resource):
 
 
 @pytest.mark.parametrize("error", [None, KeyError])
-def test_the_end_of_a_block_reports_a_loss_but_hides_no_exception(cluster, client, resource, error):
+def test_a_with_block_reports_a_lost_lease_without_masking_other_exceptions(cluster, client, resource, error):
     with pytest.raises(error or LeaseLost), client.acquire(resource, ttl=3) as lease:
         cluster.force_release(lease)
         assert lease.wait_lost()
@@ -53,7 +53,7 @@ def test_the_end_of_a_block_reports_a_loss_but_hides_no_exception(cluster, clien
             raise error
 
 
-def test_a_release_within_the_block_is_no_loss(client, resource):
+def test_a_release_inside_the_with_block_is_not_reported_as_a_lost_lease(client, resource):
     with client.acquire(resource) as lease:
         lease.release()
         lease.release()
@@ -61,7 +61,7 @@ def test_a_release_within_the_block_is_no_loss(client, resource):
     assert [holder.token for holder in client.get(resource)] == [later.token]
 
 
-def test_a_release_without_an_answer_raises_but_the_end_of_a_block_only_logs(cluster, resource, caplog):
+def test_a_release_timeout_raises_if_explicit_and_is_only_logged_on_block_exit(cluster, resource, caplog):
     client = Client(timeout=2)
     first, second = (client.acquire(f"{resource}/{number}", ttl=300, wait=60) for number in (1, 2))
     with cluster.frozen():
@@ -75,7 +75,7 @@ def test_a_release_without_an_answer_raises_but_the_end_of_a_block_only_logs(clu
         Client().acquire(lease.resource, wait=100).release()
 
 
-def test_close_abandons_the_leases_and_ends_the_waits_of_other_threads(cluster, resource):
+def test_close_abandons_all_leases_and_unblocks_waiting_threads(cluster, resource):
     with ThreadPoolExecutor() as threads, Client() as client:
         lease = client.acquire(resource, lock_delay=600)
         waiter = threads.submit(client.acquire, resource, wait=math.inf)
@@ -87,7 +87,7 @@ def test_close_abandons_the_leases_and_ends_the_waits_of_other_threads(cluster, 
         Client().acquire(resource)
 
 
-def test_readers_and_slots_have_several_holders(client, resource):
+def test_shared_leases_and_semaphores_allow_several_holders(client, resource):
     readers = [client.acquire(resource, shared=True) for _ in range(2)]
     assert [holder.token for holder in client.get(resource)] == [reader.token for reader in readers]
     with pytest.raises(Refused, check=lambda refusal: refusal.reason == "KIND_MISMATCH"):
@@ -107,7 +107,7 @@ def test_an_observer_sees_each_leader_and_note(client, resource):
     assert (next(leaders).note, next(leaders)) == ("b", None)
 
 
-def test_the_store_keeps_values_and_refuses_a_late_holder(cluster, client, resource):
+def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, resource):
     with client.acquire(resource) as lease:
         fenced = Store().fenced(lease)
         fenced.put("text", "größe")
@@ -138,7 +138,7 @@ def test_threads_that_share_a_client_lose_no_increment(client, resource):
         assert sorted(threads.map(increment, range(48))) == list(range(48))
 
 
-def test_a_client_that_is_not_closed_leaves_no_open_file(start):
+def test_an_unclosed_client_does_not_leak_file_descriptors(start):
     program = start("""
         def use():
             with Client().acquire(resource) as lease:
@@ -153,7 +153,7 @@ def test_a_client_that_is_not_closed_leaves_no_open_file(start):
     program.finish()
 
 
-def test_a_lease_is_renewed_beside_a_call_that_holds_the_gil(start):
+def test_a_lease_is_renewed_while_another_call_holds_the_gil(start):
     program = start("""
         import ctypes
         ticks = []
@@ -171,7 +171,7 @@ def test_a_lease_is_renewed_beside_a_call_that_holds_the_gil(start):
     program.finish()
 
 
-def test_ctrl_c_ends_a_wait_and_leaves_no_claim(cluster, client, resource, start):
+def test_ctrl_c_interrupts_a_waiting_acquire_and_cancels_its_claim(cluster, client, resource, start):
     _held = client.acquire(resource)
     program = start("""
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -200,7 +200,7 @@ def test_an_interrupt_after_any_step_of_an_acquire_leaves_no_lease(client, resou
     assert step > 10
 
 
-def test_a_signal_handler_can_close_the_client_for_which_its_thread_waits(cluster, client, resource, start):
+def test_a_signal_handler_can_close_the_client_during_a_blocking_call(cluster, client, resource, start):
     _held = client.acquire(resource)
     program = start("""
         client = Client()
@@ -212,7 +212,7 @@ def test_a_signal_handler_can_close_the_client_for_which_its_thread_waits(cluste
     program.finish()
 
 
-def test_the_exit_completes_a_release_and_ends_no_other_lease(cluster, client, resource, start):
+def test_interpreter_exit_finishes_a_pending_release_and_keeps_other_leases(cluster, client, resource, start):
     program = start("""
         client = Client()
         kept = client.acquire(resource + "/kept", ttl=300)
@@ -246,7 +246,7 @@ GREENLETS = {
 
 
 @pytest.mark.parametrize("library", GREENLETS)
-def test_greenlets_run_while_others_wait_and_can_be_interrupted(start, library):
+def test_a_waiting_greenlet_is_interruptible_and_does_not_block_others(start, library):
     program = start(f"""
         assert "ssl" not in sys.modules, "{library} cannot patch it any more"
         {GREENLETS[library]}
@@ -269,7 +269,7 @@ def test_greenlets_run_while_others_wait_and_can_be_interrupted(start, library):
 
 
 @pytest.mark.parametrize("library", ["threads", *GREENLETS])
-def test_a_waiting_call_has_no_thread_or_file_of_its_own(start, library):
+def test_a_waiting_call_needs_no_extra_thread_or_file_descriptor(start, library):
     program = start(f"""
         {GREENLETS.get(library, "")}
         import resource as limits
@@ -288,7 +288,7 @@ def test_a_waiting_call_has_no_thread_or_file_of_its_own(start, library):
     program.finish()
 
 
-def test_a_signal_handler_in_the_hub_of_gevent_can_release(start):
+def test_a_signal_handler_in_the_gevent_hub_can_release_a_lease(start):
     program = start(f"""
         {GREENLETS["gevent"]}
         import gevent
@@ -300,7 +300,7 @@ def test_a_signal_handler_in_the_hub_of_gevent_can_release(start):
     assert program.finish() == "None Hub\n"
 
 
-def test_no_cluster_is_unavailable_and_the_error_can_be_pickled():
+def test_an_unreachable_cluster_raises_a_picklable_unavailable_error():
     address = f"127.0.0.1:{free_port()}"
     with pytest.raises(Unavailable, match=address) as raised:
         Client([address], timeout=0.5).acquire("a")
@@ -319,7 +319,7 @@ BAD = {
     "client.acquire('a', wait=1e6)": "ValueError: wait: got ",
     "client.acquire('a', lock_delay=math.nan)": "ValueError: lock_delay: got nan, expected 0 or more seconds",
     "client.acquire('a', slots=-1)": "ValueError: slots: got -1, expected 1 to 1,000,000",
-    "client.acquire('a', slots=2, shared=True)": "ValueError: got shared and slots, expected only one",
+    "client.acquire('a', slots=2, shared=True)": "ValueError: shared and slots cannot be used together",
     "client.acquire('a', note='a\\nb')": "ValueError: note: got ",
     "client.acquire('a', timeout=1)": "TypeError: option: got 'timeout', expected one of ttl, wait, ",
     "client.acquire('a', ttl=3, notice=2)": "ValueError: notice: got ",
@@ -336,7 +336,7 @@ BAD = {
     "Client(timeout=0)": "ValueError: timeout: got 0, expected 0.001 to 3600 seconds",
     "Client(bearer_file='token')": "ValueError: bearer_file needs TLS: pass ca",
     "Store('https://host:1')": "ValueError: https://host:1 needs TLS: pass ca",
-    "Client(ca='ca.pem', key='key.pem')": "ValueError: cert and key belong together",
+    "Client(ca='ca.pem', key='key.pem')": "ValueError: cert and key must be set together",
     "Client(ca='missing.pem')": "ValueError: missing.pem cannot be read: No such file",
     "Store('host')": 'ValueError: addresses[0]: got "host", expected host:port',
     "Store().fenced(7)": "TypeError: lease: got 7 (int), expected the lease that `acquire` returns",
@@ -347,13 +347,13 @@ BAD = {
 
 
 @pytest.mark.parametrize("call", BAD)
-def test_a_bad_argument_is_explained(client, call):
+def test_an_invalid_argument_raises_a_descriptive_error(client, call):
     with pytest.raises((TypeError, ValueError)) as raised:
         eval(call)
     assert raised.exconly().startswith(BAD[call])
 
 
-def test_missing_endpoints_name_their_variable(monkeypatch):
+def test_the_missing_endpoints_error_mentions_the_environment_variable(monkeypatch):
     monkeypatch.delenv("LEASEHOLD_ENDPOINTS")
     with pytest.raises(ValueError, match="no endpoints given: .* or set LEASEHOLD_ENDPOINTS"):
         Client()

@@ -22,9 +22,9 @@ def copy_recipe(directory, file):
     (directory / file).write_text(recipe)
 
 
-def test_the_examples_run_and_have_strict_types(directory):
+def test_the_examples_run_and_pass_strict_type_checking(directory):
     examples = {block for block in python_blocks("../README.md", "clients.md", GUIDE) if "leasehold_client" in block}
-    # A block that begins with the name of its file has a test of its own.
+    # Code blocks that begin with a file name are tested separately.
     examples = {block for block in examples if not block.startswith("# ")}
     assert len(examples) >= 2
     for number, example in enumerate(sorted(examples)):
@@ -35,7 +35,7 @@ def test_the_examples_run_and_have_strict_types(directory):
     run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=directory)
 
 
-def test_the_test_of_the_guide_passes_with_the_fence_and_fails_without_it(directory):
+def test_the_example_test_passes_with_fencing_and_fails_without_it(directory):
     copy_recipe(directory, "report.py")
     copy_recipe(directory, "test_report.py")
     place = {"cwd": directory, "env": {name: os.environ[name] for name in ("PATH", "LEASEHOLD_BINARY")}}
@@ -58,7 +58,7 @@ def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(direc
     """).finish()
 
 
-def test_the_gevent_service_leads_again_after_a_loss(cluster, directory, client, start):
+def test_the_gevent_service_is_reelected_after_losing_its_lease(cluster, directory, client, start):
     copy_recipe(directory, "service.py")
     service = start("import service")
     service.expect("leader: 10.0.0.7:8080")
@@ -68,7 +68,7 @@ def test_the_gevent_service_leads_again_after_a_loss(cluster, directory, client,
 
 
 @pytest.mark.parametrize("file", ["consumer.py", "async_consumer.py"])
-def test_a_consumer_of_shards_resumes_at_its_position_and_leaves_at_sigterm(client, directory, file):
+def test_a_shard_consumer_resumes_from_its_saved_position_and_exits_on_sigterm(client, directory, file):
     copy_recipe(directory, file)
     copy_recipe(directory, "owner.py")
     store = Store(timeout=60)
@@ -109,7 +109,7 @@ def test_a_scheduled_job_runs_once_although_one_timer_fires_late(directory, clie
     assert sum(worker.output().count("sent") for worker in workers) == 1
 
 
-def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, directory, client, start):
+def test_django_rolls_back_the_transaction_of_a_stale_holder(cluster, directory, client, start):
     database = start_primary(directory)
     database.sql(
         "create role app login",

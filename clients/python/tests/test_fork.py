@@ -27,7 +27,7 @@ def test_a_child_does_not_end_the_lease_of_its_parent(start, ending):
     assert f"status {int(reports_loss)}" in output and ("LeaseLost: the lease on" in output) == reports_loss
 
 
-def test_a_child_cannot_use_the_lease_of_its_parent_but_the_client_and_the_store(start):
+def test_a_forked_child_can_use_the_inherited_client_and_store_but_not_the_lease(start):
     program = start("""
         import asyncio, gc, multiprocessing
         client, store = Client(), Store()
@@ -67,7 +67,7 @@ def test_a_child_cannot_use_the_lease_of_its_parent_but_the_client_and_the_store
     program.finish()
 
 
-def test_a_child_with_the_process_id_of_its_parent_has_no_lease(start):
+def test_a_forked_child_does_not_inherit_leases_even_with_the_same_pid(start):
     program = start("""
         import ctypes
         def continue_as_process_1():
@@ -116,7 +116,7 @@ def test_a_fork_is_safe_while_other_threads_are_in_calls(start):
     program.finish()
 
 
-def test_a_child_that_inherits_a_wait_does_not_take_its_grant(cluster, client, resource, start):
+def test_a_forked_child_does_not_receive_the_grant_that_its_parent_waits_for(cluster, client, resource, start):
     first = client.acquire(resource)
     program = start("""
         def fork(*_):
@@ -155,7 +155,7 @@ def test_a_child_does_not_keep_the_lease_of_its_dead_parent(client, resource, st
     wait_for(lambda: "alive" in program.output(), "the child")
 
 
-def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, directory, start):
+def test_a_hung_dns_lookup_in_the_parent_does_not_block_the_forked_child(cluster, directory, start):
     (directory / "slow.c").write_text(
         textwrap.dedent("""
         #include <dlfcn.h>
@@ -184,7 +184,7 @@ def test_a_child_looks_up_a_name_whose_dns_lookup_hangs_in_its_parent(cluster, d
 
 
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
-def test_the_workers_of_gunicorn_share_a_preloaded_client(directory, resource, kind):
+def test_gunicorn_workers_share_a_preloaded_client(directory, resource, kind):
     (directory / "counter.py").write_text(
         textwrap.dedent(f"""
         import os

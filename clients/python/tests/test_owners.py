@@ -18,7 +18,7 @@ def no_cycle_collection():
     gc.enable()
 
 
-def test_only_an_unreachable_lease_warns_and_expires(client, resource, caplog, no_cycle_collection):
+def test_only_a_garbage_collected_lease_warns_and_expires(client, resource, caplog, no_cycle_collection):
     async def forget():
         await asynchronous.acquire(f"{resource}/async", ttl=3)
 
@@ -35,14 +35,14 @@ def test_only_an_unreachable_lease_warns_and_expires(client, resource, caplog, n
     kept.release()
 
 
-def test_an_unreachable_lease_is_not_released(client, resource):
+def test_garbage_collection_does_not_release_a_lease(client, resource):
     client.acquire(resource, ttl=300)
     with pytest.raises(Held):
         client.acquire(resource, wait=0.2)
 
 
 @pytest.mark.parametrize("block", ["with Client()", "async with AsyncClient()"])
-def test_a_signal_handler_that_raises_at_the_end_of_a_block_leaves_no_lease(start, block):
+def test_an_exception_from_a_signal_handler_on_block_exit_does_not_leak_the_lease(start, block):
     program = start(f"""
         import asyncio, _thread
         signal.signal(signal.SIGALRM, lambda *_: 1 / 0)
@@ -50,7 +50,8 @@ def test_a_signal_handler_that_raises_at_the_end_of_a_block_leaves_no_lease(star
             global lease, is_finished
             signals = map(_thread.interrupt_main, [signal.SIGALRM])
             {block}.acquire(resource, ttl=300) as lease:
-                # Python runs no handler after an operator, so the signal is pending at the end of the block.
+                # Python does not run signal handlers after an operator, so the signal is pending at the end of the
+                # block.
                 is_finished = None in signals
         raises(ZeroDivisionError, lambda: asyncio.run(work()))
         assert is_finished and lease.state == "lost"
@@ -59,7 +60,7 @@ def test_a_signal_handler_that_raises_at_the_end_of_a_block_leaves_no_lease(star
     program.finish()
 
 
-def test_the_program_can_exit_while_daemon_threads_leave_blocks(start):
+def test_the_interpreter_can_exit_while_daemon_threads_exit_with_blocks(start):
     start("""
         lease, has_left = Client().acquire(resource), threading.Event()
         def work():
@@ -73,18 +74,18 @@ def test_the_program_can_exit_while_daemon_threads_leave_blocks(start):
     """).finish()
 
 
-def test_a_lease_that_is_held_at_the_exit_prints_nothing(cluster, resource):
+def test_exiting_with_a_held_lease_does_not_print_a_warning(cluster, resource):
     program = f"import leasehold_client; lease = leasehold_client.Client().acquire({resource!r})"
     ended = subprocess.run([sys.executable, "-c", program], env=cluster.environment(), capture_output=True)
     assert (ended.returncode, ended.stderr) == (0, b"")
 
 
-def test_the_decorator_refuses_a_name_with_the_address_of_an_object(client):
+def test_the_decorator_refuses_a_resource_name_that_contains_a_memory_address(client):
     with pytest.raises(ValueError, match="differs in each process"):
         client.locked("orders/{order}")(lambda order: None)(object())
 
 
-def test_an_exit_stack_ends_its_leases_and_lets_an_exception_pass(client, resource):
+def test_an_exit_stack_ends_its_leases_and_propagates_exceptions(client, resource):
     async def main():
         async with AsyncExitStack() as stack:
             stack.enter_context(client.acquire(f"{resource}/a"))
@@ -95,7 +96,7 @@ def test_an_exit_stack_ends_its_leases_and_lets_an_exception_pass(client, resour
     assert not client.list(resource)
 
 
-def test_a_set_reports_the_loss_of_one_lease_and_releases_the_others(cluster, client, resource):
+def test_a_lease_set_reports_one_lost_lease_and_releases_the_others(cluster, client, resource):
     a, b = f"{resource}/a", f"{resource}/b"
     with pytest.raises(LeaseLost, match=b), client.acquire_all([b, a, b], ttl=3, lock_delay=600) as leases:
         assert list(leases) == [a, b] and not leases.should_stop()
@@ -106,7 +107,7 @@ def test_a_set_reports_the_loss_of_one_lease_and_releases_the_others(cluster, cl
     client.acquire(a).release()
 
 
-def test_a_holder_with_notice_can_still_write_and_release(client, resource):
+def test_a_holder_can_still_write_and_release_after_a_stop_notice(client, resource):
     with client.acquire(resource, ttl=300, max_hold=0.01) as lease:
         assert lease.wait_notice() and lease.state == "stopping" and not lease.wait_lost(0)
         Store().fenced(lease).put("state", "saved")

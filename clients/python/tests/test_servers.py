@@ -63,33 +63,33 @@ def test_a_store_with_grant_keys_accepts_the_proof_of_a_lease(secured):
             assert json.load(answer)["mark"]["token"] == str(lease.token)
 
 
-def test_a_wrong_tls_setting_is_named(cluster, secured):
+def test_a_tls_error_identifies_the_wrong_setting(cluster, secured):
     node, _, tls = secured
     plain = cluster.endpoints[0]
     expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"the server seems to use TLS ({node}); pass `ca`")
     expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), node, "`cert`", "`key`")
-    expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "leave out `ca`")
+    expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "omit `ca`")
 
 
-def test_each_wrong_address_is_named_with_its_cause(cluster, client, resource, directory):
+def test_a_connection_error_lists_each_failed_address_with_its_cause(cluster, client, resource, directory):
     dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(directory).address
-    causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "belong to no cluster"]
+    causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "do not belong to a cluster"]
     expect_error(lambda: Client([dead, cluster.store, empty], timeout=0.3).acquire(resource), *causes, "`endpoints`")
     for address, cause in ((dead, "connection refused"), (node, "it is a lease node, not a store")):
         with client.acquire(f"{resource}/{address}", ttl=300) as lease:
             fenced = Store(address, timeout=0.3).fenced(lease)
             for call in (lambda: fenced.put("key", "value"), lambda: fenced.get("key")):
-                expect_error(call, f"the store does not answer: {cause} ({address})", "`addresses`")
+                expect_error(call, f"the store does not respond: {cause} ({address})", "`addresses`")
 
 
-def test_an_endless_wait_logs_why_no_node_serves(start):
+def test_an_acquire_without_a_timeout_logs_why_the_cluster_is_unavailable(start):
     dead = f"127.0.0.1:{free_port()}"
     program = start(f"Client('{dead}', timeout=1).acquire(resource, wait=math.inf)")
     wait_for(lambda: "still trying" in program.output(), "a warning", program, timeout=30)
-    assert f"no lease node answers: connection refused ({dead})" in program.output()
+    assert f"no lease node responds: connection refused ({dead})" in program.output()
 
 
-def test_the_waits_of_a_client_share_one_warning_and_only_in_an_outage(cluster, client, resource, caplog):
+def test_waiting_calls_log_one_warning_per_client_and_only_during_an_outage(cluster, client, resource, caplog):
     async def main():
         healthy, cut_off = AsyncClient(timeout=2), AsyncClient(cluster.store, timeout=1)
         waits = [asyncio.create_task(it.acquire(resource, wait=math.inf)) for it in [healthy] + [cut_off] * 10]

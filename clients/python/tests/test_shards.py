@@ -11,7 +11,7 @@ from leasehold_client import AsyncClient, Error, Store
 
 from testkit import wait_for
 
-# After notice, the work waits for the file "save".
+# After the stop notice, the work waits for the file "save".
 WORKERS = {
     "threads": """
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -48,7 +48,7 @@ def interrupt(worker):
 
 
 @pytest.mark.parametrize("kind", WORKERS)
-def test_ctrl_c_lets_the_work_save_and_releases_its_shard(client, directory, resource, start, kind):
+def test_ctrl_c_lets_the_callback_save_state_and_releases_the_shard(client, directory, resource, start, kind):
     interrupt(worker := start(WORKERS[kind]))
     (directory / "save").touch()
     assert worker.finish().split() == ["started", "notice"]
@@ -64,7 +64,7 @@ def test_a_second_ctrl_c_exits_without_a_release(client, resource, start):
     assert (owner.name, owner.slot) == ("a", 0) and next(client.observe(f"{resource}#0")) == owner
 
 
-def test_the_log_has_the_traceback_of_failed_work_and_the_warning_of_the_worker(caplog, client, resource):
+def test_callback_tracebacks_and_worker_warnings_are_logged(caplog, client, resource):
     with ThreadPoolExecutor() as threads, client:
         worker = threads.submit(client.run_shards, resource, 1, lambda shard: 1 / 0, worker="a")
         wait_for(lambda: len(caplog.records) >= 2, "two log records")
@@ -74,7 +74,7 @@ def test_the_log_has_the_traceback_of_failed_work_and_the_warning_of_the_worker(
     assert isinstance(worker.exception(), Error) and worker.exception().reason == "CLOSED"
 
 
-def test_a_worker_leaves_if_a_thread_cannot_start(client, monkeypatch, resource):
+def test_a_worker_leaves_its_group_if_a_thread_cannot_start(client, monkeypatch, resource):
     def refuse(thread):
         raise RuntimeError("can't start new thread")
 
@@ -84,7 +84,7 @@ def test_a_worker_leaves_if_a_thread_cannot_start(client, monkeypatch, resource)
     assert not client.list(resource)
 
 
-def test_work_of_the_wrong_kind_is_refused(client, resource):
+def test_a_worker_refuses_a_callback_of_the_wrong_type(client, resource):
     with pytest.raises(TypeError, match="use AsyncClient.run_shards"):
         client.run_shards(resource, 1, partial(asyncio.sleep, 0), worker="a")
     with pytest.raises(TypeError, match="use Client.run_shards"):

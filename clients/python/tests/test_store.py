@@ -37,7 +37,7 @@ def test_once_retries_only_a_run_that_failed(api, client, resource):
         assert not run(store.fenced(lease).once("today", lambda: 1 / 0))
 
 
-def test_a_grant_writes_until_the_store_has_seen_a_later_one(api, client, resource):
+def test_the_store_accepts_a_grant_until_it_sees_a_newer_token(api, client, resource):
     store, run = api
     with client.acquire(resource) as lease:
         fenced = store.fenced(json.loads(json.dumps(lease.grant())))
@@ -57,7 +57,7 @@ def test_concurrent_writes_keep_their_order(client, resource):
         asyncio.run(main(AsyncStore().fenced(lease)))
 
 
-def test_a_program_under_lock_writes_with_the_grant_in_its_environment(cluster, resource):
+def test_a_child_of_the_lock_command_writes_with_the_grant_from_its_environment(cluster, resource):
     source = "from leasehold_client import *; Store().fenced(grant_from_environment()).put('key', 'value')"
     cluster.run("lock", resource, "--slots", 2, "--", sys.executable, "-c", source)
     assert Store().get(f"{resource}#0", "key") == b"value"

@@ -8,7 +8,7 @@ from leasehold_client.testing import Cluster
 from testkit import wait_for
 
 
-def test_a_test_cluster_replaces_the_real_one_and_can_cut_off_and_take_over(client, resource, start):
+def test_the_test_cluster_overrides_endpoints_and_simulates_partitions_and_takeovers(client, resource, start):
     program = start("""
         import subprocess
         from concurrent.futures import ThreadPoolExecutor
@@ -41,7 +41,7 @@ def test_a_test_cluster_replaces_the_real_one_and_can_cut_off_and_take_over(clie
         program.finish()
 
 
-def test_a_killed_test_leaves_no_server_although_its_forked_child_lives(start):
+def test_servers_exit_when_the_test_is_killed_even_if_its_forked_child_survives(start):
     def descendants(pid):
         children = [it for file in Path(f"/proc/{pid}").glob("task/*/children") for it in file.read_text().split()]
         return children + [descendant for child in children for descendant in descendants(child)]
@@ -64,8 +64,8 @@ def test_a_killed_test_leaves_no_server_although_its_forked_child_lives(start):
     program.stdin.close()
 
 
-@pytest.mark.parametrize("binary, message", [("missing", "LEASEHOLD_BINARY: got 'missing'"), ("false", "has ended")])
-def test_a_wrong_executable_is_explained(monkeypatch, binary, message):
+@pytest.mark.parametrize("binary, message", [("missing", "LEASEHOLD_BINARY: got 'missing'"), ("false", "exited")])
+def test_a_wrong_server_executable_raises_a_descriptive_error(monkeypatch, binary, message):
     monkeypatch.setenv("LEASEHOLD_BINARY", binary)
     with pytest.raises((FileNotFoundError, RuntimeError), match=message), Cluster():
         pass

@@ -1,5 +1,5 @@
-//! Reads TOML files that can contain secrets. The errors of the `toml` crate quote the line and the
-//! value, so they are not shown.
+//! Reads TOML files that can contain secrets. Errors from the `toml` crate are redacted, because
+//! they quote the input.
 
 use serde::de::DeserializeOwned;
 
@@ -29,8 +29,9 @@ pub fn from_table<T: DeserializeOwned>(table: toml::Table) -> Result<T, BadToml>
     table.try_into().map_err(|error: toml::de::Error| BadToml(redact_value(error.message())))
 }
 
-/// Removes the quoted value from a message of serde, such as `invalid type: string "x", expected a
-/// table`. Keeps misspelt keys, and replaces Rust type names with plain descriptions.
+/// Removes the quoted value from a serde error message, such as
+/// `invalid type: string "x", expected a table`. Keeps misspelt keys, and replaces Rust type names
+/// with plain descriptions.
 fn redact_value(message: &str) -> String {
     let (got, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
     let expected = match expected.trim_start_matches(", expected ") {

@@ -1,5 +1,5 @@
 //! Access control: a client's authenticated identity ([`Principal`]), the rules that say what it
-//! may do ([`Rules`]), and proofs that a grant is real ([`GrantKeys`]).
+//! may do ([`Rules`]), and grant proofs ([`GrantKeys`]).
 //!
 //! The table [`rpcs::ALL`] maps each call to the permission that it needs. Servers check the
 //! permissions with it, and a test compares it with the proto files.

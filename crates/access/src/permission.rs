@@ -58,7 +58,7 @@ pub enum Scope<'a> {
     Somewhere,
     /// The server as a whole.
     Server,
-    /// The server as a whole. Any permission is enough.
+    /// The whole server, for calls that accept any permission.
     Anything,
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::Scope::{Anything, Prefix, Resource, Server};
 
     #[test]
-    fn a_rule_covers_a_name_or_everything_below_it_or_everything() {
+    fn a_rule_matches_an_exact_name_a_prefix_or_all_resources() {
         for (scope, resources, is_within) in [
             (Resource("billing/a"), "billing/", true),
             (Resource("billing/a"), "billing", false),

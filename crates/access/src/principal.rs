@@ -15,7 +15,7 @@ use crate::certificate::CertificateFields;
 /// `anonymous`.
 ///
 /// The source is part of the name. So a certificate with the common name `bearer:ci` is
-/// `cn:bearer:ci`, and not the owner of a bearer token.
+/// `cn:bearer:ci`, and cannot impersonate a bearer token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal(Option<Arc<Identity>>);
 
@@ -30,7 +30,7 @@ const SOURCES: [&str; 4] = ["uri:", "dns:", "cn:", "bearer:"];
 const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \
                        \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
 
-/// Why a certificate yields no principal.
+/// Why no principal can be derived from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCertificate {
     /// The certificate cannot be read.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_its_uri_before_its_dns_name_before_its_common_name() {
+    fn a_certificate_principal_prefers_the_uri_then_the_dns_name_then_the_common_name() {
         let name = |found: Result<Principal, _>| found.expect("named").to_string();
         let all = vec![dns("w7.corp"), uri("spiffe://corp/w7"), uri("spiffe://corp/w8")];
         assert_eq!(name(principal_from_names(Some("w"), all)), "uri:spiffe://corp/w7");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_cannot_pretend_to_come_from_another_source() {
+    fn a_common_name_cannot_impersonate_a_bearer_or_anonymous_principal() {
         let forged = principal_from_names(Some("bearer:ci"), Vec::new()).expect("a name");
         assert_eq!(forged.as_str(), "cn:bearer:ci");
         let real = Principal::new("bearer:ci").expect("a name");
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_a_source_is_refused() {
+    fn a_principal_name_without_a_valid_type_prefix_is_refused() {
         for bad in ["", "w7", "spiffe://corp/w7", "uri:", "user:w7"] {
             assert!(Principal::new(bad).is_err() && Pattern::new(bad).is_err(), "{bad}");
         }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_matches_every_authenticated_client() {
+    fn the_wildcard_pattern_matches_every_authenticated_client() {
         let pattern = |text| Pattern::new(text).expect("a pattern");
         let principal = |text| Principal::new(text).expect("a name");
         assert!(pattern("*").matches(&principal("cn:w")));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alternative_name_that_cannot_be_read_blocks_the_common_name() {
+    fn a_malformed_subject_alt_name_does_not_fall_back_to_the_common_name() {
         let key = KeyPair::generate().expect("a key");
         // A DNS name and a URI that are not UTF-8, and a DNS name that is truncated.
         for name in [[0x82, 1, 0xFF], [0x86, 1, 0xFF], [0x82, 9, b'w']] {

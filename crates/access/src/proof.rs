@@ -1,6 +1,6 @@
-//! Proofs that a grant is real. Fencing stops stale clients, but not malicious ones: a client with
-//! the permission to write could present the token 2^64-1 and block every later holder. A store
-//! that has the keys accepts only tokens with a proof.
+//! Grant proofs: HMACs that show that the cluster issued a token. Fencing stops stale clients, but
+//! not malicious ones: a client with the permission to write could present the token 2^64-1 and
+//! block every later holder. A store that has the keys accepts only tokens with a proof.
 
 use leasehold_types::{BadField, GrantProof, from_hex};
 use ring::digest::{SHA256, digest};
@@ -61,7 +61,7 @@ impl GrantKeys {
         if keys.is_empty() { Err(BadGrantKeys::Empty) } else { Ok(Self(keys)) }
     }
 
-    /// The ids of the keys, as hexadecimal digits. They are public, because each proof has one.
+    /// The key ids in hexadecimal. They are not secret, because every proof contains its key id.
     pub fn ids(&self) -> Vec<String> {
         self.0.iter().map(|(id, _)| format!("{:08x}", u32::from_be_bytes(*id))).collect()
     }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_rotate_without_refusing_a_valid_proof() {
+    fn proofs_stay_valid_during_a_key_rotation() {
         let (old, both, swapped, new) =
             (keys(&["a"]), keys(&["a", "b"]), keys(&["b", "a"]), keys(&["b"]));
         let steps =
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_refused_without_showing_a_key() {
+    fn the_error_for_an_invalid_key_file_does_not_leak_the_key() {
         let secret = "c0ffee".repeat(10);
         let error =
             GrantKeys::read(format!("# keys\n\n{secret}").as_bytes()).expect_err("too short");

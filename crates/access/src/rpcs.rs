@@ -20,8 +20,8 @@ pub enum Needs {
     Resource(Permission),
     /// This permission, for all resources whose names start with the prefix in the request.
     Prefix(Permission),
-    /// This permission, for the resource of a claim. The request does not name the resource, so the
-    /// state machine completes the check.
+    /// This permission, for the resource of a claim. The request does not contain the resource
+    /// name, so the state machine completes the check.
     OfClaim(Permission),
     /// This permission, for the server as a whole.
     Server(Permission),
@@ -53,7 +53,8 @@ macro_rules! rpcs {
 use Needs::{AnyPermission, Nothing, OfClaim, Prefix, Resource, Server};
 use Permission::{Admin, Force, Hold, Inspect, Read, Write};
 
-const OWNER: &str = "the request id or the owner's token is enough, so that new rules end no lease";
+const OWNER: &str =
+    "the request id or the owner's token is enough, so that a rule change cannot end a lease";
 
 rpcs! {
     "leasehold.lease.v1.LeaseService": {

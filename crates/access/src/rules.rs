@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_rule_allows_is_allowed() {
+    fn access_is_denied_unless_a_rule_allows_it() {
         let bill = Scope::Resource("billing/x");
         assert_eq!(
             matching_rule_number("uri:spiffe://corp/billing/w7", Permission::Hold, bill),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bearer_token_is_known_by_its_hash() {
+    fn a_bearer_token_is_looked_up_by_its_hash() {
         let rules = Rules::read(FILE.as_bytes()).expect("valid");
         assert_eq!(
             rules.owner_of(&BearerHash::of(b"test")).map(Principal::as_str),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_for_a_bad_file_gives_the_location() {
+    fn the_error_for_an_invalid_rules_file_contains_the_location() {
         let rule = |principal: &str, may: &str| {
             format!("[[rule]]\nprincipals = [{principal:?}]\nresources = ['']\nmay = [{may:?}]")
         };

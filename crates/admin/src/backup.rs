@@ -50,7 +50,7 @@ impl Admin {
                 Some(Err(error)) if error.is_denial() => return Err(error),
                 Some(Err(error)) => error.to_string(),
                 Some(Ok(node)) if node.report.members.is_empty() || node.report.is_removed() => {
-                    "belongs to no cluster".to_owned()
+                    "does not belong to a cluster".to_owned()
                 }
                 Some(Ok(node)) if wanted.iter().any(|id| id.as_str() != node.report.cluster_id) => {
                     format!("belongs to cluster {}", node.report.cluster_id)
@@ -63,7 +63,9 @@ impl Admin {
             others += &format!("{address}: {why}; ");
         }
         let best = members.iter().max_by_key(|it| it.report.applied_index).ok_or_else(|| {
-            Error::NoAnswer(format!("no member answers; {others}name a survivor in --endpoints"))
+            Error::NoAnswer(format!(
+                "no member responds; {others}list a surviving member in --endpoints"
+            ))
         })?;
         let id = &best.report.cluster_id;
         if let Some(other) = members.iter().map(|it| &it.report.cluster_id).find(|it| *it != id) {
@@ -141,9 +143,9 @@ impl Admin {
         }
     }
 
-    /// Sends cheap calls, because the store pings a connection without new calls. On a slow link,
-    /// a ping would wait behind the backup until its timeout closes the connection. For the same
-    /// reason, `channel` must send no pings itself.
+    /// Sends cheap calls so that the store does not send keepalive pings. On a slow link, a ping
+    /// would wait behind the backup until its timeout closes the connection. For the same reason,
+    /// `channel` must not send pings either.
     async fn send_heartbeats(&self, channel: Channel) -> Infallible {
         let (mut calls, mut due) = (FuturesUnordered::new(), self.config.runtime.sleep(HEARTBEAT));
         loop {

@@ -1,5 +1,5 @@
-//! Adds, removes and replaces members, and hands over the leadership. A `member` argument is a
-//! member's name, address or id.
+//! Adds, removes and replaces members, and transfers leadership. A `member` argument is a member's
+//! name, address or id.
 
 use leasehold_api::pb::admin::v1::TransferLeaderRequest;
 use serde::Serialize;
@@ -99,9 +99,9 @@ impl Admin {
         };
         let is_wanted = |id: u64| if to.is_some() { id == to_node_id } else { id != first };
         if !list.members.iter().any(|member| member.is_voter && is_wanted(member.node_id)) {
-            let why =
-                to.map_or("no other member votes".into(), |to| format!("{to} does not vote yet"));
-            return Err(Error::Usage(format!("{why}; only a member that votes can lead")));
+            let why = to
+                .map_or("there is no other voter".into(), |to| format!("{to} is not a voter yet"));
+            return Err(Error::Usage(format!("{why}; only a voter can become the leader")));
         }
         let (began, timeout) = (self.now(), self.timeout());
         // A member other than the target can win the election, so only the next confirmed leader
@@ -111,7 +111,10 @@ impl Admin {
             if is_wanted(node_id) {
                 return Ok(Transfer { leader: name, changed: node_id != first });
             } else if self.now() > began + timeout {
-                let why = format!("{name} leads after {timeout:?}; check `leasehold status`");
+                let why = format!(
+                    "the leadership transfer timed out after {timeout:?}, and {name} \
+                    is the leader; check `leasehold status`"
+                );
                 return Err(Error::NoProgress(why));
             }
             let (mut leader, request) =
@@ -165,7 +168,7 @@ impl Admin {
         }
     }
 
-    /// Waits until the nodes that are to become members answer. Refuses a node of another cluster.
+    /// Waits until the joining nodes respond. Refuses a node of another cluster.
     async fn wait_for_new_nodes(
         &self,
         addresses: &[String],
@@ -207,7 +210,7 @@ fn unique_member<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Me
     match members {
         [] | [_] => Ok(members.first().copied()),
         _ => Err(Error::Usage(format!(
-            "{text:?} names several members; give the id of one of these: {}",
+            "{text:?} matches several members; give the id of one of these: {}",
             format_members(members.iter().copied())
         ))),
     }
@@ -222,23 +225,23 @@ fn replaced_ids(
     was_removed: bool,
     (address, new): &NodeInfo,
 ) -> Result<Vec<u64>, Error> {
-    // The new node often has the old name. A learner left by an interrupted command can have it
-    // too.
+    // The new node often has the old name. A learner left by an interrupted command can also have
+    // that name.
     let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
     unique_member(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
     let is_leaving = |member: &Member| list.leavers.iter().any(|one| one.node_id == member.node_id);
     let why = match (old().next(), list.is_voter(new.node_id)) {
         (None, _) if !was_removed => format!(
-            "{address} is {text} itself, on its old disk; name another node, or stop this one, \
-             empty its data directory and start it"
+            "{address} is the member {text} and still has its old disk; specify another node, or \
+             restart this node with an empty data directory"
         ),
         (None, false) => format!(
-            "{text} was removed before, so there is nothing to replace; to add a member, run \
+            "{text} was already removed, so there is nothing to replace; to add a member, run \
              `leasehold cluster add {address}`"
         ),
         (Some(_), true) if !old().all(is_leaving) => format!(
-            "{address} is another member already; name a new node, or run `leasehold cluster \
-             remove {text}`"
+            "{address} is already a different member; specify a new node, or run `leasehold \
+             cluster remove {text}`"
         ),
         _ => return Ok(old().map(|member| member.node_id).collect()),
     };

@@ -57,8 +57,8 @@ impl Admin {
         let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
         if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
             return Err(Error::Failed(format!(
-                "token {token} belongs to a lock-delay, but also to readers that still hold \
-                 {name}; repeat this command after they have ended, or end them first without \
+                "token {token} is in lock-delay, but shared leases with this token still hold \
+                 {name}; retry after these leases end, or first force-release them without \
                  --work-stopped"
             )));
         }
@@ -95,7 +95,8 @@ impl Admin {
             match send(AdminService::new(channel), request.clone()).await.map_err(Into::into) {
                 Err(RequestError::Refused(refusal @ Refusal::NotHolder { .. })) if was_in_doubt => {
                     Ok(Err(Error::Failed(format!(
-                        "an earlier attempt got no answer, and may have ended the lease: {refusal}"
+                        "an earlier attempt got no response, and may have ended the lease: \
+                         {refusal}"
                     ))))
                 }
                 Err(RequestError::Fault(fault)) if fault.surely_not_applied() => {

@@ -17,7 +17,7 @@ pub enum Error {
     Tls {
         /// What is wrong.
         problem: &'static str,
-        /// What to do.
+        /// The suggested fix.
         remedy: &'static str,
     },
     /// The server is not a lease node, but for example a store.
@@ -26,7 +26,7 @@ pub enum Error {
     /// An operation made no progress within the request timeout. A retry resumes it.
     #[error("{0}")]
     NoProgress(String),
-    /// The arguments do not fit the state of the servers. The text says what to do.
+    /// The arguments conflict with the state of the servers. The text says what to do.
     #[error("{0}")]
     Usage(String),
     /// An operation failed for another reason. The text says what to do.

@@ -100,7 +100,7 @@ impl Admin {
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Error> {
-        let why = || format!("the node did not answer within {}", format_duration(self.timeout()));
+        let why = || format!("the node did not reply within {}", format_duration(self.timeout()));
         Ok(self.with_timeout(call).await.ok_or_else(|| outcome_unknown(why()))??.into_inner())
     }
 

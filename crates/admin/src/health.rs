@@ -41,8 +41,8 @@ impl Admin {
                 Err(status) => return Err(self.explain(&status)),
             };
             if status != ServingStatus::Serving {
-                let why = "this server knows no leader with a majority, was removed from its \
-                           cluster, or is shutting down";
+                let why = "this server has no leader with a quorum, was removed from its cluster, \
+                           or is shutting down";
                 return Err(Error::NoAnswer(why.into()));
             }
             if kind == ServerKind::Node {

@@ -15,7 +15,7 @@ use crate::node::{Member, NodeConnection, NodeReport, straggler_wait};
 use crate::node_infos::{NodeInfo, NodeInfos};
 use crate::progress::transient_message;
 
-/// How many tokens an earlier cluster may have issued after the operator wrote down its last one.
+/// How many tokens an earlier cluster may have issued after the operator recorded its last token.
 /// At 100,000 leases a second, this is enough for four months.
 const TOKENS_SKIPPED: u64 = 1 << 40;
 
@@ -27,9 +27,9 @@ pub struct InitOptions {
     /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens
     /// no store has seen before.
     pub ignores_clock: bool,
-    /// For how long the cluster grants nothing.
+    /// How long the new cluster waits before it grants leases.
     pub grace_period: Duration,
-    /// Settings that replace those of the nodes' configs.
+    /// Settings that override the nodes' config files.
     pub settings: BTreeMap<String, String>,
     /// The id of the cluster that the new one replaces.
     pub lost_cluster: Option<String>,
@@ -45,19 +45,19 @@ impl InitOptions {
         let differs =
             |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
         let why = if self.lost_cluster.as_ref() == Some(&node.cluster_id) {
-            "of which this is a backup".to_owned()
+            "which is the source of this backup".to_owned()
         } else if node.first_token <= self.above {
-            format!("whose tokens begin with {}", node.first_token)
+            format!("whose first token is {}", node.first_token)
         } else if grace_period < self.grace_period {
             format!("which had a grace period of {}", format_duration(grace_period))
         } else if let Some((name, value)) = self.settings.iter().find(differs) {
-            format!("which did not begin with {name} = {value}")
+            format!("which was not initialised with {name} = {value}")
         } else {
             return Ok(());
         };
         Err(Error::Usage(format!(
-            "{address} already belongs to cluster {}, {why}; check the addresses, or, to give that \
-             cluster up, empty the data directories of all its nodes",
+            "{address} already belongs to cluster {}, {why}; check the addresses, or, to discard \
+             that cluster, empty the data directories of all its nodes",
             node.cluster_id
         )))
     }
@@ -73,9 +73,9 @@ impl InitOptions {
         clocks.extend(nodes.iter().map(|(address, node)| (address.as_str(), node.first_token_now)));
         if let Some((wrong, _)) = clocks.iter().find(|(_, token)| *token == 0) {
             return Err(Error::Usage(format!(
-                "the clock of {wrong} shows a time before this version was built; tokens must be \
-                 larger than those of every earlier cluster, and the first one is derived from the \
-                 time: set the clock and retry"
+                "the clock of {wrong} shows a time before this version was built; set the clock \
+                 and retry. The first token is derived from the time, and must exceed all tokens \
+                 of earlier clusters"
             )));
         }
         clocks.sort_unstable_by_key(|(_, token)| *token);
@@ -92,8 +92,8 @@ impl InitOptions {
                 show(late)
             )));
         }
-        // If the earlier cluster's tokens were ahead of the clock, skip a range, because it may
-        // have issued more since.
+        // If the earlier cluster's tokens were ahead of the clock, skip a range, because that
+        // cluster may have issued more tokens.
         Ok(if late.1 > self.above { late.1 } else { after.saturating_add(TOKENS_SKIPPED) })
     }
 }
@@ -123,13 +123,13 @@ impl Admin {
                 let cluster_id = &node.cluster_id;
                 earlier_leases = Some(format!("{address} belonged to cluster {cluster_id}"));
                 // Check the node's own member list first, because a cluster that has lost its
-                // majority confirms nothing.
+                // majority cannot confirm its membership.
                 let report = self.node_status(address).await.ok();
                 let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
                 let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
                     since = self.now();
-                    Some(format!("cluster {cluster_id} is initialised and elects its leader"))
+                    Some(format!("cluster {cluster_id} is initialised and is electing a leader"))
                 } else if let Some(missing) = check_for_non_members(cluster_id, &listed, &nodes)? {
                     Some(format!("waiting for {missing}"))
                 } else if is_cut_off {
@@ -184,7 +184,7 @@ impl Admin {
         }
         let alive = self.answering_nodes(wait).await;
         let answers = |member: &&Member| alive.iter().any(|node| node.node_id == member.node_id);
-        // A cluster whose majority answers is not lost, even if it is electing its leader.
+        // A cluster whose majority responds is not lost, even if it is electing its leader.
         let has_majority =
             |node: &&NodeReport| node.voters().filter(answers).count() > node.voters().count() / 2;
         let living = leader.as_ref().or(alive.iter().find(has_majority));
@@ -194,7 +194,7 @@ impl Admin {
             return Ok(());
         };
         for (address, node) in nodes.non_members(members) {
-            // A member that answers has not lost its disk. From this machine, its address merely
+            // A member that responds has not lost its disk. From this machine, its address merely
             // reaches a different node.
             let mut lost = members.iter().filter(|member| !answers(member));
             let own = node.node.as_ref().map(|node| &node.client_address);
@@ -255,11 +255,11 @@ fn check_compatible(NodeInfos { answering, .. }: &NodeInfos) -> Result<(), Error
         Err(Error::Usage(format!("{what}: {}; check the addresses", each.join(", "))))
     };
     agree("the nodes belong to different clusters", |node| &node.cluster_id)?;
-    agree("the configs of the nodes name different clusters", |node| &node.cluster_name)
+    agree("the nodes are configured for different clusters", |node| &node.cluster_name)
 }
 
-/// Fails if a node answers that is not among `members`. Returns the unresponsive addresses that
-/// belong to no member.
+/// Fails if a responding node is not among `members`. Returns the unresponsive addresses that do
+/// not belong to a member.
 fn check_for_non_members(
     cluster_id: &str,
     members: &[Member],
@@ -274,14 +274,14 @@ fn check_for_non_members(
 fn grace_period_required_error(sign: &str) -> Error {
     Error::Usage(format!(
         "{sign}, so clients may still hold leases that a new cluster would grant again. A new \
-         cluster needs --grace-period. Run `leasehold status`, which says what to do"
+         cluster needs --grace-period. Run `leasehold status` for the next steps"
     ))
 }
 
 fn not_a_member_error(cluster_id: &str, members: &[Member], address: &str) -> Error {
     Error::Usage(format!(
-        "cluster {cluster_id} is initialised already, without {address}; its members are {}. Run \
-         `leasehold status` with all nodes in --endpoints, which says what to do",
+        "cluster {cluster_id} is already initialised, without {address}; its members are {}. Run \
+         `leasehold status` with all nodes in --endpoints for the next steps",
         format_members(members)
     ))
 }
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_token_follows_the_latest_clock_and_is_above_the_earlier_cluster() {
+    fn the_first_token_is_based_on_the_latest_node_clock_and_exceeds_old_tokens() {
         let now = first_token_now().expect("the clock is right");
         let first_token = |above, clocks: [u64; 3]| {
             let node = |first_token_now| NodeInfoResponse { first_token_now, ..Default::default() };
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_initialisation_counts_as_done_only_if_the_cluster_began_as_requested() {
+    fn init_succeeds_only_if_the_cluster_was_created_with_the_requested_options() {
         let settings = || [("a", "1"), ("b", "2")].map(|(key, value)| (key.into(), value.into()));
         let node = NodeInfoResponse {
             cluster_id: "new".to_owned(),

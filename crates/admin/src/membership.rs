@@ -62,8 +62,8 @@ impl Admin {
         self.commit(&[], &[], progress).await
     }
 
-    /// Retries a membership change until the leader confirms that it is committed. The change names
-    /// nodes by their ids, so that a retry cannot hit another node with the same name.
+    /// Retries a membership change until the leader confirms that it is committed. The change
+    /// identifies nodes by id, so that a retry cannot affect another node with the same name.
     pub(crate) async fn commit(
         &self,
         add: &[NodeInfo],
@@ -117,12 +117,12 @@ impl Admin {
         }
     }
 
-    /// Names a new member that no longer answers.
+    /// Finds a new member that no longer responds.
     async fn first_unresponsive(&self, new: &[NodeInfo]) -> Option<String> {
         for (address, node) in new {
             match self.node_info(address).await {
                 Ok(now) if now.node_id == node.node_id => {}
-                Ok(_) => return Some(format!("another node answers at {address} now")),
+                Ok(_) => return Some(format!("{address} now belongs to another node")),
                 Err(why) => return Some(format!("waiting for {address} ({why})")),
             }
         }
@@ -132,15 +132,15 @@ impl Admin {
     /// The first node that claims leadership. With a `cluster_id`, ignores other clusters.
     pub(crate) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<NodeConnection> {
         let through = |endpoint| self.find_leader_via(endpoint, cluster_id);
-        // Hedged, because the nodes may still name a leader that hangs.
+        // Hedged, because the nodes may still report a hung node as the leader.
         let endpoints = || self.config.endpoints.iter().map(String::as_str);
         let search = self.hedged(|| first_found(endpoints().map(through).collect()));
         let NodeConnection { report, channel } = self.with_timeout(search).await??;
         Some(NodeConnection { report, channel: for_cluster(channel, cluster_id) })
     }
 
-    /// Asks an endpoint, and then the leader that it names. If it names none, asks the members that
-    /// it lists, because all endpoints may have been removed.
+    /// Queries an endpoint, then the leader that it reports. If the leader is unknown, queries the
+    /// listed members, because all endpoints may have been removed from the cluster.
     async fn find_leader_via(
         &self,
         endpoint: &str,
@@ -189,6 +189,7 @@ fn to_members(nodes: Vec<ListedNode>) -> Vec<Member> {
 
 fn describe_progress(answer: &ChangeMembersResponse) -> String {
     let lacking = answer.catching_up.iter();
-    let lacking = lacking.map(|it| format!("{} lacks {} log entries", it.name, it.entries_behind));
+    let lacking =
+        lacking.map(|it| format!("{} is {} log entries behind", it.name, it.entries_behind));
     lacking.reduce(|all, one| format!("{all}, {one}")).unwrap_or("changing the members".into())
 }

@@ -67,7 +67,7 @@ pub struct NodeReport {
     pub incarnation: u64,
     /// The members of its cluster; none before it is initialised.
     pub members: Vec<Member>,
-    /// The addresses at which this node calls the members, by their ids. They include its own.
+    /// The peer addresses known to this node, including its own, keyed by node id.
     #[serde(skip)]
     pub peer_addresses: BTreeMap<u64, String>,
     /// How long the node's last writes to the log took.
@@ -79,7 +79,7 @@ pub struct NodeReport {
     pub access_digest: String,
     /// Whether the node accepts connections without TLS.
     pub accepts_plain_text: bool,
-    /// For how much longer a restored cluster grants nothing.
+    /// The remaining grace period of a restored cluster.
     pub grace_period_ms: u64,
 }
 
@@ -182,7 +182,7 @@ impl Admin {
         Ok(contact.ok_or_else(|| timeout_error(address))??.report)
     }
 
-    /// The status of each endpoint that answers within `limit`.
+    /// The status of each endpoint that responds within `limit`.
     pub async fn answering_nodes(&self, limit: Duration) -> Vec<NodeReport> {
         let ask = |address| self.config.runtime.timeout(limit, self.node_status(address));
         let answers = join_all(self.config.endpoints.iter().map(String::as_str).map(ask)).await;
@@ -220,7 +220,7 @@ impl Admin {
                 let last_token = (report.revision >= revision).then_some(report.last_token);
                 return Ok(Commit { took, last_token });
             } else if self.now() > until {
-                break format!("its own log stays at entry {before}");
+                break format!("its log is stuck at entry {before}");
             }
             self.config.runtime.sleep(Duration::from_millis(10)).await;
         };
@@ -228,8 +228,8 @@ impl Admin {
     }
 
     /// Commits a log entry through the node on `channel`, and returns how long that took and the
-    /// revision. The entry renews a request id that no claim has, because that changes nothing and
-    /// needs no permission.
+    /// revision. The entry renews an unused request id, because that changes nothing and needs no
+    /// permission.
     pub(crate) async fn test_commit(&self, channel: Channel) -> Result<(Duration, u64), Error> {
         let id = self.config.random.draw().to_vec();
         let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };

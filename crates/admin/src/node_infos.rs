@@ -23,7 +23,7 @@ pub(crate) struct NodeInfos {
 }
 
 impl NodeInfos {
-    /// Lists the addresses that do not answer, apart from those of `members`.
+    /// Lists the addresses that do not respond, apart from those of `members`.
     pub(crate) fn describe_unresponsive(&self, members: &[Member]) -> Option<String> {
         let is_member = |at| members.iter().any(|member| member.client_address == strip_scheme(at));
         let missing = self.silent.iter().filter(|(address, _)| !is_member(address));
@@ -31,7 +31,7 @@ impl NodeInfos {
         (!each.is_empty()).then(|| each.join(", "))
     }
 
-    /// The nodes that answer and are not among `members`.
+    /// The nodes that respond and are not among `members`.
     pub(crate) fn non_members(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
         let is_member = |id| members.iter().any(|member| member.node_id == id);
         self.answering.iter().filter(move |(_, node)| !is_member(node.node_id))
@@ -53,7 +53,7 @@ impl Admin {
             if let Some(first) =
                 answer.as_ref().ok().and_then(|it| seen.insert(it.node_id, address))
             {
-                let why = format!("{first} and {address} are the same node; name each node once");
+                let why = format!("{first} and {address} are the same node; list each node once");
                 return Err(Error::Usage(why));
             }
             match answer {
@@ -71,7 +71,7 @@ impl Admin {
             answer.map(tonic::Response::into_inner).map_err(|status| match status.code() {
                 Code::PermissionDenied | Code::Unauthenticated => status.into(),
                 Code::Unimplemented => {
-                    Error::NoAnswer("not a lease node's port for clients".into())
+                    Error::NoAnswer("not the client port of a lease node".into())
                 }
                 _ => self.explain(&status),
             })

@@ -72,7 +72,7 @@ impl Progress {
             self.spent.clear();
         }
         let advice = "check the disks and links with `leasehold doctor`, and run the command again \
-                      to keep waiting; `leasehold cluster remove` takes a new member out";
+                      to keep waiting; `leasehold cluster remove` removes a new member";
         let limit = self.timeout.saturating_mul(CATCH_UP_TIMEOUTS);
         self.wait_up_to(limit, state, self.runtime.now(), advice).await
     }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn states_that_alternate_or_change_only_their_numbers_are_no_progress() {
+    async fn alternating_states_and_changing_numbers_do_not_count_as_progress() {
         let state = |n| if n % 2 == 0 { "no leader".into() } else { format!("silent for {n} ms") };
         assert!(gives_up(async |it, n| it.wait(state(n), Instant::now()).await).await);
     }

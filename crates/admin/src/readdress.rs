@@ -32,7 +32,7 @@ impl Admin {
             let answers = answers.await;
             let is_done = answers.iter().flatten().any(|answer| answer.done);
             let mut state =
-                "waiting for a leader, which needs the addresses of a majority of the members"
+                "waiting for a leader; an election needs the addresses of a majority of the members"
                     .to_owned();
             for error in answers.into_iter().filter_map(Result::err) {
                 state = transient_message(error)?;
@@ -67,9 +67,8 @@ impl Admin {
             let seen = || nodes.answering.iter().map(|(at, node)| (at, node.cluster_id.as_str()));
             if let Some((address, _)) = seen().find(|(_, id)| id.is_empty()) {
                 return Err(Error::Usage(format!(
-                    "{address} belongs to no cluster, because its disk is empty; leave it out, and \
-                     give it the place of its member afterwards with `leasehold cluster replace \
-                     NAME {address}`"
+                    "{address} has an empty disk, so it is not a member; omit it now, and \
+                     afterwards run `leasehold cluster replace NAME {address}`"
                 )));
             }
             if let Some(conflict) = find_conflict(pinned.as_ref().map(|id| id.as_str()), seen()) {
@@ -77,7 +76,7 @@ impl Admin {
             }
             let missing = match nodes.describe_unresponsive(&[]) {
                 None if nodes.answering.is_empty() => {
-                    return Err(Error::Usage("name at least one node".into()));
+                    return Err(Error::Usage("specify at least one node".into()));
                 }
                 None => return Ok(nodes),
                 Some(missing) => missing,
@@ -87,7 +86,7 @@ impl Admin {
                 Err(late) if nodes.answering.is_empty() => return Err(late),
                 Err(_) => {
                     progress.report(format!(
-                        "going on without {missing}; run this again when all are back"
+                        "continuing without {missing}; run this again when all nodes are back"
                     ));
                     return Ok(nodes);
                 }

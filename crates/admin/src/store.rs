@@ -44,9 +44,10 @@ pub struct PruneResult {
     pub prefix: String,
     /// The smallest token that the store now accepts under the prefix.
     pub floor: u64,
-    /// The number of deleted marks.
+    /// The number of deleted high-water marks.
     pub deleted: u64,
-    /// The number of marks that stay, because they are not below the floor or guard data.
+    /// The number of high-water marks kept because they are not below the floor or their resource
+    /// has data.
     pub kept: u64,
     /// The lease that keeps the floor from rising further. `None` if no lease under the prefix
     /// does.
@@ -87,7 +88,7 @@ impl Admin {
     ) -> Result<bool, Error> {
         let admin = self.with_endpoints(addresses, &cluster.cluster_id);
         let NodeInfoResponse { first_token, grace_period_ms, .. } = admin.any_node_info().await?;
-        // A grace period shows that an earlier cluster was lost, whose store may have a backup.
+        // A grace period implies that an earlier cluster was lost. Its store may have a backup.
         if !cluster.changed
             && (grace_period_ms > 0 || admin.backup().await?.next_token > first_token)
         {
@@ -108,8 +109,8 @@ impl Admin {
         let found = &admin.config.cluster_id;
         if found != cluster_id {
             return Err(Error::Usage(format!(
-                "the nodes in --endpoints belong to cluster {found}, not to {cluster_id}; name the \
-                 cluster that the store should be bound to, and its nodes"
+                "the nodes in --endpoints belong to cluster {found}, not to {cluster_id}; pass the \
+                 id and the endpoints of the cluster to bind the store to"
             )));
         }
         // Read the store first, so that the next token is above every token that the store has seen
@@ -120,13 +121,14 @@ impl Admin {
             (admin.any_node_info().await?.first_token, status.last_known_token());
         if highest >= next_token {
             return Err(Error::Usage(format!(
-                "the store has seen token {highest}, but the next one of cluster {cluster_id} is \
-                 {next_token}, so the store would refuse it; create a new cluster with `--above \
-                 {highest}`, by `leasehold cluster restore` if this one went back to a snapshot. \
-                 If no lease had that token, reset its mark with `leasehold data reset-mark`"
+                "the store has seen token {highest}, so it would refuse the next token of cluster \
+                 {cluster_id} ({next_token}). Create a new cluster with `--above {highest}`. If \
+                 the cluster was rolled back to a disk snapshot, create the new one with \
+                 `leasehold cluster restore`. If token {highest} was never granted, run `leasehold \
+                 data reset-mark` instead"
             )));
         }
-        // An empty store may take the place of a lost one, whose marks nobody knows.
+        // An empty store may replace a lost store whose high-water marks are unknown.
         let is_empty = status.highest_token == 0 && status.highest_prefix_floor == 0;
         let lacks_marks =
             status.cluster_id.is_empty() || is_empty && status.cluster_id != cluster_id;
@@ -140,8 +142,9 @@ impl Admin {
         })
     }
 
-    /// Raises the floor of a prefix as far as the live leases allow, and deletes the marks below it
-    /// that guard no data. Stale tokens stay refused, and live leases stay accepted.
+    /// Raises the floor of a prefix as far as the live leases allow, and deletes the lower
+    /// high-water marks of resources without data. Stale tokens stay refused, and live leases stay
+    /// accepted.
     pub async fn prune(&self, store: &StoreClient, prefix: &str) -> Result<PruneResult, Error> {
         check_prune_prefix(prefix)?;
         let admin = self.pinned_to_cluster().await?;
@@ -188,13 +191,13 @@ impl Admin {
         store: &StoreClient,
         resource: &str,
     ) -> Result<MarkReset, Error> {
-        // The store refuses to show the mark if it belongs to another cluster, whose tokens say
-        // nothing about it.
+        // The read fails if the store belongs to another cluster, because their tokens are not
+        // comparable.
         let client = self.client()?;
         let store = store_with_cluster_id(store, client.cluster_id().await?);
-        // Read the reset count and the mark before acquiring the lease. The store refuses the reset
-        // if either has changed, because it may have accepted a later lease's token. A read of any
-        // key returns the mark.
+        // Read the reset count and the high-water mark before acquiring the lease. The store
+        // refuses the reset if either has changed, because it may have accepted a later lease's
+        // token. A read of any key returns the mark.
         let StoreStatus { mark_resets, floor, .. } = store.status().await?;
         let mark = store.get(resource, "mark", None).await?.mark;
         // No client can choose its slot, but an exclusive lease keeps all slots empty.

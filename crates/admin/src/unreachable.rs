@@ -1,4 +1,4 @@
-//! Explains to an operator why a server gives no response.
+//! Explains to an operator why a server does not respond.
 
 use std::io;
 
@@ -16,7 +16,7 @@ type Cause<'a> = &'a (dyn std::error::Error + 'static);
 pub(crate) const NO_ANSWER: &str = "no answer";
 /// The remedy for a bad certificate.
 pub(crate) const RENEW: &str =
-    "replace the certificate and its key. A running process reads them again, so restart nothing";
+    "replace the certificate and its key. A running process reloads them, so no restart is needed";
 pub(crate) const EXPIRED: Error =
     Error::Tls { problem: "the server's certificate in [tls] has expired", remedy: RENEW };
 
@@ -25,7 +25,7 @@ pub(crate) fn slow_lookup(address: &str) -> Option<String> {
     describe_slow_lookup(&Address::new("address", strip_scheme(address)).ok()?)
 }
 
-/// The error for an address that has not answered in time. Mentions a slow DNS lookup.
+/// The error for an address that has not responded in time. Mentions a slow DNS lookup.
 pub(crate) fn timeout_error(address: &str) -> Error {
     let slowness = slow_lookup(address);
     Error::NoAnswer(slowness.map_or_else(|| NO_ANSWER.into(), |it| format!("{NO_ANSWER}: {it}")))
@@ -64,8 +64,9 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
         ),
         Some(InvalidCertificate(Bad::NotValidForName | Bad::NotValidForNameContext { .. })) => {
             found(
-                "the server's certificate does not name this address",
-                "use an address that it names, or give the server a certificate for this one",
+                "the server's certificate is not valid for this address",
+                "use an address listed in the certificate, or give the server a certificate for \
+                 this address",
             )
         }
         Some(InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. })) => Some(EXPIRED),
@@ -74,10 +75,10 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
             "correct the clock of this machine, or give the server a valid certificate",
         ),
         Some(InvalidMessage(_) | AlertReceived(AlertDescription::UnexpectedMessage)) => {
-            found("the server does not use TLS", "leave out --ca")
+            found("the server does not use TLS", "omit --ca")
         }
-        // HTTP/2 keeps only the kind of an error, and the alert for a client's certificate comes
-        // after the handshake.
+        // HTTP/2 keeps only the kind of an error, and the TLS alert for a bad client certificate
+        // arrives after the handshake.
         Some(AlertReceived(_)) | None if error.kind() == io::ErrorKind::InvalidData => {
             found("the server requires a valid client certificate", "pass --cert and --key")
         }

@@ -24,8 +24,8 @@ fn id_from_wire(bytes: &[u8]) -> Result<RequestId, BadField> {
     }
 }
 
-/// The public number of a claim: the first 8 bytes of the SHA-256 of its request id. Clients
-/// recognise their own claims by it, and nobody can compute the id from it.
+/// The public number of a claim: the first 8 bytes of the SHA-256 of its request id. It lets
+/// clients recognise their own claims without revealing the request id.
 pub fn claim_number(request_id: &[u8]) -> u64 {
     let digest = ring::digest::digest(&ring::digest::SHA256, request_id);
     let first = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");

@@ -13,8 +13,8 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 const CHECKSUM_BYTES: usize = 4;
-/// Each call has a buffer for each direction. They start small, because most messages have about a
-/// hundred bytes, and tonic's 8 KiB cost cache misses on every call.
+/// The initial size of a call's send and receive buffers. Most messages are about 100 bytes, and
+/// tonic's default of 8 KiB causes cache misses on every call.
 const FIRST_BUFFER_BYTES: usize = 512;
 /// A stream sends its ready messages together, up to this size. This is tonic's default.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_is_sent_twice_keeps_only_the_memory_of_its_last_copy() {
+    fn decoding_a_duplicated_field_frees_the_memory_of_the_overwritten_value() {
         use crate::pb::lease::v1::ListRequest;
         let list = |prefix| ListRequest { prefix, ..ListRequest::default() }.encode_to_vec();
         let twice = Bytes::from([list("a".repeat(100_000)), list("b".to_owned())].concat());
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_message_is_read_as_it_was_written() {
+    fn a_checksummed_message_round_trips() {
         assert_eq!(unseal::<AppendRequest>(seal(&message()).into()), Some(message()));
         let empty = AppendRequest::default();
         assert_eq!(unseal::<AppendRequest>(seal(&empty).into()), Some(empty));
     }
 
     #[test]
-    fn any_flipped_bit_of_a_sealed_message_is_noticed() {
+    fn every_bit_flip_in_a_checksummed_message_is_detected() {
         let sealed = seal(&message());
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();

@@ -21,7 +21,7 @@ impl HistoryRequest {
         Ok(Self { prefix: checked_prefix(self.prefix, PREFIX_BYTES_MAX)?, to_ms, ..self })
     }
 
-    /// Whether the request asks for this resource, or for the resource of this slot.
+    /// Whether the request's filter matches this resource or slot name.
     #[inline]
     pub fn covers(&self, name: &str) -> bool {
         name.strip_prefix(&self.prefix).is_some_and(|rest| {

@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_zero_or_more_and_its_nanoseconds_below_a_second() {
+    fn a_negative_duration_or_out_of_range_nanos_are_refused() {
         assert_eq!(read(0, 0), Ok(Duration::ZERO));
         assert_eq!(read(2, 999_999_999), Ok(Duration::new(2, 999_999_999)));
         assert_eq!(read(i64::MAX, 0).map(|read| read.as_secs()), Ok(i64::MAX.unsigned_abs()));

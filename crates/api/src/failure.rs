@@ -91,8 +91,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
     std::iter::successors(status.source(), |&cause| cause.source())
 }
 
-/// The message of a status, with the innermost cause of a broken connection, which the message
-/// itself omits.
+/// The status message, plus the root cause if the connection broke.
 pub fn status_text(status: &Status) -> String {
     match causes(status).last().map(ToString::to_string) {
         Some(cause) if !status.message().contains(&cause) => {
@@ -262,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_round_trips_through_a_status() {
+    fn every_error_round_trips_through_a_grpc_status() {
         for problem in every_problem() {
             let status = Status::from(problem.clone());
             assert_ne!(status.code(), Code::Ok);
@@ -271,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_round_trips_through_a_stream_message() {
+    fn every_error_round_trips_through_a_stream_message() {
         for problem in every_problem() {
             let lease: pb::lease::v1::Failure = Failure::from(&problem).into();
             assert_eq!(Failure::from(lease).problem(), problem);
@@ -281,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_status_is_an_unknown_outcome() {
+    fn a_grpc_status_from_a_proxy_maps_to_outcome_unknown() {
         for code in [Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded, Code::Aborted] {
             let problem = Problem::from(&Status::new(code, "from a proxy"));
             assert!(matches!(problem, Problem::Fault(Fault::OutcomeUnknown { .. })), "{code:?}");
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_reason_without_its_facts_is_an_unknown_outcome() {
+    fn a_known_error_reason_with_missing_metadata_maps_to_outcome_unknown() {
         let failure = Failure {
             code: Code::Aborted,
             reason: "HELD".into(),

@@ -58,8 +58,8 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
     })
 }
 
-/// Checks the name of a resource that a client wants to acquire. The names of slots cannot be
-/// acquired themselves, because stores would fence two different leases under one name.
+/// Checks the name of a resource that a client wants to acquire. Slot names cannot be acquired
+/// directly, because stores would fence two different leases under one name.
 pub fn claimable_name(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
     let resource = ResourceName::new(name)?;
     if let Some(whole) = resource_of_slot(name) {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bad_field_of_an_acquire_is_named() {
+    fn acquire_validation_reports_the_invalid_field() {
         let duration = |seconds, nanos| Some(Duration { seconds, nanos });
         assert!(acquire_from_wire(good(), Caller::NODE).is_ok());
         let (shared, slot) = (pb::LeaseKind::Shared.into(), pb::LeaseKind::Slot.into());
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_item_of_a_renewal_is_named_with_its_position() {
+    fn renew_validation_reports_the_index_of_the_invalid_item() {
         let renew = pb::RenewRequest { tokens: vec![1, 0], request_ids: vec![] };
         assert_eq!(renew_from_wire(renew, Caller::NODE).expect_err("zero").field, "tokens[1]");
         let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![vec![1; 3].into()] };
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_one_to_a_thousand_resources() {
+    fn the_page_size_defaults_to_100_and_is_limited_to_1000() {
         assert_eq!(checked_page_size(0), Ok(100));
         assert_eq!(checked_page_size(1_000), Ok(1_000));
         assert_eq!(checked_page_size(1_001).expect_err("too many").field, "page_size");

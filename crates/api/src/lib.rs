@@ -1,11 +1,11 @@
 //! Generated gRPC code, and the conversions between its messages and checked types.
 //!
-//! `TryFrom` checks every field of a request once and names the first one that is not valid. All
-//! later code works with checked types.
+//! `TryFrom` checks every field of a request once and reports the first invalid field. All later
+//! code works with checked types.
 //!
 //! A [`Problem`] says why a request failed: a refusal (a definite rejection), a fault (no definite
-//! answer) or a bad field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format, in
-//! a status or inside a stream, and converts back into the same `Problem`.
+//! response) or a bad field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format,
+//! in a status or inside a stream, and converts back into the same `Problem`.
 //!
 //! Out of scope: services, channels, retries.
 

@@ -31,7 +31,7 @@ pub enum Problem {
     /// The server does not let this client make the request.
     #[error(transparent)]
     Access(#[from] AccessRefusal),
-    /// There is no definite answer.
+    /// There is no definite response.
     #[error(transparent)]
     Fault(#[from] Fault),
 }

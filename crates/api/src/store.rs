@@ -13,8 +13,8 @@ use prost::encoding::{decode_key, decode_varint, skip_field};
 use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
 
-/// Refuses a write with far too many mutations before it is decoded, because an empty mutation has
-/// 2 bytes in a message, but 80 in memory.
+/// Refuses a write with far too many mutations before it is decoded, because an empty mutation
+/// takes 2 bytes on the wire, but 80 in memory.
 pub(crate) fn check_encoded<M: 'static>(message: &[u8]) -> Result<(), BadField> {
     let path: &[u32] = match TypeId::of::<M>() {
         _ if message.len() <= 4 * MUTATIONS_MAX => return Ok(()),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bad_field_of_a_write_is_named() {
+    fn write_validation_reports_the_invalid_field() {
         assert!(CheckedWrite::try_from(good()).is_ok());
         let with = |mutations| pb::WriteRequest { mutations, ..good() };
         let cases = [
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_extremes_of_token_and_sequence_are_allowed() {
+    fn a_write_accepts_the_maximum_token_and_sequence() {
         let write = pb::WriteRequest { token: u64::MAX, sequence: u64::MAX, ..good() };
         assert!(CheckedWrite::try_from(write).is_ok());
     }

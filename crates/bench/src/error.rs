@@ -11,10 +11,10 @@ pub enum Error {
         /// What is wrong with its value.
         why: String,
     },
-    /// No server answered, or no operation succeeded.
+    /// No server responded, or no operation succeeded.
     #[error("{0}")]
     Unavailable(String),
-    /// An error of this machine, not of the servers.
+    /// A local error, not caused by the servers.
     #[error("{0}")]
     Other(String),
 }

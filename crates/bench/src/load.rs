@@ -3,10 +3,10 @@
 //! In a **closed** loop, each client starts its next operation when the last one is answered. So a
 //! slow server gets fewer requests, and the figures do not show the requests that were never sent.
 //!
-//! In an **open** loop, operations are due at fixed instants, however slow the server is. The next
-//! free client takes the next instant. The latency counts from the instant at which the operation
-//! was due, not from its start. An operation that no client could start before the end of the run
-//! is recorded as missed, with its waiting time.
+//! In an **open** loop, operations are scheduled at fixed times, regardless of server speed. The
+//! next free client takes the next operation. The latency is measured from the scheduled start, not
+//! the actual start. An operation that no client could start before the end of the run is recorded
+//! as missed, with its waiting time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -39,7 +39,7 @@ pub struct RenewSummary {
 
 /// A connection to a lock service. Several clients may share it.
 pub trait Locks: Clone + Send + Sync + 'static {
-    /// What the holder presents to renew and release, such as a token.
+    /// The handle for renewing and releasing a lock, such as a token.
     type Held: Clone + Send + Sync + 'static;
 
     /// Acquires a lock. Completes when the system has confirmed it.

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_fills_up_and_stays_full() {
+    fn the_progress_bar_stops_at_100_percent() {
         let second = Duration::from_secs;
         let window = second(2)..second(10);
         let at = |now| bar(Duration::ZERO, second(now), &window);

@@ -2,7 +2,7 @@
 //!
 //! Each operation belongs to a *measure*, such as `acquire`, and has an *outcome*: [`OK`], or the
 //! reason for the failure. Each pair of measure and outcome has its own percentiles, so that fast
-//! refusals do not improve the figures of the successes.
+//! refusals do not skew the latency of successful operations.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

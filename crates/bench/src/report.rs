@@ -196,7 +196,7 @@ fn format_latency(microseconds: f64) -> String {
     }
 }
 
-/// Aligns the two columns of words to the left, and numbers to the right.
+/// Left-aligns the two text columns, and right-aligns the numbers.
 fn align_columns(rows: &[[String; 9]]) -> String {
     let widths: [usize; 9] = std::array::from_fn(|column| {
         rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)

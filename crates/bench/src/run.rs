@@ -173,7 +173,7 @@ impl OwnResource {
     }
 }
 
-/// Creates the requests of one run. An id has the 8 random bytes of the run, and a counter.
+/// Creates the requests of one run. A request id consists of 8 random bytes per run and a counter.
 #[derive(Debug)]
 pub(crate) struct Requests {
     run: u64,

@@ -1,8 +1,8 @@
 //! A timer with a precision of some tens of microseconds.
 //!
-//! The timers of the async runtime have a precision of a millisecond, which is longer than a commit
-//! takes. With them, an open loop would measure the timers instead of the server. Therefore one
-//! thread sleeps on behalf of all clients and wakes them.
+//! Async timers have a resolution of 1 ms, which is longer than a commit takes. With them, an open
+//! loop would measure the timers instead of the server. Therefore one thread sleeps on behalf of
+//! all clients and wakes them.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -59,7 +59,7 @@ impl Clock for MachineClock {
 }
 
 fn run_timers(set: &Receiver<Alarm>, started: Instant) {
-    // The number in the key separates alarms with the same instant.
+    // The counter in the key distinguishes timers with the same deadline.
     let mut waiting: BTreeMap<(Duration, u64), oneshot::Sender<()>> = BTreeMap::new();
     for number in 0.. {
         let now = started.elapsed();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn alarms_ring_in_the_order_of_their_times_and_never_early() {
+    async fn timers_fire_in_deadline_order_and_never_early() {
         let clock = MachineClock::start().expect("a thread");
         let early = clock.now() + Duration::from_millis(4);
         let late = early + Duration::from_secs(60);

@@ -11,8 +11,8 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the command has acquired its lease, or has begun its transfer. From then on it runs
-    /// long because of its work, not because of an outage.
+    /// Whether the command has acquired its lease, or has begun its transfer. After that, a long
+    /// run time does not indicate an outage.
     #[arg(skip)]
     pub(crate) is_under_way: Arc<AtomicBool>,
 
@@ -63,7 +63,7 @@ pub(crate) struct Tls {
     pub(crate) cert: Option<PathBuf>,
 
     /// The private key of --cert
-    // The id differs from the name, because `data` has an argument `key`.
+    // The clap id differs from the flag name, because `data` has an argument `key`.
     #[arg(id = "private_key", long = "key")]
     #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
@@ -83,7 +83,10 @@ fn timeout(text: &str) -> Result<Duration, String> {
     const ALLOWED: std::ops::RangeInclusive<Duration> =
         Duration::from_millis(1)..=Duration::from_secs(3_600);
     let timeout = duration(text)?;
-    ALLOWED.contains(&timeout).then_some(timeout).ok_or_else(|| "1ms to 1h is allowed".to_owned())
+    ALLOWED
+        .contains(&timeout)
+        .then_some(timeout)
+        .ok_or_else(|| "must be between 1ms and 1h".to_owned())
 }
 
 /// Allows spaces after the commas of a list.

@@ -21,7 +21,7 @@ pub(crate) fn connector() -> Arc<dyn Connector> {
     CONNECTOR.get_or_init(|| Arc::new(TcpConnector)).clone()
 }
 
-/// Enables TLS for all connections of this process, if `tls` names a CA.
+/// Enables TLS for all connections of this process, if `tls` specifies a CA.
 ///
 /// # Errors
 /// If the options contradict each other, or a file cannot be used.
@@ -37,12 +37,12 @@ pub(crate) fn use_tls(tls: &Tls) -> Result<(), Failure> {
         };
     }
     if cert.is_some() != key.is_some() {
-        return Err(Failure::usage("--cert and --key belong together: pass both, or neither"));
+        return Err(Failure::usage("--cert and --key must be set together"));
     }
     let files = TlsFiles { certificate: cert, key, ca };
     let tls = TlsConnector::load(&files, bearer_file);
     let tls = tls.map_err(|error| Failure::config(with_causes(&error)))?;
-    // Fails only if this process has connected to something before, which it has not.
+    // This cannot fail, because the process has not opened a connection yet.
     let _ = CONNECTOR.set(Arc::new(tls));
     Ok(())
 }

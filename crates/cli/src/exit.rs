@@ -84,7 +84,7 @@ impl Failure {
         Self::other(with_causes(&error))
     }
 
-    /// Converts an error about a file to a failure with exit code 1 that names the file.
+    /// Converts a file error to a failure with exit code 1. The message includes the path.
     pub(crate) fn at<E: fmt::Display>(path: &std::path::Path) -> impl FnOnce(E) -> Self {
         move |error| Self::other(format!("{}: {error}", path.display()))
     }

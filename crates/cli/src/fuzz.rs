@@ -1,5 +1,5 @@
 //! Entry points for `tests/fuzz/`: parse a command line without starting a process. Compiled only
-//! with the feature `fuzz`.
+//! with the `fuzz` feature.
 #![allow(missing_docs, reason = "used only by tests/fuzz, which explains each")]
 
 use std::ffi::OsString;

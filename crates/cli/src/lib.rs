@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use leasehold_host::FlushOnDrop;
 
-/// Parses the process's arguments and runs the command that they name.
+/// Parses the process's arguments and runs the selected command.
 pub fn main() -> ExitCode {
     let _flush = FlushOnDrop;
     if let Err(error) = os::restore_name() {

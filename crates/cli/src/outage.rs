@@ -16,7 +16,7 @@ use crate::output::{Format, format_duration, say};
 /// The diagnosis starts after this long without a response. The subcommand keeps running meanwhile.
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(1);
 
-/// Runs a subcommand that needs the cluster. If the cluster does not answer, reports the reason.
+/// Runs a subcommand that needs the cluster. If the cluster does not respond, reports the reason.
 pub(crate) async fn diagnose_cluster(
     common: &Common,
     command: impl Future<Output = Result<Exit, Failure>>,
@@ -24,7 +24,7 @@ pub(crate) async fn diagnose_cluster(
     run_with_diagnosis(&Common { store: Vec::new(), ..common.clone() }, command.boxed_local()).await
 }
 
-/// Runs a subcommand that needs the store. If the store does not answer, reports the reason.
+/// Runs a subcommand that needs the store. If the store does not respond, reports the reason.
 pub(crate) async fn diagnose_store(
     common: &Common,
     command: impl Future<Output = Result<Exit, Failure>>,
@@ -53,7 +53,7 @@ async fn run_with_diagnosis(
         if let Ok(found) = timeout(DIAGNOSIS_DELAY * 3, &mut search).await {
             return found;
         }
-        notify(&format!("no answer for {}", format_duration(delay + DIAGNOSIS_DELAY * 3)));
+        notify(&format!("no response for {}", format_duration(delay + DIAGNOSIS_DELAY * 3)));
         search.await
     });
     let (ended, first) = tokio::select! {
@@ -85,7 +85,7 @@ async fn outage(common: &Common) -> Option<Finding> {
     common.inspector().ok()?.outage().await
 }
 
-/// Replaces the message with the reason why no server answered.
+/// Replaces the message with the reason why no server responded.
 fn with_finding(failure: Failure, found: Finding) -> Failure {
     let doubt = if failure.may_have_applied { ". The request may have taken effect" } else { "" };
     wrong_server_failure(&found)

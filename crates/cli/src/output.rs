@@ -87,8 +87,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| Failure::new(crate::exit::OTHER, "OUTPUT", format!("stdout: {error}")))
 }
 
-/// Prints a line on stderr. Drops the line if the disk is full, the pipe closed or its reader
-/// stopped.
+/// Prints a line on stderr. Drops the line if the disk is full, or the pipe is closed or blocked.
 pub(crate) use leasehold_host::say;
 
 pub(crate) fn ms(duration: Duration) -> u64 {

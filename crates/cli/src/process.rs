@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_reported_as_a_shell_reports_it() {
+    fn exit_codes_follow_the_shell_convention() {
         let (killed, exited) = (ExitStatus::from_raw(9), ExitStatus::from_raw(7 << 8));
         assert_eq!([killed, exited].map(shell_status), [137, 7]);
     }

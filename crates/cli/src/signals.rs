@@ -43,7 +43,7 @@ const LATE_SIGNAL: Duration = Duration::from_millis(20);
 static IGNORED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
     os::ignored_signals(&FORWARDED).unwrap_or_else(|error| {
         say(&format!(
-            "leasehold: cannot find the ignored signals, so nohup has no effect: {error}"
+            "leasehold: cannot determine which signals are ignored, so nohup has no effect: {error}"
         ));
         Vec::new()
     })
@@ -96,8 +96,8 @@ pub(crate) fn catch_shutdown() -> io::Result<Signals> {
             let signal = name(ignored.next().await);
             tracing::info!(
                 signal,
-                "ignoring a signal: certificates, keys and access rules are read again without \
-                 one, and a changed config needs a restart"
+                "ignoring a signal: certificates, keys and access rules are reloaded \
+                 automatically, and a changed config needs a restart"
             );
         }
     });
@@ -127,7 +127,7 @@ impl Signals {
     }
 
     /// Keeps HUP, USR1 and USR2 from ending a wait for a lease. As in [`catch_shutdown`], HUP still
-    /// does in the foreground of a terminal.
+    /// ends the wait in the foreground of a terminal.
     pub(crate) fn ignore_reload_signals(&mut self) {
         let has_terminal = own_group_in_foreground().is_some();
         let hooks = RELOAD.into_iter().filter(|it| *it != Signal::HUP || !has_terminal);

@@ -215,7 +215,8 @@ fn start_worker(name: &str) -> Result<Child> {
 }
 
 async fn stop_worker(mut worker: Child) -> Result {
-    // `wait` would close the standard input, and the worker would exit without a hand-over.
+    // `wait` would close the standard input, and the worker would exit without handing off its
+    // shards.
     let _input = worker.stdin.take();
     signal(&worker, "INT").await?;
     let status = worker.wait().await?;

@@ -18,7 +18,7 @@ pub struct ClientConfig {
     /// other members. List all nodes, so that reads, notes and watches also survive the loss of a
     /// node. A host name expands to all its IP addresses. A TCP load balancer also works.
     pub endpoints: Vec<String>,
-    /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not
+    /// The id of the cluster, as `leasehold status` shows it. The client refuses any other cluster,
     /// even a restored one. At most 256 bytes. Default: the environment variable
     /// `LEASEHOLD_CLUSTER_ID`. If empty, the client learns the id from the endpoints.
     pub cluster_id: String,
@@ -127,10 +127,10 @@ pub(crate) fn required_env_var(
 /// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder`.
 ///
 /// * `endpoints` are stores with the same database. Only stores whose data is in PostgreSQL can
-///   share one.
-/// * `cluster_id` names the cluster that issues the tokens, because a store refuses those of other
-///   clusters. Empty skips this check. A [`FencedStore`](crate::FencedStore) uses the id from its
-///   lease instead.
+///   share a database.
+/// * `cluster_id` identifies the cluster that issues the tokens, because a store refuses tokens
+///   from other clusters. An empty id skips this check. A [`FencedStore`](crate::FencedStore) uses
+///   the id from its lease instead.
 pub type StoreConfig = ClientConfig;
 
 /// A validated [`ClientConfig`].

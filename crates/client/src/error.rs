@@ -27,7 +27,7 @@ pub enum Error {
     /// The store refused the request, and no attempt of it was applied.
     #[error(transparent)]
     Store(#[from] StoreRefusal),
-    /// The cluster no longer keeps the events after a revision, or has not reached it yet.
+    /// The requested revision is no longer retained, or is in the future.
     #[error(transparent)]
     Watch(#[from] WatchRefusal),
     /// The cluster refused an initialisation or a membership change. Only admin calls return this.
@@ -39,11 +39,11 @@ pub enum Error {
     Denied(#[from] AccessRefusal),
     /// There was no definite response within the time limit. The client cancels the claim of an
     /// acquire in the background. A write may still be applied, until the store accepts a later
-    /// one.
+    /// write.
     #[error(transparent)]
     Fault(#[from] Fault),
     /// The acquire was aborted, because [`Client::close`](crate::Client::close) was called.
-    #[error("the client is closed, so it acquires no lease; create a new client")]
+    #[error("the client is closed, so it cannot acquire leases; create a new client")]
     Closed,
     /// The lease had ended before the call, so the request was not applied.
     #[error(
@@ -131,7 +131,7 @@ pub struct WaitOver {
     pub resource: String,
     /// The wait limit.
     pub wait: Duration,
-    /// The name and token of the oldest holder. `None` without the permission `inspect`.
+    /// The name and token of the oldest holder. `None` without the `inspect` permission.
     pub holder: Option<(Holder, FencingToken)>,
     /// The remaining lock-delay, if any. `None` without the `inspect` permission.
     pub lock_delay_ends_in: Option<Duration>,
@@ -172,7 +172,7 @@ impl fmt::Display for WaitOver {
 pub enum LostReason {
     /// No renewal succeeded before the validity ran out. The client also releases the lease in the
     /// background, because the cluster may still have it.
-    #[error("no renewal was answered in time")]
+    #[error("no renewal was confirmed in time")]
     BoundPassed,
     /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
     #[error("it was not renewed after its max_hold")]
@@ -195,7 +195,7 @@ pub fn outcome_unknown(why: impl Into<String>) -> Fault {
 
 /// The fault for an invalid response, which no Leasehold server sends.
 pub fn unreadable(bad: BadField) -> Fault {
-    outcome_unknown(format!("the answer is not valid: {bad}"))
+    outcome_unknown(format!("the response is not valid: {bad}"))
 }
 
 /// The error for a request whose background task has exited.

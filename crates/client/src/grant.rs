@@ -5,8 +5,8 @@ use leasehold_types::{BadField, FencingToken, GrantProof, LeaseKind, resource_of
 use crate::config::{env_var, required_env_var};
 
 /// A fencing token with the metadata that a store needs to verify it. With
-/// [`StoreClient::fenced_by`](crate::StoreClient::fenced_by), a process writes under the lease of
-/// another one. A grant cannot renew, check or end that lease.
+/// [`StoreClient::fenced_by`](crate::StoreClient::fenced_by), a process can write under another
+/// process's lease. A grant cannot renew, check or end that lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The name under which storage compares tokens: the resource, or `jobs/pool#3` for a slot.
@@ -32,7 +32,7 @@ impl Grant {
         let remedy = "a value; run this program under `leasehold lock`";
         let resource = required_env_var("LEASEHOLD_RESOURCE", remedy)?;
         let text = required_env_var("LEASEHOLD_TOKEN", remedy)?;
-        let bad = || BadField::new("LEASEHOLD_TOKEN", format!("{text:?}"), "a number from 1");
+        let bad = || BadField::new("LEASEHOLD_TOKEN", format!("{text:?}"), "a number, 1 or more");
         // If a script has set another resource, the other variables belong to an outer `lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
         let fenced_as = env_var("LEASEHOLD_FENCED_AS").filter(is_own);

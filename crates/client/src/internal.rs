@@ -30,8 +30,8 @@ pub async fn call_cluster<T, Fut: Future<Output = Result<T, Error>>>(
     client.call(Purpose::Read, attempt).await
 }
 
-/// Calls any of the stores. Retries only if the call definitely had no effect, because a second
-/// reset of a mark would be refused.
+/// Calls any of the stores. Retries only if the call definitely had no effect, because a repeated
+/// high-water mark reset would be refused.
 ///
 /// # Errors
 /// The error of `attempt`, or [`Error::Store`] if the stores have different databases.

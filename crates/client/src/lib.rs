@@ -38,7 +38,7 @@
 //! carries the **fencing token** of its lease, and the storage refuses a token smaller than the
 //! largest one it has seen. [`StoreClient::fenced`] does this with the Leasehold store. For your
 //! own storage, send [`LeaseGuard::token`] with every write and compare it there. Work that reads
-//! first must also send it before the read, as `docs/databases.md` shows.
+//! first must also send the token before the read, as `docs/databases.md` shows.
 //!
 //! # Beyond one exclusive lease
 //!
@@ -55,12 +55,12 @@
 //! * [`LeaseState::Held`]: the lease is valid, and the cluster answers renewals.
 //! * [`LeaseState::Uncertain`]: the lease is still valid, but a renewal is unanswered. Finish
 //!   current work and start nothing new.
-//! * [`LeaseState::Stopping`]: the lease is still valid, but the holder has
-//!   [notice](LeaseGuard::notice). Save the state of the work, and release the lease.
+//! * [`LeaseState::Stopping`]: the lease is still valid, but the holder has received a
+//!   [stop notice](LeaseGuard::notice). Save the state of the work, and release the lease.
 //! * [`LeaseState::Lost`]: the lease is permanently lost. The state contains the reason.
 //!
 //! The client renews each lease when a third of its ttl has passed. So with the defaults, a holder
-//! survives an outage of half its ttl without getting notice.
+//! survives an outage of half its ttl without getting a stop notice.
 //!
 //! ```no_run
 //! # use leasehold_client::{Error, LeaseGuard};
@@ -83,8 +83,8 @@
 //! A timeout means that the outcome is unknown, not that the request failed. So the client retries
 //! a request until there is a definite response or the request timeout passes. That is safe,
 //! because the server deduplicates retries: an acquire has a request id, a write has a sequence
-//! number, and a release names its token. Timeouts adapt to the measured round trips. A timeout
-//! starts another attempt, and a late response to the first one still counts.
+//! number, and a release has a token. Timeouts adapt to the measured round trips. A timeout starts
+//! another attempt, and a late response to an earlier attempt is still accepted.
 //!
 //! * [`Error::Fault`] means that there was no definite response in time.
 //! * [`Error::Refused`] and [`Error::WaitOver`] are definite rejections. No earlier attempt of the
@@ -92,7 +92,7 @@
 //!
 //! # Cluster identity
 //!
-//! Leases of two clusters do not exclude each other. So a client uses only one cluster:
+//! There is no mutual exclusion between two clusters. So a client uses only one cluster:
 //! [`ClientConfig::cluster_id`] if set, or else the cluster of its endpoints. While an endpoint
 //! belongs to another cluster, new claims fail with
 //! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client

@@ -54,7 +54,7 @@ mod tests {
     const NOW: Duration = Duration::from_micros(1_800_000_000_999_999);
 
     #[test]
-    fn a_later_initialisation_starts_above_all_tokens_of_an_earlier_one() {
+    fn the_first_token_of_a_new_cluster_exceeds_all_tokens_of_an_older_cluster() {
         let first = first_token(NOW, 0).expect("the clock is right");
         assert_eq!(first, (1_800_000_000 << 20) + 999_999);
         let busy = |time: Duration| first + time.as_micros() as u64;
@@ -68,14 +68,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_shows_a_time_before_the_build_is_refused() {
+    fn first_token_fails_if_the_wall_clock_is_earlier_than_the_build_time() {
         assert_eq!(first_token(NOW, 1_800_000_061), None);
         assert!(first_token(NOW, 1_800_000_060).is_some());
         assert!(first_token_now().is_some(), "the current time is after the build time");
     }
 
     #[test]
-    fn clocks_may_be_a_minute_apart() {
+    fn clock_skew_of_up_to_one_minute_is_tolerated() {
         let [one, near, far] = [0, 60, 61].map(|apart| {
             first_token(NOW + Duration::from_secs(apart), 0).expect("the clock is right")
         });

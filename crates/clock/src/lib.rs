@@ -105,21 +105,21 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_the_slower_clock_and_a_holder_the_faster_one() {
+    fn a_leader_uses_the_slower_clock_and_a_holder_uses_the_faster_clock() {
         let (earlier, slewed) = (reading(0, 0, 0), reading(1_080, 1_000, 1_080));
         assert_eq!(slewed.leader_elapsed_since(&earlier), Duration::from_millis(1_000));
         assert_eq!(slewed.holder_elapsed_since(&earlier), Duration::from_millis(1_080));
     }
 
     #[test]
-    fn a_holder_counts_suspended_time_and_a_leader_does_not() {
+    fn elapsed_time_includes_a_system_suspend_for_a_holder_but_not_for_a_leader() {
         let (earlier, woken) = (reading(0, 0, 0), reading(10, 10, 60_010));
         assert_eq!(woken.leader_elapsed_since(&earlier), Duration::from_millis(10));
         assert_eq!(woken.holder_elapsed_since(&earlier), Duration::from_millis(60_010));
     }
 
     #[test]
-    fn a_reading_from_the_future_has_no_elapsed_time() {
+    fn elapsed_time_since_a_later_clock_reading_is_zero() {
         let (earlier, now) = (reading(5, 5, 5), reading(3, 3, 3));
         assert_eq!(now.leader_elapsed_since(&earlier), Duration::ZERO);
         assert_eq!(now.holder_elapsed_since(&earlier), Duration::ZERO);

@@ -1,5 +1,5 @@
 //! Checks that only this crate reads the machine's clocks. The wall-clock time has two uses: the
-//! first token of a cluster, and what operators see.
+//! first token of a cluster, and display.
 
 use std::fs;
 use std::path::{Path, PathBuf};

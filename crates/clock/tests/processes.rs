@@ -16,7 +16,7 @@ fn values(Reading { monotonic, raw, boot }: Reading) -> [u128; 3] {
 
 /// The reading of a child process. `command` must start this test program.
 fn reading_of(command: &mut Command) -> Reading {
-    command.args(["--nocapture", "all_processes_share_the_clocks"]).env(IS_CHILD, "1");
+    command.args(["--nocapture", "clocks_are_monotonic_across_processes"]).env(IS_CHILD, "1");
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stderr).unwrap();
@@ -27,7 +27,7 @@ fn reading_of(command: &mut Command) -> Reading {
 }
 
 #[test]
-fn all_processes_share_the_clocks() {
+fn clocks_are_monotonic_across_processes() {
     if env::var_os(IS_CHILD).is_some() {
         return values(MachineClock.read()).iter().for_each(|value| eprintln!("{value}"));
     }
@@ -42,10 +42,10 @@ fn all_processes_share_the_clocks() {
     }
 }
 
-/// In its time namespace, the child has the clocks of a machine that has slept for a day.
+/// A time namespace makes the child's clocks look as if the machine was suspended for a day.
 #[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-fn a_sleep_of_the_machine_counts_for_a_holder_and_not_for_a_leader() {
+fn a_boottime_jump_adds_elapsed_time_for_a_holder_but_not_for_a_leader() {
     const SLEEP: Duration = Duration::from_secs(86_400);
     let before = MachineClock.read();
     let mut unshare = Command::new("unshare");

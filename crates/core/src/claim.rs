@@ -181,8 +181,8 @@ impl Claim {
 }
 
 /// The bytes of a claim beyond its fixed size: its strings, its [`Extra`] if it has `terms`, and
-/// the queue or the table of holders that its resource needs for it. There is a minimum, so that
-/// the byte limit also bounds the memory of many small claims.
+/// its share of the resource's queue or holder table. There is a minimum, so that the byte limit
+/// also bounds the memory of many small claims.
 #[inline(always)]
 pub(crate) fn variable_bytes(
     resource: &ResourceName,

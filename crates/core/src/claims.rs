@@ -47,8 +47,7 @@ pub(crate) struct CallerUsage {
 
 pub(crate) struct Removal {
     pub(crate) claim: Claim,
-    /// Whether a waiter may now be granted. Then the code that removed the claim must hand the
-    /// resource over.
+    /// Whether a waiter may now be granted. If so, the caller must perform the lock handoff.
     pub(crate) may_grant_next: bool,
 }
 

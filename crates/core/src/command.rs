@@ -27,9 +27,9 @@ pub enum Command {
         resource: ResourceName,
         /// The lease's token.
         token: FencingToken,
-        /// The caller that releases. It must be the lease's owner, because tokens are public.
-        /// `None`: an operator ends the lease of any owner, or the shared leases with this token. A
-        /// large group needs `ReleaseRest`, too.
+        /// The releasing caller, which must own the lease because tokens are public. `None` means a
+        /// forced release, which ends the leases with this token regardless of owner. A large group
+        /// of shared leases also needs `ReleaseRest`.
         caller: Option<Caller>,
         /// Whether the caller says that its work under the lease has stopped. Then there is no
         /// lock-delay. In a forced release, this flag also ends existing lock-delays with this
@@ -85,8 +85,7 @@ pub enum Command {
     },
     /// Changes the settings by compare-and-swap.
     Configure(Box<SettingsChange>),
-    /// A no-op. The leader proposes it to commit a new lease time, the stamp of its batch, so that
-    /// overdue claims end.
+    /// A no-op. The leader proposes it to commit a new lease time, so that overdue claims expire.
     Pulse,
 }
 
@@ -95,13 +94,13 @@ impl Command {
     pub const BASE_BYTES: usize = 64;
 
     /// Whether the command keeps claims alive. Such commands have queues and limits of their own,
-    /// so that a flood of other commands ends no lease.
+    /// so that a flood of other commands cannot make leases expire.
     pub const fn is_renewal(&self) -> bool {
         matches!(self, Self::Renew(_))
     }
 
-    /// Upper bound of the command's size in a batch. Each item of a renewal counts like a command
-    /// of its own, because its answer is as large as that of a command.
+    /// Upper bound of the command's size in a batch. Each renewal item counts as a whole command,
+    /// because their responses have the same size.
     pub fn bytes_at_most(&self) -> usize {
         let variable = match self {
             Self::Acquire(Acquire { resource, holder, terms, principal, .. }) => {
@@ -145,7 +144,7 @@ pub struct Outcome {
     pub answer: Answer,
 }
 
-/// The answer to one command.
+/// The response to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// For `Acquire` and `SetNote`: the current state of the claim, which may wait or be held.
@@ -169,7 +168,7 @@ pub enum Answer {
         /// a waiting claim, `None` if there was none.
         ended: Option<Option<FencingToken>>,
     },
-    /// For `SetNote`: the author may not hold this resource, or does not own the claim.
+    /// For `SetNote`: the author lacks the `hold` permission, or does not own the claim.
     Forbidden(ResourceName),
     /// The result of `Configure`.
     Configured {

@@ -90,7 +90,7 @@ impl LeaseState {
         }
     }
 
-    /// Answers a retried `Acquire` with the current state of the claim. It does not extend the
+    /// Responds to a retried `Acquire` with the current state of the claim. It does not extend the
     /// deadline, because the message may be a delayed copy from a client that is dead by now. It
     /// can only extend the wait, which is counted from the time when the claim joined the queue.
     fn acquire_retry(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
@@ -131,8 +131,8 @@ impl LeaseState {
         let (since, wait, last_contact) = (self.counters.now, acquire.wait, self.counters.revision);
         let handle = self.add_claim(acquire, Phase::Waiting { since, wait, last_contact }, None);
         let claim = self.claims.get(handle);
-        // This event needs no revision of its own. It has the revision of the command, because
-        // joining the queue is the command's direct effect.
+        // The event reuses the command's revision, because joining the queue is the command's
+        // direct effect.
         let kind = EventKind::Queued { place, ttl: claim.current_ttl() };
         events.push(self.event(claim.age, claim, kind));
         handle
@@ -157,8 +157,8 @@ impl LeaseState {
         self.claims.insert(claim, &acquire.principal)
     }
 
-    /// The ttl is not clamped, because a client that does not renew would act after its lease
-    /// expired.
+    /// Refuses a ttl above the limit. Clamping would be unsafe, because a client that does not
+    /// renew would keep working after its lease expired.
     fn check_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
         if ttl_ms > ttl_max_ms {
@@ -167,7 +167,8 @@ impl LeaseState {
         Ok(())
     }
 
-    /// The lock-delay is not clamped, because the holder's work could outlast a shorter one.
+    /// Refuses a lock-delay above the limit. Clamping would be unsafe, because the holder's work
+    /// could outlast the shortened lock-delay.
     fn check_lock_delay_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let lock_delay_ms = acquire.terms.lock_delay_ms(0);
         let lock_delay_max_ms = self.settings.lock_delay_max.as_ms();
@@ -206,9 +207,9 @@ impl LeaseState {
         let Some(before_last) = added.checked_sub(1) else { return Ok(()) };
         let (name, max) = ("claim_bytes_max", self.settings.claim_bytes_max);
         let (all, own) = (self.claims.bytes + before_last, own + before_last);
-        // Half of this limit is reserved for small callers, not the usual quarter. One caller must
-        // be able to hold a million leases, but eight callers together must not grow a node beyond
-        // a gigabyte.
+        // Half of this limit is reserved for callers with low usage, not the usual quarter. One
+        // caller must be able to hold a million leases, but eight callers together must not grow a
+        // node beyond a gigabyte.
         let share = if own < max / 2 { share_of(max, all + max / 4) } else { max };
         Limit { all: (name, max), own: (name, share), unit: "bytes of claims" }.check(all, own)
     }
@@ -226,8 +227,8 @@ impl LeaseState {
         })
     }
 
-    /// Sets the deadlines of live claims to one ttl from now. Answers with the current state of
-    /// each claim, because the client may have missed an earlier answer or event.
+    /// Sets the deadlines of live claims to one ttl from now. Responds with the current state of
+    /// each claim, because the client may have missed an earlier response or event.
     pub(crate) fn renew(&mut self, renew: &Renew, counted: &mut Renewals) -> Answer {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
@@ -290,8 +291,8 @@ impl LeaseState {
     }
 
     /// The refusal if a client renews a request id that has no live claim. If the id is not
-    /// remembered either, the reason must be expiry, because clients only renew claims that were
-    /// accepted and that they did not end.
+    /// remembered either, the reason must be expiry, because clients renew only claims that they
+    /// believe are live.
     fn ended(&self, request: &RequestId) -> Refusal {
         Refusal::Ended { why: self.ended_ids.end_reason(request).unwrap_or(EndReason::Expired) }
     }
@@ -329,8 +330,8 @@ impl LeaseState {
         Ok(Answer::Released { was_held: true })
     }
 
-    /// Ends leases and lock-delays with this token, because an operator knows that their work has
-    /// stopped.
+    /// Force-ends the leases and lock-delays with this token, after an operator has confirmed that
+    /// the work has stopped.
     #[cold]
     pub(crate) fn force_open(
         &mut self,
@@ -365,7 +366,7 @@ impl LeaseState {
         }
     }
 
-    /// Ends the oldest leases with this token, but none that was claimed after `up_to`.
+    /// Ends the oldest leases with this token, except those claimed after `up_to`.
     #[cold]
     fn end_leases(
         &mut self,
@@ -390,8 +391,8 @@ impl LeaseState {
         Answer::Released { was_held: ends > 0 }
     }
 
-    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held` says whether
-    /// this command has already ended a lease.
+    /// Ends lock-delays with this token, except those that began after `up_to`. `was_held` says
+    /// whether this command has already ended a lease.
     fn end_lock_delays(
         &mut self,
         resource: &ResourceName,
@@ -460,7 +461,7 @@ impl LeaseState {
         }
     }
 
-    /// Replaces the note of a claim, unless a later `SetNote` has overtaken this one.
+    /// Replaces the note of a claim, unless a newer `SetNote` was already applied.
     pub(crate) fn set_note(
         &mut self,
         request: &RequestId,

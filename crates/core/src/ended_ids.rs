@@ -7,7 +7,7 @@
 //! When the table is full, it evicts from the largest [`Share`]: the oldest id of the connection
 //! with the most ids. So a client that ends a million claims a minute evicts its own ids, never
 //! those of a quieter caller or connection. Ids that were cancelled before their `Acquire` arrived
-//! get at most a quarter of a full table, because a client can make them up.
+//! get at most a quarter of a full table, because a client can cancel arbitrary ids.
 //!
 //! The id of a refused `Acquire` is **not** remembered, because many clients that poll a held
 //! resource would evict the ids that matter. So after a refusal, another copy of the same `Acquire`
@@ -35,8 +35,8 @@ pub(crate) struct EndedId {
 }
 
 /// The unit of fair eviction: the ids of one caller. Ids that were cancelled before their `Acquire`
-/// arrived are a share of their own. Otherwise an attacker with the same address as its victim
-/// could evict the victim's ids with invented ones.
+/// arrived form a separate share. Otherwise an attacker with the same address as its victim could
+/// evict the victim's ids by cancelling random ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Share {
     caller: Caller,
@@ -73,12 +73,13 @@ struct List {
     rank: Rank,
 }
 
-/// The eviction priority of a list within its share. The largest rank is evicted from first.
+/// The eviction priority of a list within its share. Eviction starts with the highest rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     len: u32,
-    /// The value of [`EndedIds::pushes`] at the last insert. Ties evict from the newest list.
-    /// Otherwise a client could evict all older ids by using a new connection for each id.
+    /// The value of [`EndedIds::pushes`] at the last insert. On a tie, the newest list is chosen
+    /// for eviction. Otherwise a client could evict all older ids by using a new connection for
+    /// each id.
     last_push: u64,
     connection: ConnectionTag,
 }
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_all_callers_are_ordered_by_time() {
+    fn ended_request_ids_are_ordered_by_time_across_callers() {
         let mut ended_ids = EndedIds::default();
         let ids: Vec<EndedId> =
             (0..2_000).map(|number| id(number, u64::from(number % 7))).collect();
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_evicts_the_oldest_id_of_the_largest_caller() {
+    fn a_full_table_evicts_the_oldest_id_from_the_caller_with_the_most_ids() {
         let mut ended_ids = EndedIds::default();
         let few: Vec<EndedId> = (0..10).map(|number| id(number, 1)).collect();
         few.iter().for_each(|id| ended_ids.remember(*id, 100));

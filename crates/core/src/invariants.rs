@@ -1,12 +1,12 @@
 //! The invariants, which hold between two batches. The simulator's oracles and reports use the same
 //! names.
 //!
-//! This module checks as much of each invariant as a single state can show. [`LeaseState::restore`]
-//! refuses a snapshot that breaks one, and the tests check them after every batch. Four invariants
-//! also concern the history: `next_token` only grows (I2), an id is granted once (I4), equal log
-//! prefixes have equal snapshots (I5), and grants come in order of arrival (I7). `History` in this
-//! crate's tests checks those on outcomes and events, and the cluster simulator checks them across
-//! nodes.
+//! This module checks the properties that can be verified on a single state.
+//! [`LeaseState::restore`] refuses a snapshot that breaks one, and the tests check them after every
+//! batch. Four invariants also concern the history: `next_token` only grows (I2), an id is granted
+//! once (I4), equal log prefixes have equal snapshots (I5), and grants come in order of arrival
+//! (I7). `History` in this crate's tests checks those on outcomes and events, and the cluster
+//! simulator checks them across nodes.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -47,7 +47,7 @@ impl LeaseState {
         self.claims.iter().map(|(_, claim)| claim).filter(|claim| !claim.is_in_lock_delay())
     }
 
-    /// Checks that no claim is overdue, except those that the per-entry limit left to the next
+    /// Checks that no claim is overdue, except those that the per-entry limit deferred to the next
     /// entry. Also checks that no deadline is further away than the claim's ttl, because such a
     /// claim could live forever.
     fn deadlines_are_valid(&self) -> bool {
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn boundary_values_break_no_invariant() {
+    fn boundary_values_satisfy_the_invariants() {
         let mut state = valid_state();
         state.settings.ended_memory_max = 2;
         state.counters.revision = age(&state, 11);

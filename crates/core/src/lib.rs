@@ -1,13 +1,13 @@
 //! The lease state machine: applies log entries to the replicated state, and returns outcomes and
 //! events.
 //!
-//! [`LeaseState::apply`] takes one log entry, a [`Batch`]: many [`Command`]s with one stamp, the
-//! lease time that the leader gave them. There is no clock, no IO, no randomness, no logging and no
-//! local setting, and no result depends on the order of a hash table. `no_std` makes most of that a
-//! compile error. So the same log prefix gives the same state, and the same snapshot bytes, on
-//! every node.
+//! [`LeaseState::apply`] takes one log entry, a [`Batch`]: many [`Command`]s with one timestamp,
+//! the lease time that the leader gave them. There is no clock, no IO, no randomness, no logging
+//! and no local setting, and no result depends on the order of a hash table. `no_std` makes most of
+//! that a compile error. So the same log prefix gives the same state, and the same snapshot bytes,
+//! on every node.
 //!
-//! Time comes from the stamps, so a claim expires only when a log entry is applied.
+//! Time comes from the timestamps, so a claim expires only when a log entry is applied.
 //! [`LeaseState::next_deadline`] tells the leader when such an entry is needed. `docs/protocol.md`
 //! explains why this is safe.
 //!
@@ -22,8 +22,8 @@
 //! million, mostly cache misses. [`LeaseState::freeze`] captures a million claims in a few
 //! milliseconds, without copying them.
 //!
-//! Deliberately absent: anything that waits, retries or decides when to propose; state for idle
-//! resources; and serde, because data that stays on disks for years is encoded field by field.
+//! Out of scope: waiting, retries, and deciding when to propose. Idle resources have no state. The
+//! crate does not use serde, because the on-disk format must stay stable for years.
 #![no_std]
 
 extern crate alloc;

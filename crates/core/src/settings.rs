@@ -1,4 +1,4 @@
-//! The cluster's replicated settings. They are part of the state, so no node has its own.
+//! The cluster's settings. They are part of the replicated state, so all nodes use the same values.
 
 use alloc::format;
 
@@ -8,8 +8,9 @@ use leasehold_types::{BadField, LeaseTtl, LockDelay, within};
 /// `apply` depends on them: if two nodes had different limits, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Maximum number of claims, whether waiting, held or in lock-delay: 1 to 100,000,000. One
-    /// caller may have its [share](leasehold_types::share_of) of this limit and of the next two.
+    /// Maximum number of claims, whether waiting, held or in lock-delay: 1 to 100,000,000. Each
+    /// caller gets only a [share](leasehold_types::share_of) of this limit, `claim_bytes_max` and
+    /// `waiters_per_resource_max`.
     pub claims_max: u64,
     /// Maximum bytes of all claims beyond their fixed size, mostly names and notes: 4 KiB to 1 TiB.
     pub claim_bytes_max: u64,
@@ -37,8 +38,8 @@ pub struct Settings {
     pub stamp_interval_ms: u64,
     /// Maximum number of overdue claims that one log entry ends: 1 to 100,000,000. The next entries
     /// end the others, so that other commands are not delayed for long. Until then these claims
-    /// still count against the limits, and a renewal can still extend them. No other answer depends
-    /// on this setting.
+    /// still count against the limits, and a renewal can still extend them. No other response
+    /// depends on this setting.
     pub ends_per_entry: u64,
 }
 
@@ -52,8 +53,7 @@ pub struct SettingsChange {
     pub to: Settings,
 }
 
-/// Largest value of the settings that count something, so that the index of a claim in the slab
-/// fits in 32 bits.
+/// Upper bound for all count settings, so that a claim's slab index fits in 32 bits.
 const COUNT_MAX: u64 = 100_000_000;
 
 const SECOND_MS: u64 = 1_000;
@@ -81,7 +81,7 @@ impl Settings {
     /// Checks the range of each setting, and that the settings are consistent.
     ///
     /// # Errors
-    /// [`BadField`] naming the first setting that is out of bounds.
+    /// [`BadField`] for the first setting that is out of bounds.
     pub fn check(&self) -> Result<(), BadField> {
         within("claims_max", self.claims_max, 1, COUNT_MAX)?;
         within("claim_bytes_max", self.claim_bytes_max, 1 << 12, 1 << 40)?;
@@ -103,8 +103,7 @@ impl Settings {
     ///
     /// # Errors
     /// [`BadField`] if [`Self::check`] fails, or if the cluster would forget ended request ids
-    /// sooner, because clients retry a request for as long as the nodes have promised to remember
-    /// its id.
+    /// sooner. Clients rely on that retention time when they retry.
     pub fn check_change_to(&self, next: &Self) -> Result<(), BadField> {
         next.check()?;
         for (field, old, new) in [
@@ -134,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_pass_their_own_check() {
+    fn the_default_settings_are_valid() {
         assert_eq!(Settings::default().check(), Ok(()));
     }
 
     #[test]
-    fn the_retention_of_ended_ids_cannot_be_reduced() {
+    fn the_retention_of_ended_request_ids_cannot_be_reduced() {
         let old = Settings::default();
         let changed = |change: fn(&mut Settings)| {
             let mut next = old.clone();
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_out_of_bounds_is_named() {
+    fn an_out_of_range_setting_is_reported_by_name() {
         assert_eq!(refused(|settings| settings.claims_max = 0).field, "claims_max");
         assert_eq!(refused(|settings| settings.claims_max = u64::MAX).field, "claims_max");
         let waiters = refused(|settings| settings.waiters_per_resource_max = COUNT_MAX + 1);
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_come_at_least_four_times_in_the_shortest_ttl() {
+    fn the_timestamp_interval_must_be_nonzero_and_at_most_a_quarter_of_ttl_min() {
         assert_eq!(refused(|settings| settings.stamp_interval_ms = 251).field, "stamp_interval_ms");
         assert_eq!(refused(|settings| settings.stamp_interval_ms = 0).field, "stamp_interval_ms");
         let hasty = refused(|settings| settings.ttl_min = ttl(3));

@@ -36,9 +36,8 @@ pub struct LeaseState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Counters {
     pub(crate) now: LeaseTime,
-    /// Set if the last entry left overdue claims behind (see [`Settings::ends_per_entry`]): the due
-    /// time and age of the last claim that it ended. The claims left behind have a later (due time,
-    /// age).
+    /// The due time and age of the last expired claim, if the last entry reached
+    /// [`Settings::ends_per_entry`]. All remaining overdue claims sort after this cursor.
     pub(crate) expiry_cursor: Option<(LeaseTime, Revision)>,
     pub(crate) revision: Revision,
     /// The token of the next grant. It stops at `u64::MAX`, so that every token issued is below it.
@@ -66,14 +65,14 @@ impl LeaseState {
         Self { version: DataVersion::OLDEST, settings, counters, claims, ended_ids }
     }
 
-    /// The state of a new cluster that follows an earlier one, whose disks are lost. Clients may
-    /// still hold leases of the earlier cluster, and stores remember its tokens. Therefore:
+    /// The state of a new cluster that replaces a lost cluster. Clients may still hold leases of
+    /// the earlier cluster, and stores remember its tokens. Therefore:
     ///
     /// * `first_token` must be larger than every token that was issued before.
     /// * For `grace_period_ms`, every new claim is refused with [`Refusal::GracePeriod`].
-    /// * Revisions start above those of the earlier cluster, so that no watch resumes in its
-    ///   history. A cluster uses fewer than a million revisions a second, and the first token grows
-    ///   by more than that.
+    /// * Revisions start above those of the earlier cluster, so that old watches cannot resume. A
+    ///   cluster uses fewer than a million revisions a second, and the first token grows by more
+    ///   than that.
     ///
     /// # Panics
     /// If the settings do not pass [`Settings::check`].
@@ -99,14 +98,14 @@ impl LeaseState {
     ///
     /// 1. Lease time advances to `at`. It never goes back.
     /// 2. The renewals of the batch are applied, even for claims past their deadline. That is safe,
-    ///    because as long as the holder's claim has not ended, its resource was granted to nobody
-    ///    else. So a batch that took long to commit does not end the claims that it renews.
+    ///    because a resource is not granted again until its lease has been removed. So a batch that
+    ///    took long to commit does not end the claims that it renews.
     /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to
     ///    its first waiters, because an overdue waiter must not get it. If more than
     ///    [`Settings::ends_per_entry`] claims are overdue, the others are left to the next entry.
     /// 4. The other commands are applied in order. A resource that a command frees goes to its next
-    ///    waiter immediately. An overdue claim that step 3 left behind ends before a command that
-    ///    concerns it.
+    ///    waiter immediately. If a command affects an overdue claim that step 3 deferred, the claim
+    ///    expires first.
     ///
     /// Outcomes are in the order of the commands. Renewals are applied first, so the revision in a
     /// renewal's outcome may be smaller than that of a command before it.
@@ -177,8 +176,8 @@ impl LeaseState {
         }
     }
 
-    /// Ends the overdue claims that `command` concerns and that [`Self::expire_overdue`] left
-    /// behind.
+    /// Expires the claims that `command` affects, if [`Self::expire_overdue`] deferred their
+    /// expiry.
     fn expire_affected_claims(&mut self, command: &Command, events: &mut Vec<Event>) {
         if self.counters.expiry_cursor.is_none() {
             return;
@@ -324,8 +323,8 @@ impl LeaseState {
         self.ended_ids.remember(ended, self.settings.ended_memory_max);
     }
 
-    /// Grants a resource to its first waiters, in order of age, as long as there is room for the
-    /// next one. Overdue waiters expire instead.
+    /// Grants a resource to its waiters in FIFO order, until a waiter conflicts with the current
+    /// holders. Overdue waiters expire instead.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         while let Some(handle) = self.claims.next_to_serve(resource, self.counters.now) {
             let claim = self.claims.get(handle);

@@ -45,7 +45,7 @@ pub struct ResourceView {
 pub struct LeaseView {
     /// The claim. Its `valid_for_ms` is the time left until its deadline.
     pub claim: ClaimAnswer,
-    /// The holder's text for other clients.
+    /// The holder's note, which other clients can read.
     pub note: Note,
     /// The owner.
     pub principal: PrincipalName,
@@ -86,8 +86,8 @@ impl LeaseState {
         self.counters.next_token
     }
 
-    /// The lease time until which the cluster grants nothing, because clients may still hold leases
-    /// of an earlier one.
+    /// The end of the grace period. Until then, no lease is granted, because clients may still hold
+    /// leases of a lost cluster.
     pub fn closed_until(&self) -> LeaseTime {
         self.counters.grace_period_end
     }
@@ -124,7 +124,7 @@ impl LeaseState {
         self.claims.first_due().map(|(due, _)| due)
     }
 
-    /// Whether the last entry left overdue claims to the next one.
+    /// Whether overdue claims remain because the last entry reached its expiry limit.
     pub fn has_overdue_claims(&self) -> bool {
         self.next_deadline().is_some_and(|due| due <= self.counters.now)
     }

@@ -91,8 +91,8 @@ impl Digest {
     }
 }
 
-/// Creates a file of at least `len` bytes, which `write` fills. The file gets its name only when
-/// all of it is durable.
+/// Creates a file of at least `len` bytes, which `write` fills. The file is renamed to its final
+/// name only after the fsync.
 pub(crate) fn create_atomically(
     disk: &dyn Disk,
     name: &str,

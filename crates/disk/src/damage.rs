@@ -3,8 +3,8 @@
 use crate::error::DiskFault;
 use crate::ids::DiskId;
 
-/// What the operator should do about damage. It is always the same, because a majority of the nodes
-/// still has the lost data.
+/// The advice for all kinds of corruption. It relies on a majority of the nodes still having the
+/// data.
 pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files \
      out of its data directory, start it again, and run `leasehold cluster replace NAME`";
 
@@ -126,10 +126,10 @@ pub enum SyncEvidence {
     /// The next segment, which was created only after the lost record's group was synced.
     #[error("the next segment")]
     NextSegment,
-    /// The sync marker at the start of the segment, which names the last synced group.
+    /// The sync marker at the start of the segment, which records the last synced group.
     #[error("the sync marker at the start of this file")]
     SyncMarker,
-    /// The manifest, which also names a synced group.
+    /// The manifest, which also records a synced group.
     #[error("the manifest")]
     Manifest,
 }

@@ -1,8 +1,8 @@
-//! The identity file: the id of the data directory, and its start history.
+//! The identity file: the id of the data directory, and its boot history.
 //!
 //! Raft is safe only while a node remembers its votes. So a node's id is derived from its disk id:
-//! a wiped disk gets a new node id. The file also lists the starts of the disk. Peers use this list
-//! to detect an old copy (see [`PeerMemory`](crate::PeerMemory)).
+//! a wiped disk gets a new node id. The file also holds the boot history. Peers use this history to
+//! detect an old copy (see [`PeerMemory`](crate::PeerMemory)).
 //!
 //! The payload of the file:
 //!
@@ -21,15 +21,15 @@ use crate::peers;
 use crate::start::{Start, StartHistory};
 
 const FILE: &str = "identity";
-/// Length of the payload without the list of earlier starts.
+/// Length of the payload without the boot history.
 const FIXED_BYTES: usize = 48;
 
-/// The id of a disk, and its start history.
+/// The id of a disk, and its boot history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Chosen at the first start. It never changes.
     pub disk_id: DiskId,
-    /// The current start. The incarnation counts the starts, from 1. [`Identity::opened`] sets
+    /// The current boot record. Incarnations are numbered from 1. [`Identity::opened`] sets
     /// `recovered`.
     pub start: Start,
 }
@@ -58,10 +58,10 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Registers a new start of the disk. Call this before anything else is read from the disk or
-    /// written to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
-    /// incarnation 1. Otherwise it adds 1 to the incarnation. The new start is durable on return.
-    /// So peers never learn of a start that the disk has not recorded.
+    /// Registers a new incarnation. Call this before anything else is read from the disk or written
+    /// to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
+    /// incarnation 1. Otherwise it adds 1 to the incarnation. The new boot record is durable on
+    /// return. So peers never learn of an incarnation that the disk has not recorded.
     pub fn claim(
         disk: &dyn Disk,
         fresh_disk_id: DiskId,
@@ -83,15 +83,15 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Reads the id of a disk without registering a start. `None` for an empty disk.
+    /// Reads the id of a disk without incrementing the incarnation. `None` for an empty disk.
     pub fn disk_id(disk: &dyn Disk) -> Result<Option<DiskId>, IdentityError> {
         let decoded = read_checked(disk, FILE)?.map(|bytes| Self::decode(&bytes));
         Ok(decoded.transpose()?.map(|identity| identity.disk_id))
     }
 
-    /// Durably records the newest group that this run found in the stream. Call this before
-    /// anything is appended, and before any peer hears of this start, so that every later start can
-    /// report the number.
+    /// Persists the number of the newest record group that recovery found. Call this before
+    /// appending records or contacting peers, so that every later incarnation can report the
+    /// number.
     pub fn opened(&mut self, disk: &dyn Disk, recovered: u64) -> Result<(), DiskFault> {
         self.start.recovered = recovered;
         replace_atomically(disk, FILE, &self.encode())
@@ -117,7 +117,7 @@ impl Identity {
             .ok_or_else(|| damaged("its payload is too short"))?;
         let (disk_id, incarnation) = (DiskId(array_at(fixed, 0)), u64_at(fixed, 16));
         let past = StartHistory::read(incarnation, past)
-            .ok_or_else(|| damaged("its list of starts does not match its start counter"))?;
+            .ok_or_else(|| damaged("its boot records do not match its incarnation counter"))?;
         let (boot_id, recovered) = (BootId(array_at(fixed, 24)), u64_at(fixed, 40));
         Ok(Self { disk_id, start: Start { incarnation, boot_id, recovered, past } })
     }

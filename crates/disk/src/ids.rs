@@ -7,8 +7,8 @@ use leasehold_types::NodeId;
 /// 128 random bits that identify one data directory forever.
 ///
 /// 53 of the bits are the id of the node that has the disk. So a wiped disk gets a new node id, and
-/// node ids fit in the numbers of every JSON library. The other bits are a key: a peer that knows
-/// them can add the node to a cluster, unless the node already belongs to one.
+/// node ids fit in the numbers of every JSON library. The other bits are a secret key: a peer that
+/// knows them can add the node to a cluster, unless the node already belongs to one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub [u8; 16]);
 
@@ -19,7 +19,7 @@ impl DiskId {
         NodeId((u128::from_le_bytes(self.0) as u64 & ((1 << 53) - 1)).max(1))
     }
 
-    /// This id with zeros in place of its key.
+    /// Returns this id with its secret key zeroed.
     #[must_use]
     pub fn without_key(self) -> Self {
         Self(u128::from(self.node_id().0).to_le_bytes())
@@ -30,7 +30,7 @@ impl DiskId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootId(pub [u8; 16]);
 
-/// Shows only the node id, because the rest is a key.
+/// Shows only the node id, because the rest is a secret key.
 impl fmt::Display for DiskId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.node_id().fmt(f)

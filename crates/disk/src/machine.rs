@@ -27,7 +27,8 @@ pub struct MachineDisk {
 /// The path of an open file or directory, with its device and inode.
 ///
 /// Writes to an open file still succeed after the file was deleted or its volume was unmounted, but
-/// the next start does not find them. So a daemon checks the location before it acknowledges.
+/// the data is gone after a restart. So a daemon checks the location before it acknowledges a
+/// write.
 #[derive(Clone, Debug)]
 pub struct Location {
     path: PathBuf,
@@ -183,7 +184,8 @@ pub fn open_private(path: &Path) -> io::Result<File> {
         let directory = fs::metadata(path.with_file_name("."))?;
         let is_shared = directory.uid() == 0 && directory.mode() & 0o020 != 0;
         let mode = Permissions::from_mode(if is_shared { 0o660 } else { 0o600 });
-        // Some containers and file systems forbid this. Root then keeps the file, and can use it.
+        // Some containers and file systems forbid changing the owner. The file then stays owned by
+        // root.
         let _forbidden = file
             .set_permissions(mode)
             .and_then(|()| fchown(&file, Some(directory.uid()), Some(directory.gid())));

@@ -15,18 +15,16 @@ use crate::ids::DiskId;
 pub(crate) const FILE: &str = "stream-manifest";
 const BYTES: usize = 48;
 
-/// The contents of the manifest. A new segment is made durable first. Then it becomes `newest`
-/// here, and only then does it get its first group. Older segments are removed only after `oldest`
-/// was raised here.
+/// The contents of the manifest. A new segment is synced, then recorded as `newest`, and only then
+/// written to. Old segments are removed only after `oldest` was raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) disk_id: DiskId,
     pub(crate) oldest: u64,
     pub(crate) newest: u64,
-    /// The last group that was known to be synced when the manifest was written.
+    /// The last record group that was known to be synced when the manifest was written.
     pub(crate) synced: u64,
-    /// How many times the stream has been opened. Each opening writes its number here before it
-    /// appends a group.
+    /// How many times the stream has been opened. It is persisted before the first append.
     pub(crate) open_count: u64,
 }
 

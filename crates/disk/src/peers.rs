@@ -1,30 +1,31 @@
-//! Remembers the starts of the other nodes, so that a node on an old copy of its disk is refused.
+//! Persists the boot records of the other nodes, to detect and refuse a node whose disk was rolled
+//! back.
 //!
-//! A node cannot notice that its disk is an old copy. Its peers can, if they durably remember how
-//! many times the disk was started. Each peer decides on its own. It counts neither votes nor
-//! acknowledgements of a node that it refuses.
+//! A node cannot detect that its own disk was rolled back. Its peers can, because they persist its
+//! incarnation number. Each peer decides independently, and ignores the votes and acknowledgements
+//! of a node that it refuses.
 //!
-//! A peer cannot know of a start that it never heard of. Say node 3 is down while node 2 restarts
-//! and acknowledges entries with node 1. Then node 1 is lost, and node 2 comes back on a copy of
-//! its disk from before that restart. Node 3 accepts the copy, because it never heard of the
-//! restart. To prevent this, a node would have to wait at each start until all other nodes have
+//! A peer that missed a restart may not detect a rollback. For example, node 3 is down while node 2
+//! restarts and acknowledges entries with node 1. Then node 1 is lost, and node 2 comes back on a
+//! copy of its disk from before that restart. Node 3 accepts the copy, because it never heard of
+//! the restart. To prevent this, a node would have to wait at each start until all other nodes have
 //! heard of it. Then one node that is down would keep the others from starting. So a disk that is
 //! restored from an old copy must be treated as lost.
 //!
-//! A copy of a disk that was made while the node ran lists the latest start, but has fewer records.
-//! Records are written in numbered groups, with one fsync for each group. Each acknowledgement of a
-//! node carries the number of its newest synced group. Its peers remember this number
-//! ([`SyncedGroup`]). At every later start, the disk must have at least as many groups.
+//! A copy of a disk that was made while the node ran has the latest boot record, but has fewer
+//! records. Records are written in numbered groups, with one fsync for each group. Each
+//! acknowledgement of a node carries the number of its newest synced group. Its peers remember this
+//! number ([`SyncedGroup`]). At every later start, the disk must have at least as many groups.
 //!
 //! A peer keeps the number in memory, so that no message waits for an fsync. It writes the number
 //! to disk whenever it writes this file. The caller decides how far the stored number may lag
 //! ([`PeerMemory::is_persist_due`]). If a peer refuses a node because of the number, it writes
 //! the number first, so that it still refuses the node after a crash.
 //!
-//! A disk lists only its last [`STARTS_KEPT`](crate::STARTS_KEPT) starts. If a peer remembers only
-//! an older start, it accepts the disk. Otherwise a node that restarted many times while it was cut
-//! off from this peer would be refused forever. The disadvantage is that the peer also accepts an
-//! old copy that was started as often, if the copy had enough groups at each start that it lists.
+//! A disk keeps only its last [`STARTS_KEPT`](crate::STARTS_KEPT) boot records. If a peer knows
+//! only an older boot record, it accepts the disk. Otherwise a node that restarted many times
+//! during a partition would be refused forever. As a result, the peer also accepts an old copy
+//! after that many restarts, provided that each boot record shows enough record groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,12 +43,12 @@ use crate::synced_group::SyncedGroup;
 
 pub(crate) const FILE: &str = "peers";
 /// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and
-/// reached. The list of earlier starts ([`StartHistory`]) follows; the incarnation determines its
-/// length.
+/// reached. The boot history ([`StartHistory`]) follows; the incarnation determines its length.
 const FIXED_BYTES: usize = 48;
 
-/// A durable record of each peer's disk: its latest start and its newest synced group. It keeps an
-/// entry for each node that was admitted, until [`PeerMemory::retain_members`] is called.
+/// A durable record of each peer's disk: its latest boot record and its newest synced record group.
+/// It keeps an entry for each node that was admitted, until [`PeerMemory::retain_members`] is
+/// called.
 #[derive(Debug)]
 pub struct PeerMemory {
     disk: Arc<dyn Disk>,
@@ -66,18 +67,18 @@ struct Peer {
 /// How [`PeerMemory::admit`] has accepted a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// This start of the peer was already remembered.
+    /// This incarnation of the peer was already known.
     Known,
-    /// The peer or its start was new. The start is now stored durably.
+    /// The peer or its incarnation was new, and its boot record is now persisted.
     Remembered,
 }
 
 /// Why a peer is refused. This node ignores the votes and acknowledgements of a refused peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefused {
-    /// A smaller incarnation: an old copy of the disk.
+    /// The incarnation number has decreased, so the disk is an old copy.
     #[error(
-        "the disk of node {node_id} reports {presented} starts, but reported {remembered} \
+        "the disk of node {node_id} reports incarnation {presented}, but reported {remembered} \
          before: this is an old copy; start node {node_id} on its original disk"
     )]
     OldIncarnation {
@@ -88,12 +89,12 @@ pub enum PeerRefused {
         /// The largest incarnation that the peer ever reported.
         remembered: u64,
     },
-    /// A larger incarnation, but its list of earlier starts lacks a run that this node remembers:
-    /// an old copy of the disk that was restarted many times.
+    /// The incarnation number has increased, but a known boot id is missing from the boot history.
+    /// So the disk is an old copy that was restarted many times.
     #[error(
-        "the disk of node {node_id} was started {presented} times, but has no record of its start \
-         number {remembered}, with boot id {run}: this is an old copy; start node {node_id} on its \
-         original disk"
+        "the disk of node {node_id} is at incarnation {presented}, but has no boot record for \
+         incarnation {remembered}, with boot id {run}: this is an old copy; start node {node_id} \
+         on its original disk"
     )]
     DivergedHistory {
         /// The peer.
@@ -105,12 +106,12 @@ pub enum PeerRefused {
         /// The boot id that was recorded for the remembered incarnation.
         run: BootId,
     },
-    /// A later start that found fewer groups than the node had synced: an old copy of the disk,
-    /// made while the node ran.
+    /// The node recovered fewer record groups than it had synced. So the disk is an old copy, made
+    /// while the node was running.
     #[error(
-        "node {node_id} had synced its log up to group {remembered}, but restarted with a log up \
-         to group {presented}: this is an old copy of its disk, or the end of its log was \
-         damaged; start node {node_id} on its original disk"
+        "node {node_id} had synced its log up to record group {remembered}, but restarted with a \
+         log up to record group {presented}: this is an old copy of its disk, or the end of its \
+         log was damaged; start node {node_id} on its original disk"
     )]
     ShorterLog {
         /// The peer.
@@ -120,10 +121,10 @@ pub enum PeerRefused {
         /// The newest record group that the peer reported as synced.
         remembered: u64,
     },
-    /// Another run in the same incarnation: two copies of one disk are running.
+    /// The same incarnation has a different boot id, so two copies of one disk are in use.
     #[error(
         "two copies of the disk of node {node_id} are in use: boot ids {presented} and \
-         {remembered} both have start number {incarnation}; stop the node that runs on the copy"
+         {remembered} both have incarnation {incarnation}; stop the node that runs on the copy"
     )]
     TwoCopies {
         /// The peer.
@@ -174,8 +175,8 @@ impl PeerMemory {
         Ok(Self { disk, seen, fault: None })
     }
 
-    /// Admits or refuses a peer. A new start is durable on return. After a refusal, its reason is
-    /// durable too, so that the peer is still refused after a crash.
+    /// Admits or refuses a peer. A new boot record is durable on return. After a refusal, its
+    /// reason is durable too, so that the peer is still refused after a crash.
     pub fn admit(&mut self, node_id: NodeId, presented: Start) -> Result<Admission, AdmitError> {
         self.check_fault()?;
         if let Some(seen) = self.seen.get(&node_id) {
@@ -194,9 +195,8 @@ impl PeerMemory {
         Ok(Admission::Remembered)
     }
 
-    /// Records what an admitted peer reports about another node: a node never seen, or a later
-    /// start. Ignores a report that contradicts the stored start. Returns whether the report was
-    /// new. A new report is durable on return.
+    /// Persists a node's boot record that an admitted peer has relayed. Ignores it if it
+    /// contradicts the stored record. Returns whether the record was new.
     pub fn record_reported_start(
         &mut self,
         node_id: NodeId,
@@ -215,24 +215,24 @@ impl PeerMemory {
         Ok(is_new)
     }
 
-    /// Every known peer, with its latest start.
+    /// Every known peer, with its latest boot record.
     pub fn seen(&self) -> impl Iterator<Item = (NodeId, &Start)> {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
-    /// The newest group that a node has synced, as far as this node knows. Raise the number when
-    /// the node reports more. `None` for a node never seen.
+    /// The newest record group that a node has synced, as far as this node knows. Raise the number
+    /// when the node reports more. `None` for a node never seen.
     pub fn reached(&self, node_id: NodeId) -> Option<&SyncedGroup> {
         self.seen.get(&node_id).map(|seen| &seen.reached)
     }
 
-    /// Whether a node has synced at least `groups` groups since the file was last written. If so,
-    /// call [`PeerMemory::persist`].
+    /// Whether a node has synced at least `groups` record groups since the file was last written.
+    /// If so, call [`PeerMemory::persist`].
     pub fn is_persist_due(&self, node_id: NodeId, groups: u64) -> bool {
         self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.persisted >= groups)
     }
 
-    /// Durably writes the newest synced group of every node.
+    /// Durably writes the newest synced record group of every node.
     pub fn persist(&mut self) -> Result<(), DiskFault> {
         self.check_fault()?;
         self.seen.values_mut().for_each(|seen| seen.persisted = seen.reached.get());
@@ -290,8 +290,8 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
     Some(seen)
 }
 
-/// Checks that `presented` is the remembered start of a node, or a later one. `reached` is the
-/// newest group that the node had synced, as far as this node knows.
+/// Checks that `presented` is the node's stored boot record or a successor of it. `reached` is the
+/// newest record group that the node had synced, as far as this node knows.
 pub fn check_start(
     node_id: NodeId,
     remembered: &Start,

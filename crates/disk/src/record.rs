@@ -1,8 +1,8 @@
 //! The encoding of records and groups.
 //!
-//! A group is the records of one append. It starts at a block boundary and is padded with zeros to
-//! the next one, so that no write touches a block with acknowledged bytes. Within a group, records
-//! start at multiples of eight bytes:
+//! A group consists of the records of one append. It starts at a block boundary and is padded with
+//! zeros to the next one, so that no write touches a block with acknowledged bytes. Within a group,
+//! records start at multiples of eight bytes:
 //!
 //! ```text
 //!  0 magic u32   4 kind u8, three zeros   8 payload length u32   12 CRC-32C of the payload

@@ -8,24 +8,25 @@
 //!
 //! * A group is written only after all groups before it are durable, and each record contains the
 //!   number of the last durable group (`synced`). So the unreadable record is damaged if an intact
-//!   later record, or a later segment, names its group as synced.
+//!   later record, or a later segment, marks its group as synced.
 //! * The unreadable record is also damaged if the sync marker at the start of the segment, or the
-//!   manifest, names its group as synced.
+//!   manifest, marks its group as synced.
 //! * Otherwise the record belongs to the last group, whose write was interrupted before it was
 //!   acknowledged: a torn tail. The whole group is removed, even if its first records are intact,
 //!   because a group is valid only as a whole.
 //!
-//! One gap remains: damage to the very last group looks like an interrupted write until a marker
-//! that covers the group is on the disk. The marker gets there with the next group, at the next
-//! start, or when the operating system writes it back a few seconds later. For votes that is too
-//! late. So each vote is followed by a seal, an empty record that proves that the vote was synced.
+//! Known limitation: damage to the very last group looks like an interrupted write until a marker
+//! that covers the group is on the disk. The marker reaches the disk with the next group, at the
+//! next start, or when the operating system writes it back a few seconds later. This delay is
+//! unsafe for votes. So each vote is followed by a seal, an empty record that proves that the vote
+//! was synced.
 //!
 //! The next group gets the number and the position of the removed one. A leftover record of the
 //! removed group must never be read as a part of the new one. Two measures prevent this:
 //!
 //! * Everything after the last intact group is durably overwritten with zeros before a new group is
 //!   written. If a crash interrupts this, the next start removes the rest of the same group. It
-//!   does not report damage, because the leftover records do not name their own group as synced.
+//!   does not report damage, because the leftover records do not mark their own group as synced.
 //! * Each record says how many times the stream had been opened when it was written (`open_count`),
 //!   and all records of a group must agree. This helps if the overwriting fails: old records may
 //!   then remain on the disk, although reads return zeros.
@@ -162,8 +163,8 @@ fn check_head(
     }
 }
 
-/// Checks that `head` belongs to the segment after `previous`. The head says where the previous
-/// segment ended when all of it was durable.
+/// Checks that the segment header `head` follows `previous`. The header records the durable end of
+/// the previous segment.
 fn check_segment_chain(previous: &SegmentReader, head: &SegmentHeader) -> Result<(), Damage> {
     if previous.group + 1 < head.first_group {
         return Err(previous.lost_group_error(SyncEvidence::NextSegment));
@@ -196,7 +197,8 @@ fn check_tail(
         Some(manifest) if manifest.synced >= missing => {
             Err(reader.lost_group_error(SyncEvidence::Manifest))
         }
-        // A segment gets records only after the manifest lists it, so this manifest is an old copy.
+        // A segment is written to only after the manifest lists it, so this manifest is an old
+        // copy.
         Some(Manifest { newest, .. }) if reader.head.segment > newest && reader.has_groups() => {
             Err(Damage::new(manifest::FILE, 0, DamageKind::OldManifest { newest }))
         }
@@ -205,7 +207,7 @@ fn check_tail(
     }
 }
 
-/// Searches after the last intact group for a record that names the missing group as synced.
+/// Searches after the last intact group for a record that marks the missing group as synced.
 /// Returns the offset of that record.
 fn find_later_record(
     window: &mut BufferedReader<'_>,

@@ -1,4 +1,4 @@
-//! The format of segment files: name, head, and sync markers.
+//! The format of segment files: name, header, and sync markers.
 //!
 //! ```text
 //! block 0   magic "lhsegmnt", version u32, CRC-32C of these 12 bytes
@@ -14,9 +14,10 @@
 //! The chained checksum covers the headers of all earlier records of the stream. It shows that the
 //! segment continues the previous one.
 //!
-//! Block 0 is durable before the file gets its name, and is never written again. A marker says that
-//! every group up to `synced` is durable. It is written after each fsync, and is not synced itself.
-//! The two markers are written alternately, so that a torn write leaves the other one intact.
+//! Block 0 is durable before the file is renamed to its final name, and is never written again. A
+//! marker says that every record group up to `synced` is durable. It is written after each fsync,
+//! and is not synced itself. The two markers are written alternately, so that a torn write leaves
+//! the other one intact.
 
 use crate::bytes_le::{array_at, has_preamble, put, put_preamble, u32_at, u64_at};
 use crate::damage::{Damage, DamageKind, OpenError};
@@ -28,7 +29,7 @@ const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 72;
 const MARKER_MAGIC: [u8; 4] = *b"LhMk";
 const MARKER_BYTES: usize = 24;
-/// Offset of the first group in a segment.
+/// Offset of the first record group in a segment.
 pub(crate) const DATA_START: u64 = 3 * BLOCK;
 
 pub(crate) fn file_name(segment: u64) -> String {
@@ -52,7 +53,7 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// The head of a segment that continues the stream at `cursor`.
+    /// The header of a segment that continues the stream at `cursor`.
     pub(crate) fn new(disk_id: DiskId, segment: u64, previous_end: u64, cursor: Cursor) -> Self {
         let Cursor { next_sequence: first_sequence, chain: previous_chain, .. } = cursor;
         let first_group = cursor.last_group + 1;
@@ -117,8 +118,8 @@ pub(crate) fn encode_marker(salt: Salt, block: MarkerBlock, synced: u64) -> [u8;
     bytes
 }
 
-/// The newest intact marker: its block, and the last group that it names as synced. Panics if the
-/// segment is too short for markers, so check the head first.
+/// The newest intact marker: its block, and the last record group that it marks as synced. Panics
+/// if the segment is too short for markers, so check the header first.
 pub(crate) fn newest_marker(segment: &[u8], salt: Salt) -> Option<(MarkerBlock, u64)> {
     let read = |block: MarkerBlock| {
         let at = block.offset() as usize;

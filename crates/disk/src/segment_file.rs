@@ -12,14 +12,14 @@ pub(crate) struct SegmentFile {
     pub(crate) salt: Salt,
     name: String,
     file: Box<dyn DiskFile>,
-    /// Offset at which the next group is written.
+    /// Offset at which the next record group is written.
     pub(crate) end: u64,
     allocated: u64,
     next_marker: MarkerBlock,
 }
 
 impl SegmentFile {
-    /// Creates a segment. After a crash it either has a durable head or does not exist.
+    /// Creates a segment. After a crash it either has a durable header or does not exist.
     pub(crate) fn create(
         disk: &dyn Disk,
         head: &SegmentHeader,
@@ -64,7 +64,7 @@ impl SegmentFile {
         GroupPosition { segment: self.number, offset: self.end }
     }
 
-    /// Appends a group with one write and one fsync.
+    /// Appends a record group with one write and one fsync.
     pub(crate) fn append(&mut self, group: &[u8], step_bytes: u64) -> Result<(), DiskFault> {
         let end = self.end + group.len() as u64;
         self.reserve(end, step_bytes)?;
@@ -74,8 +74,9 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Allocates space for a group before it is written, so that a full disk is noticed before any
-    /// byte of the group is written. The fsync of the group also makes the allocation durable.
+    /// Allocates space for a record group before it is written, so that a full disk is noticed
+    /// before any byte of the group is written. The fsync of the group also makes the allocation
+    /// durable.
     fn reserve(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end <= self.allocated {
             return Ok(());
@@ -86,8 +87,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Like [`Self::reserve`], but syncs the new size immediately. The fsync of a later group is
-    /// then faster, because the file size stays the same.
+    /// Like [`Self::reserve`], but syncs the new size immediately. The fsync of a later record
+    /// group is then faster, because the file size stays the same.
     pub(crate) fn extend(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end > self.allocated {
             self.reserve(end, step_bytes)?;
@@ -96,8 +97,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes a sync marker, which says that all groups up to `synced` are durable. Does not sync
-    /// the marker. The next fsync includes it, and the operating system writes it back within
+    /// Writes a sync marker, which says that all record groups up to `synced` are durable. Does not
+    /// sync the marker. The next fsync includes it, and the operating system writes it back within
     /// seconds.
     pub(crate) fn write_marker(&mut self, synced: u64) -> Result<(), DiskFault> {
         let block = self.next_marker;

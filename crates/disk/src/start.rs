@@ -1,54 +1,53 @@
-//! The start history of a disk, which lets peers detect an old copy of it.
+//! The boot history of a disk, which lets peers detect an old copy of it.
 //!
-//! A counter of starts is not enough: if an old copy is started often, its counter passes every
-//! number that peers have seen. So a start also lists the runs before it. A peer that remembers a
-//! run of the real disk looks for it in this list. On a copy made before that run, the list has
-//! another run in its place.
+//! An incarnation counter is not enough, because an old copy catches up if it is restarted often.
+//! So each boot record also lists the earlier boot ids. A peer looks up the last boot id that it
+//! saw in this list. A copy made before that boot has a different id at this position.
 //!
-//! A copy that was made while the node ran has a complete start history, but its record stream is
-//! shorter. So each start also says how many groups the stream had when the run opened it. Groups
-//! are numbered through the whole life of a disk, and a synced group is never removed from the end.
-//! So every later start of the disk finds at least as many groups as were synced before, and a copy
+//! A copy that was made while the node ran has a complete boot history, but its record stream is
+//! shorter. So each boot record also contains the number of record groups found during recovery.
+//! Groups are numbered through the whole life of a disk, and a synced group is never removed from
+//! the end. So every later recovery finds at least as many groups as were synced before, and a copy
 //! finds fewer. A number is used twice only if the write of the group was interrupted, and such a
 //! group was never acknowledged.
 //!
-//! Each run is listed by four bytes, a checksum of its boot id. That is enough to detect mistakes,
-//! but not forgery.
+//! The history stores a 4-byte checksum of each boot id. That detects operator mistakes, but not
+//! forgery.
 
 use crate::bytes_le::u64_at;
 use crate::ids::BootId;
 
-/// How many earlier starts a disk lists. The list has 1.5 KiB, and every call between peers carries
-/// it. If a peer remembers only an older start, it can compare only the length of the stream.
+/// The maximum length of the boot history. It takes 1.5 KiB and is sent with every peer call. A
+/// peer that knows only an older incarnation can compare only the log length.
 pub const STARTS_KEPT: u64 = 128;
 const TAG_BYTES: usize = 4;
-/// Size of one listed run: a checksum of its boot id, and the newest group that it found in the
-/// stream.
+/// Size of one history entry: the boot id checksum and the number of the newest recovered record
+/// group.
 const RUN_BYTES: usize = TAG_BYTES + 8;
 
-/// One start of a disk, as a node reports it to its peers and they remember it.
+/// A boot record. It describes one incarnation of a node, and is stored by the node's peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
     /// How many times this disk has been started.
     pub incarnation: u64,
     /// The id of this run of the process.
     pub boot_id: BootId,
-    /// The number of the stream's newest group when this run opened the stream. [`Start::UNOPENED`]
-    /// before that.
+    /// The number of the stream's newest record group when this run opened the stream.
+    /// [`Start::UNOPENED`] before that.
     pub recovered: u64,
-    /// The history of the disk's earlier starts.
+    /// The earlier incarnations on this disk.
     pub past: StartHistory,
 }
 
-/// The history of a disk's last starts, at most [`STARTS_KEPT`].
+/// The boot history of a disk: at most [`STARTS_KEPT`] earlier incarnations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartHistory {
-    /// The encoded runs, oldest first.
+    /// The encoded entries, oldest first.
     runs: Vec<[u8; RUN_BYTES]>,
 }
 
 impl StartHistory {
-    /// Length in bytes of the list of starts before this incarnation.
+    /// The encoded size of this incarnation's boot history, in bytes.
     #[must_use]
     pub fn len_before(incarnation: u64) -> usize {
         // At most 128, so it fits in any `usize`.
@@ -70,7 +69,7 @@ impl StartHistory {
         self.runs.as_flattened()
     }
 
-    /// Adds a run. Drops the oldest one if the list is full.
+    /// Appends an entry. Drops the oldest entry if the history is full.
     #[must_use]
     pub fn and_then(mut self, boot_id: BootId, recovered: u64) -> Self {
         if self.runs.len() as u64 == STARTS_KEPT {
@@ -85,20 +84,20 @@ impl StartHistory {
 }
 
 impl Start {
-    /// The value of `recovered` until the run has opened the stream. Before that, the run writes no
-    /// records and contacts no peer.
+    /// The value of `recovered` until the stream is opened. Before that, the process does not write
+    /// records or contact peers.
     pub const UNOPENED: u64 = u64::MAX;
 
-    /// Whether this start lists `earlier` among the starts before it. `None` if `earlier` is too
-    /// far back, or not earlier.
+    /// Whether the boot history contains `earlier`. `None` if that incarnation is outside the range
+    /// of the history.
     #[must_use]
     pub fn comes_after(&self, earlier: &Self) -> Option<bool> {
         let back = usize::try_from(self.starts_between(earlier)?).ok()?;
         self.past.runs.iter().rev().nth(back).map(|run| run.starts_with(&tag(earlier.boot_id)))
     }
 
-    /// The smallest `recovered` of this start and of all listed starts after `earlier`. An old copy
-    /// had too few groups at one of these starts, even if its stream has grown since.
+    /// The minimum of `recovered` over the known incarnations after `earlier`, including this one.
+    /// It reveals a rollback even if the log has grown since.
     #[must_use]
     pub fn least_recovered_after(&self, earlier: &Self) -> u64 {
         let between = self.starts_between(earlier).unwrap_or(0).min(STARTS_KEPT);
@@ -123,8 +122,8 @@ mod tests {
         BootId(u128::from(number).to_le_bytes())
     }
 
-    /// Start number `incarnation` of a copy of a disk. All copies have the first `shared` starts in
-    /// common.
+    /// Builds a boot record for a copy of a disk. All copies have the same first `shared`
+    /// incarnations.
     fn start(incarnation: u64, shared: u64, copy: u64) -> Start {
         let run = |n| boot(if n <= shared { n } else { n | copy << 32 });
         let past =
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_starts_within_the_history_can_be_compared() {
+    fn incarnations_are_comparable_only_within_the_retained_boot_history() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
             let told = (before >= 1_000 - STARTS_KEPT).then_some(true);
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_lists_only_the_starts_before_it_was_made() {
+    fn a_disk_copy_shares_only_the_boot_history_from_before_it_was_copied() {
         let copy = start(20, 7, 1);
         for before in 1..20 {
             let true_disk = start(before, 7, 2);
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_incarnation_determines_the_history_length() {
+    fn the_incarnation_number_determines_the_boot_history_length() {
         for incarnation in [1, 2, 17, 128, 129, 130, 1_000] {
             let past = start(incarnation, u64::MAX, 0).past;
             assert_eq!(StartHistory::read(incarnation, past.bytes()), Some(past.clone()));
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn least_recovered_considers_only_starts_after_the_remembered_one() {
+    fn least_recovered_after_considers_only_later_incarnations() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
             let least = (before + 1).max(1_000 - STARTS_KEPT);

@@ -24,7 +24,7 @@ use crate::recovery::{RecoveryScan, TornTail, inspect};
 use crate::segment::{SegmentHeader, file_name};
 use crate::segment_file::SegmentFile;
 
-/// Largest buffer that is kept for encoding the next group. A larger one is freed after use.
+/// Largest buffer that is kept for encoding the next record group. A larger one is freed after use.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
 /// The layout of a stream. Sizes may differ from one start to the next.
@@ -33,7 +33,8 @@ pub struct StreamOptions {
     /// The disk that the stream belongs to. The id is part of every checksum, so that a segment or
     /// record of another disk is never accepted, and no payload can imitate a record.
     pub disk_id: DiskId,
-    /// Largest size of a segment. Default 64 MiB. A group that is larger gets a segment of its own.
+    /// Largest size of a segment. Default 64 MiB. A record group that is larger gets its own
+    /// segment.
     pub segment_bytes: u64,
     /// Segments grow by this much at a time, filled with zeros. Default 8 MiB; at least one block
     /// of 4 KiB.
@@ -54,11 +55,11 @@ pub struct OpenReport {
     pub segments: u64,
     /// Number of records read back.
     pub records: u64,
-    /// The incomplete group that was removed, if a crash had interrupted its write.
+    /// The incomplete record group that was removed, if a crash had interrupted its write.
     pub torn: Option<TornTail>,
 }
 
-/// Why a group was not appended.
+/// Why a record group was not appended.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AppendError {
     /// A record or group is too large. Nothing was written.
@@ -71,8 +72,8 @@ pub enum AppendError {
         /// The largest value allowed.
         limit: u64,
     },
-    /// The disk failed, now or earlier. Nothing more can be appended; whether this group is durable
-    /// is unknown.
+    /// The disk failed, now or earlier. Nothing more can be appended; whether this record group is
+    /// durable is unknown.
     #[error(transparent)]
     Fault(#[from] DiskFault),
 }
@@ -158,7 +159,7 @@ impl RecordStream {
         inspect(disk, disk_id, visit).map(drop)
     }
 
-    /// The number of the newest group. This group and all groups before it are synced. The
+    /// The number of the newest record group. This group and all groups before it are synced. The
     /// numbering continues through all segments and restarts, and a restart never loses a synced
     /// group.
     pub const fn synced_group(&self) -> u64 {
@@ -168,17 +169,17 @@ impl RecordStream {
     /// Appends `records` as one group. All of them are durable when this returns `Ok`. After a
     /// crash before that, the stream has either all of them or none.
     ///
-    /// If the group is the first of a segment, the records of `carry` come before it. They are a
-    /// summary of everything appended before (vote, purge point, commit index), so that older
+    /// If the record group is the first of a segment, the records of `carry` come before it. They
+    /// are a summary of everything appended before (vote, purge point, commit index), so that older
     /// segments can be removed. [`RecordStream::open`] returns them like any others, so replaying
     /// them must be idempotent.
     ///
-    /// With `seal`, an empty record follows in a group of its own, with its own fsync. It proves
-    /// that the records before it were synced. So recovery never treats damage to them as an
+    /// With `seal`, an empty record follows in a record group of its own, with its own fsync. It
+    /// proves that the records before it were synced. So recovery never treats damage to them as an
     /// interrupted write. A seal can also be written without `records`, but not into an empty
     /// stream.
     ///
-    /// Returns where the group starts.
+    /// Returns where the record group starts.
     pub fn append_group(
         &mut self,
         records: &[RecordRef<'_>],
@@ -211,7 +212,7 @@ impl RecordStream {
     }
 
     /// Durably removes every segment before the one that contains `position`. The newest segment
-    /// that holds a group always stays. Returns how many were removed.
+    /// that holds a record group always stays. Returns how many were removed.
     pub fn remove_segments_before(&mut self, position: GroupPosition) -> Result<u64, DiskFault> {
         // An empty segment has no summary yet, so the one before it is still needed.
         let newest_needed = self.segment.number - u64::from(self.segment.is_empty());

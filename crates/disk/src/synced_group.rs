@@ -1,10 +1,10 @@
-//! A shared counter of the groups that a record stream has synced.
+//! A shared counter of the record groups that a record stream has synced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of the newest group that is known to be synced. It only grows. All clones share one
-/// atomic number.
+/// The number of the newest record group that is known to be synced. It only grows. All clones
+/// share one atomic number.
 #[derive(Clone, Debug, Default)]
 pub struct SyncedGroup(Arc<AtomicU64>);
 
@@ -20,7 +20,7 @@ impl SyncedGroup {
         self.0.fetch_max(group, Ordering::AcqRel);
     }
 
-    /// The newest group known to be synced; 0 if there is none.
+    /// The newest record group known to be synced; 0 if there is none.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Acquire)

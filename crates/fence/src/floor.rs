@@ -15,7 +15,8 @@ use crate::Stale;
 /// token issued before the restore, and check it before the mark. A mark below the floor can be
 /// deleted, because every token that passes the floor is above it.
 ///
-/// Like a mark, the floor never decreases, and it must be durable before any answer depends on it.
+/// Like a mark, the floor never decreases, and it must be durable before any response depends on
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Floor(u64);
 

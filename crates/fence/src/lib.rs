@@ -24,8 +24,8 @@
 //!
 //! # Putting it into your own storage
 //!
-//! Mark, answer and data change in **one** transaction, which is durable **before** the reply. Here
-//! `Disk` stands for any such transaction: a SQL transaction, a write batch, an atomic rename.
+//! Mark, response and data change in **one** transaction, which is durable **before** the reply.
+//! Here `Disk` stands for any such transaction: a SQL transaction, a write batch, an atomic rename.
 //!
 //! ```
 //! use leasehold_fence::{Admission, Mark, Stale};
@@ -72,13 +72,13 @@
 //! * Comparing for equality ("the token must be the current one"). Then the storage must learn of
 //!   every new holder before it can refuse the old one. Accept an equal token (the same holder
 //!   writes again) and a larger one (a newer holder). Equality is enough only if each holder first
-//!   stamps its token, as in `docs/databases.md`.
+//!   writes its token to the storage, as in `docs/databases.md`.
 //! * Reading without raising the mark. The old holder can then write between the new holder's read
 //!   and its write, and that update is lost.
 //! * Keeping the mark in memory. After a restart, a late write of a paused holder is accepted.
 //! * Serving from empty storage. After the loss of a volume, every old token is accepted.
 //! * Mistaking another write with the same token and sequence for a retry. Store a checksum of the
-//!   write with its answer, and refuse a write that differs.
+//!   write with its response, and refuse a write that differs.
 //! * Replying before the mark is durable, or making data and mark durable one after the other.
 //! * Checking the token on put, but not on delete, append, truncate or rename.
 //! * Deriving the mark from the data (the largest token stored beside a value). Deleting the data
@@ -86,11 +86,11 @@
 //! * Checking first and changing later without a lock in between. Then two writers can both pass
 //!   the check.
 //!
-//! # What is deliberately absent
+//! # Out of scope
 //!
-//! Clocks, leases and storage: the rule works even when the lease service is wrong, slow or down.
-//! Also absent is a proof that a token was ever issued. Any client with write access can present a
-//! huge token and lock out all others, so restrict write access first.
+//! This crate has no clocks, leases or storage. The rule works even when the lease service is
+//! wrong, slow or down. The crate does not verify that a token was ever issued. Any client with
+//! write access can present a huge token and lock out all others, so restrict write access first.
 #![no_std]
 
 mod floor;

@@ -20,9 +20,9 @@ pub struct Mark {
 /// What to do with a write that is not stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// A new write: apply it, and store this mark and the answer in the same transaction.
+    /// A new write: apply it, and store this mark and the response in the same transaction.
     Accept(Mark),
-    /// A retry of the write that set the mark: return the stored answer and apply nothing.
+    /// A retry of the write that set the mark: return the stored response and apply nothing.
     Repeat,
 }
 

@@ -32,9 +32,9 @@ pub enum Stale {
         /// The resource's high-water mark, which stays unchanged.
         mark: Mark,
     },
-    /// The token is below the floor. It was set when the storage was restored or pruned, or when
-    /// its lease cluster was lost.
-    #[error("token {presented} is below {floor}, the smallest accepted one; acquire a new lease")]
+    /// The token is below the floor. The floor was set when the storage was restored or pruned, or
+    /// when its lease cluster was lost.
+    #[error("token {presented} is below {floor}, the lowest accepted token; acquire a new lease")]
     BelowFloor {
         /// The token of the refused message.
         presented: FencingToken,

@@ -16,7 +16,7 @@ use crate::accept::call::CallInfo;
 pub struct Context {
     /// The client and its connection.
     pub call: CallInfo,
-    /// The id of the cluster that the client expects, if a header of the call names one.
+    /// The cluster id that the client expects, if it sent the header.
     pub expected_cluster: Option<String>,
     pub(crate) rules: Option<Reloadable<Rules>>,
 }

@@ -51,7 +51,7 @@ impl Messages {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
                 Some(Err(trailers)) => trailers.trailers_ref().map_or(Ok(()), check_status)?,
                 None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(Status::internal("the body ends within a message")),
+                None => return Err(Status::internal("the body ends in the middle of a message")),
             }
         }
     }

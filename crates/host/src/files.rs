@@ -15,7 +15,7 @@ const FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 /// The open file limit is too low for a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the limit of open files is {limit}, and at least {} are needed: raise it with `ulimit -n` or \
+    "the open file limit is {limit}, and at least {} are needed: raise it with `ulimit -n` or \
      LimitNOFILE=",
     FILES_RESERVED + CONNECTIONS_MIN
 )]
@@ -43,7 +43,7 @@ pub fn raise_open_files() -> u64 {
     let in_force = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => raised.current,
         Err(error) => {
-            tracing::warn!(%error, "the limit of open files cannot be raised to its hard limit");
+            tracing::warn!(%error, "the open file limit cannot be raised to its hard limit");
             limit.current
         }
     };
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soft_limit_becomes_the_hard_limit_but_never_infinite() {
+    fn the_soft_open_file_limit_is_raised_to_the_hard_limit_but_stays_finite() {
         for (current, maximum, raised) in [
             (Some(1_024), Some(4_096), 4_096),
             (Some(256), None, 10_240),

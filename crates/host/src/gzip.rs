@@ -1,8 +1,8 @@
-//! Inflates gRPC requests that are compressed with gzip, before a service reads them.
+//! Decompresses gRPC requests that are compressed with gzip, before a service reads them.
 //!
-//! One kilobyte can inflate to a megabyte, and a megabyte of empty blocks takes seconds. tonic
-//! would do both without yielding, and a port counts only the bytes on the wire. So this module
-//! inflates in small steps, and charges the call for the memory and the work.
+//! One kilobyte can expand to a megabyte, and a megabyte of empty blocks takes seconds to decode.
+//! tonic would decompress without yielding, and a port counts only the bytes on the wire. So this
+//! module decompresses in small steps, and charges the call for the memory and the work.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -26,11 +26,11 @@ use crate::envelope::{Messages, envelope};
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// The flag of a compressed message.
 const COMPRESSED: u8 = 1;
-/// The compressed bytes that are read per step. They inflate to at most 260 KiB.
+/// The compressed bytes that are read per step. They expand to at most 260 KiB.
 const STEP_BYTES: usize = 256;
 /// The memory of a decoder, without its output.
 const DECODER_BYTES: usize = 80 << 10;
-/// This much CPU time counts as one unit of work, like one received or inflated byte.
+/// This much CPU time counts as one unit of work, like one received or decompressed byte.
 const NANOSECONDS_PER_WORK: usize = 16;
 
 /// Wraps a body so that its messages are decompressed. `encoding` is the value of the header
@@ -91,7 +91,8 @@ impl Inflater {
             if bytes > self.max.value {
                 let reached = self.max.reached();
                 return Err(Status::out_of_range(format!(
-                    "the message inflates to {bytes} bytes or more: {reached}; send smaller ones"
+                    "the decompressed message has {bytes} bytes or more: {reached}; send smaller \
+                     messages"
                 )));
             }
         }
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_can_mix_plain_and_compressed_messages_and_its_largest_counts_as_memory() {
+    async fn a_stream_may_mix_plain_and_gzip_messages_and_is_charged_for_the_largest_message() {
         let (call, body) = request([zeros(0), envelope(0, b"plain"), zeros(MAX)].concat());
         let before = call.slot.charged();
         call.set_answered();
@@ -160,14 +161,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_above_the_limit_is_refused_before_its_end_is_read() {
+    async fn decompression_stops_as_soon_as_a_message_exceeds_the_size_limit() {
         assert_eq!(refusal(zeros(MAX + 1)).await, Code::OutOfRange);
         let with_damaged_end = [gzip(&vec![0; 2 * MAX]), vec![7]].concat();
         assert_eq!(refusal(envelope(COMPRESSED, &with_damaged_end)).await, Code::OutOfRange);
     }
 
     #[tokio::test]
-    async fn a_message_that_is_cut_short_or_has_bytes_after_its_end_is_refused() {
+    async fn a_gzip_message_that_is_truncated_or_has_trailing_bytes_is_refused() {
         let whole = gzip(b"a message");
         for length in 0..whole.len() {
             assert_eq!(refusal(envelope(COMPRESSED, &whole[..length])).await, Code::Internal);
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_costly_message_lets_other_tasks_run_and_counts_as_memory_meanwhile() {
+    async fn slow_decompression_yields_to_the_scheduler_and_counts_towards_the_memory_limit() {
         let (header, four_empty_blocks) = (&gzip(b"")[..10], [2, 8, 32, 128, 0]);
         let empty = envelope(COMPRESSED, &[header, &four_empty_blocks.repeat(4 * MAX)].concat());
         for data in [zeros(MAX), empty] {

@@ -21,7 +21,7 @@ pub(crate) fn usage() -> Option<Usage> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn linux_reports_the_memory_of_this_process() {
+    fn resident_memory_is_reported_only_on_linux() {
         let has_memory = super::usage().is_some_and(|usage| usage.resident_bytes > 0.0);
         assert_eq!(has_memory, cfg!(target_os = "linux"));
     }

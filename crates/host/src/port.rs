@@ -89,7 +89,7 @@ pub struct PortEnded {
 pub struct Port {
     name: &'static str,
     stopping: CancellationToken,
-    // Always one task. It is in a set, because dropping the set aborts the task.
+    // Contains exactly one task. A `JoinSet` is used because it aborts the task on drop.
     task: JoinSet<()>,
 }
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "macOS limits the backlog to 128")]
-    async fn a_burst_of_connections_waits_for_a_daemon_that_is_busy() {
+    async fn the_listen_backlog_holds_a_burst_of_connections() {
         let limit = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
         let address = ([127, 0, 0, 1], 0).into();
         let (address, _never_accepts) = listen("listen", address, None).await.unwrap();

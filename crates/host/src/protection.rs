@@ -54,8 +54,8 @@ impl Protection {
         self.rules.as_ref().map_or_else(String::new, |rules| rules.get().digest().to_owned())
     }
 
-    /// Adds the proof to a lease that a node grants. A client that has not presented the request id
-    /// gets none.
+    /// Adds the proof to a lease that a node grants. The proof is omitted unless the client has
+    /// presented the request id.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
         if let Standing::Held { token } = claim.standing
             && claim.request != RequestId::HIDDEN

@@ -33,7 +33,7 @@ const INCIDENT_LINES_MAX: u32 = 10_000;
 const WINDOW_MIN: Duration = Duration::from_secs(10);
 const WINDOW_MAX: Duration = Duration::from_secs(600);
 /// How many peers are counted separately per call site. All others share one count, because an
-/// attacker can name any number of peers.
+/// attacker can forge any number of peer ids.
 const PEERS_MAX: usize = 16;
 
 /// Suppresses repeated log lines. Cheap to clone; all clones share one table.
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_written_a_few_times_and_then_summed_up_at_growing_intervals() {
+    fn repeated_log_lines_are_suppressed_and_summarised_at_growing_intervals() {
         let mut table = Table::default();
         let mut now = SECOND;
         for window in [10, 20, 40, 80, 160, 320, 600, 600] {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_come_now_and_then_are_all_written() {
+    fn infrequent_log_lines_are_never_suppressed() {
         let mut table = Table::default();
         for minute in 1..100 {
             let now = 60 * minute * SECOND;
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_rate_limited_separately_and_their_number_is_bounded() {
+    fn logs_are_rate_limited_per_peer_for_a_bounded_number_of_peers() {
         let mut table = Table::default();
         assert_eq!(written(&mut table, &kind(Some(1)), SECOND, 1_000), 5);
         assert_eq!(written(&mut table, &kind(Some(2)), SECOND, 1_000), 5);

@@ -48,8 +48,8 @@ impl TlsSection {
         let Self { certificate, key, ca, certificate_needed, allowed, plain_text } = self;
         let is_local = listen.ip().to_canonical().is_loopback();
         if certificate.is_none() && !plain_text.unwrap_or(is_local) {
-            let allowed = "a certificate and its key, or `plain_text = true`, \
-                 because other machines reach this port";
+            let allowed = "a certificate and its key, or `plain_text = true`, because other \
+                 machines can reach this port";
             return Err(BadField::new("certificate", "nothing", allowed));
         }
         let pair = [("certificate", &certificate), ("key", &key)];
@@ -59,7 +59,7 @@ impl TlsSection {
             return Err(BadField::new(missing, "nothing", "the path of a PEM file"));
         }
         if certificate_needed == Some(true) && ca.is_none() {
-            let allowed = "the CA of the certificates that clients need";
+            let allowed = "the CA that signs the client certificates";
             return Err(BadField::new("ca", "nothing", allowed));
         }
         let allowed = allowed.map(|all| all.iter().map(|one| Pattern::new(one)).collect());
@@ -67,7 +67,7 @@ impl TlsSection {
             .transpose()
             .map_err(|bad: BadField| BadField { field: "allowed".into(), ..bad })?;
         if allowed.is_some() && ca.is_none() {
-            let expected = "the CA of the certificates that `allowed` names";
+            let expected = "the CA that signs the certificates listed in `allowed`";
             return Err(BadField::new("ca", "nothing", expected));
         }
         let security = PortSecurity {
@@ -88,7 +88,7 @@ impl TlsSection {
 
 impl PortSecurity {
     /// Converts back to a config section for the port at `listen`. Omits the implied `plain_text`
-    /// of a local port, because a copy of that line would later open a public port.
+    /// of a local port, because an operator could copy that line to a public port's config.
     pub fn section(&self, listen: SocketAddr) -> TlsSection {
         let TlsFiles { certificate, key, ca } = self.tls.clone().unwrap_or_default();
         let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_on_a_port_for_other_machines_must_be_asked_for() {
+    fn plain_text_on_a_non_loopback_address_requires_an_explicit_opt_in() {
         assert!(section("", "127.0.0.1:1").is_ok_and(|port| port.plain_text));
         assert!(section("", "[::1]:1").is_ok());
         for listen in ["0.0.0.0:1", "10.0.0.7:1", "[::]:1"] {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_printed_section_of_a_local_port_does_not_open_a_public_one() {
+    fn the_printed_config_of_a_loopback_port_does_not_enable_plain_text_on_a_public_port() {
         for (text, listen, opens) in
             [("", "127.0.0.1:1", false), ("plain_text = true", "[::]:1", true)]
         {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_section_is_refused_with_the_missing_key() {
+    fn an_incomplete_tls_config_error_reports_the_missing_setting() {
         for (text, missing) in [
             ("certificate = 'a'", "key"),
             ("key = 'a'", "certificate"),

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_lost_while_stderr_fails_and_a_torn_line_is_ended_first() {
+    fn a_stderr_error_drops_lines_and_the_next_write_terminates_the_partial_line() {
         let (queue, written, answer) = scripted_queue();
         queue.push(b"one\ntwo\n");
         written.recv().expect("the thread writes");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_ends_although_stderr_blocks() {
+    fn flush_times_out_if_stderr_blocks() {
         let (queue, written, _answer) = scripted_queue();
         queue.push(b"first\n");
         written.recv().expect("the thread writes");

@@ -58,14 +58,14 @@ mod tests {
     use crate::log::{LogConfig, LogFormat, start_log};
 
     #[tokio::test]
-    async fn a_failure_names_the_task_and_says_how_it_ended() {
+    async fn a_task_failure_reports_the_task_name_and_whether_it_exited_or_panicked() {
         let ended = supervise("hub", async {}).await;
         assert!(ended.to_string().starts_with("the task \"hub\" exited"), "{ended}");
         assert_eq!(supervise("hub", async { panic!("a bug") }).await.how, "panicked");
     }
 
     #[test]
-    fn a_panic_is_logged_and_ends_the_process_unless_its_thread_is_spared() {
+    fn a_panic_is_logged_and_exits_the_process_unless_the_thread_is_exempt() {
         // The hook is global, so this test runs itself in a child process.
         if let Ok(name) = env::var("PANICKING_THREAD") {
             start_log(&LogConfig { format: LogFormat::Text, filter: "error".into() })

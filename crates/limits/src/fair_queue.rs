@@ -4,10 +4,10 @@
 //! One turn serves [`TURN_BYTES`] of one connection. So the wait of a request depends on the number
 //! of other connections and callers, not on how much they have sent.
 //!
-//! One caller can fill at most half of the queue. If a new job does not fit, the connection with
-//! the most queued bytes loses its newest job, but only if it has more queued bytes than the new
-//! job's connection would have. Between two callers, the bytes of all their connections count. So
-//! a flood costs the flooding client its own requests.
+//! One caller can fill at most half of the queue. If a new job does not fit, the queue evicts the
+//! newest job of the connection with the most queued bytes. It does so only if that connection has
+//! more bytes than the new job's connection would have. Different callers are compared by their
+//! total bytes. So a flooding client loses only its own requests.
 //!
 //! Out of scope: priorities (use several queues) and timeouts.
 
@@ -19,7 +19,7 @@ use slab::Slab;
 
 use crate::limit::Limit;
 
-/// Bytes of one connection that are served before the next one has its turn.
+/// The round-robin quantum: how many bytes are served from one connection at a time.
 pub const TURN_BYTES: usize = 4 << 10;
 
 /// While there are at most this many callers, a caller without jobs keeps its map entry. So a
@@ -117,7 +117,8 @@ impl<T> FairQueue<T> {
         self.order.is_empty()
     }
 
-    /// The limit that another job would exceed, and its caller if the limit is only that caller's.
+    /// The limit that another job would exceed. Also returns the caller if it is a per-caller
+    /// limit.
     fn exceeded(&self, caller: Caller, bytes: usize) -> Option<(Limit, Option<Caller>)> {
         let own = self.callers.get(&caller).map_or(Usage::default(), |caller| caller.used);
         match own.exceeds(bytes, self.jobs_max.share(), self.bytes_max.share()) {
@@ -131,8 +132,8 @@ impl<T> FairQueue<T> {
         self.lists.len() == 1
     }
 
-    /// Adds a job behind the others of its connection. Jobs that are removed to make room go to
-    /// `displaced`, each with the error for its client.
+    /// Appends a job to its connection's queue. Evicted jobs are passed to `displaced`, each with
+    /// the error for its client.
     ///
     /// # Errors
     /// The job itself and [`Fault::QueueFull`], if there is no room for it.
@@ -163,12 +164,12 @@ impl<T> FairQueue<T> {
         self.exceeded(source.caller, bytes).is_none()
     }
 
-    /// Like [`Self::push`], even if the queue is full.
+    /// Like [`Self::push`], but ignores the limits.
     pub fn push_unbounded(&mut self, source: Source, bytes: usize, job: T) {
         self.put(source, bytes, job, false);
     }
 
-    /// Puts a job back in front of the others of its connection, even if the queue is full.
+    /// Returns a job to the front of its connection's queue, ignoring the limits.
     pub fn give_back(&mut self, source: Source, bytes: usize, job: T) {
         self.put(source, bytes, job, true);
     }
@@ -179,7 +180,7 @@ impl<T> FairQueue<T> {
         Some(&mut self.nodes[first].job)
     }
 
-    /// Takes out the job that is served next.
+    /// Removes and returns the next job.
     pub fn take_next(&mut self) -> Option<T> {
         let (source, list) = self.next_list()?;
         let (job, bytes) = self.remove(source, list.first);
@@ -216,7 +217,7 @@ impl<T> FairQueue<T> {
         taken
     }
 
-    /// Takes out every job for which `is_wanted` returns true.
+    /// Removes and returns every job for which `is_wanted` returns true.
     pub fn take_all(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         for source in self.sources() {
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn one_connection_is_served_in_order() {
+    fn jobs_from_one_connection_are_served_in_fifo_order() {
         let mut queue = queue(100);
         let only = source(1, 1);
         put(&mut queue, only, 9);
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_waits_one_turn_per_other_connection() {
+    fn connections_of_one_caller_are_served_round_robin() {
         let mut queue = queue(10_000);
         (1..=9).for_each(|connection| drop(put(&mut queue, source(1, connection), 500)));
         put(&mut queue, source(1, 10), 1);
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn each_caller_gets_one_turn_regardless_of_its_connection_count() {
+    fn callers_are_served_round_robin_regardless_of_their_connection_count() {
         let mut queue = queue(10_000);
         (1..=100).for_each(|connection| drop(put(&mut queue, source(1, connection), 40)));
         put(&mut queue, source(2, 101), 9);
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_limit_that_was_reached() {
+    fn a_queue_full_error_reports_which_limit_was_reached() {
         // Each caller adds one job, in turn, until one is refused.
         let refusal = |callers: u64, bytes| {
             let mut queue = FairQueue::new(QUEUE_COMMANDS.with(10), QUEUE_BYTES.with(1_000));
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn one_caller_fills_half_of_the_queue_and_leaves_the_rest_to_others() {
+    fn one_caller_can_fill_at_most_half_of_the_queue() {
         let mut queue = queue(10);
         put(&mut queue, source(1, 1), 5);
         let refused = queue.push(source(1, 1), JOB, (source(1, 1), 9), &mut Vec::new());
@@ -441,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flooding_connection_loses_its_newest_job_to_another_at_the_same_address() {
+    fn a_flooding_connection_has_its_newest_jobs_evicted_for_others_from_the_same_ip() {
         let mut queue = queue(10);
         put(&mut queue, source(1, 1), 5);
         assert_eq!(put(&mut queue, source(1, 2), 2), [(source(1, 1), 4), (source(1, 1), 3)]);
@@ -450,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_full_queue_the_largest_caller_makes_room_for_a_new_one() {
+    fn a_full_queue_evicts_a_job_from_the_busiest_caller_to_admit_a_new_caller() {
         let mut queue = queue(10);
         put(&mut queue, source(1, 1), 5);
         put(&mut queue, source(2, 2), 4);
@@ -471,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_job_is_served_in_parts_and_others_come_in_between() {
+    fn a_large_job_is_split_and_interleaved_with_other_jobs() {
         let mut queue = queue(10);
         let (large, small) = (source(1, 1), source(1, 2));
         let mut displaced = Vec::new();
@@ -496,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_taken_out_of_turn_and_the_rest_stays_linked() {
+    fn removing_jobs_by_predicate_keeps_the_remaining_jobs_queued() {
         let mut queue = queue(100);
         for connection in 1..=3 {
             put(&mut queue, source(1, connection), 6);
@@ -545,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn two_callers_with_one_job_on_each_connection_make_room_for_a_third() {
+    fn a_full_queue_admits_a_new_caller_even_if_every_connection_has_only_one_job() {
         let mut queue = queue(10);
         (0..10).for_each(|number| drop(put(&mut queue, source(number % 2, number), 1)));
         assert_eq!(put(&mut queue, source(3, 10), 2).len(), 2);

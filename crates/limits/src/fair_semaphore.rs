@@ -68,8 +68,8 @@ impl FairSemaphore {
         permit.await.unwrap_or(Err(Fault::ShuttingDown))
     }
 
-    /// Refuses new calls. Waits until the calls that are already in the queue have had their
-    /// permits, and all permits have been released.
+    /// Refuses new calls. Waits until all queued calls have been served and all permits are
+    /// released.
     pub async fn close(&self) {
         self.0.state.lock().is_closed = true;
         while self.0.state.lock().free < self.0.permits {

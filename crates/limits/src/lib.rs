@@ -1,9 +1,10 @@
 //! Bounds the memory and work that a client can cause: one [`table`] of named limits, and the
 //! primitives that enforce them.
 //!
-//! * [`Quota`]: how many things are open at one time. A [`Pool`] evicts where a quota refuses.
-//! * [`FairQueue`]: how much work waits, and whose work is next. [`FairSemaphore`] is built on it.
-//! * [`Rate`]: how many requests come within a second.
+//! * [`Quota`]: limits concurrent use by refusing new requests. A [`Pool`] evicts old permits
+//!   instead.
+//! * [`FairQueue`]: bounds queued work and serves it round-robin. [`FairSemaphore`] is built on it.
+//! * [`Rate`]: limits requests per second.
 //!
 //! Each primitive counts per [`Caller`](leasehold_types::Caller), and its errors name the limit. To
 //! add a limit, add a row to the table and pass it to a primitive.

@@ -1,7 +1,7 @@
 //! A counting limit that evicts existing permits instead of refusing new ones.
 //!
 //! A holder needs a connection and a session before it can show that it has a lease. So the server
-//! must admit every new one, and end others to make room.
+//! must admit every new connection and session, and evict older ones.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -35,17 +35,16 @@ const EVICTION_DIVISOR: usize = 64;
 ///
 /// Holders are spared unless they make up more than 7/8 of the candidates. The rest is headroom, so
 /// that a new client is not evicted before its first renewal. Victims come first from the caller
-/// with the most candidates, then from its connection with the most, then from the oldest
-/// connection.
+/// with the most candidates, then from that caller's connection with the most candidates, then from
+/// the oldest connection.
 pub fn choose_victims(mut candidates: Vec<(Source, Priority, u64)>) -> impl Iterator<Item = u64> {
     let all = candidates.len();
     let others = candidates.iter().filter(|(_, priority, _)| *priority != Priority::Holder).count();
     let of_holders = others * HEADROOM_DIVISOR < all;
     candidates.retain(|(_, priority, _)| (*priority == Priority::Holder) == of_holders);
     candidates.sort_unstable_by_key(|(source, _, key)| (*source, Reverse(*key)));
-    // A candidate's rank is the number of candidates that its connection and its caller would have
-    // left. So one eviction cannot take everything from a caller that is only a little larger than
-    // the next.
+    // Rank each candidate by how many its connection and its caller would have left. This spreads
+    // evictions over callers of similar size.
     let mut ranked = Vec::with_capacity(candidates.len());
     for of_caller in candidates.chunk_by(|a, b| a.0.caller == b.0.caller) {
         let connections = of_caller.chunk_by(|a, b| a.0 == b.0);
@@ -162,10 +161,10 @@ mod tests {
         Source { caller: Caller::from_number(caller), connection }
     }
 
-    /// Attackers have one to eight addresses, among them that of the honest client. They use few
+    /// Attackers have one to eight addresses, including the honest client's address. They use few
     /// or many connections, with or without leases.
     #[test]
-    fn a_newcomer_has_time_for_a_renewal_however_the_pool_is_filled() {
+    fn a_new_session_in_a_flooded_pool_is_not_evicted_before_it_can_renew() {
         for (callers, connections) in [(1, 1), (1, u64::MAX), (2, 50), (8, 8), (8, u64::MAX)] {
             for have_leases in [false, true] {
                 let pool = Pool::new(SESSIONS.with(1_000), STREAMS_PER_CLIENT);
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flooding_caller_evicts_its_own_permits_with_a_limit_error() {
+    fn a_flooding_connection_evicts_only_its_own_sessions() {
         for flooder in [source(1, 2), source(2, 2)] {
             let pool = Pool::new(SESSIONS.with(10), STREAMS_PER_CLIENT);
             let mut idle = pool.take(source(1, 1));

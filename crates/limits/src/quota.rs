@@ -61,7 +61,8 @@ impl Quota {
         (self.all, self.ordinary.lock().total + self.reserve.lock().total)
     }
 
-    /// Takes a permit for `count` items. `is_holder`: whether the client has shown a live claim.
+    /// Takes a permit for `count` items. `is_holder`: whether the client is known to have a live
+    /// claim.
     ///
     /// # Errors
     /// [`Fault::QueueFull`].
@@ -116,7 +117,7 @@ mod tests {
     use crate::table::{STREAMS_PER_CLIENT, WATCHES};
 
     #[test]
-    fn one_caller_takes_half_or_its_own_limit_and_leaves_the_rest_to_others() {
+    fn a_caller_is_limited_to_half_of_the_quota_or_to_a_lower_per_client_limit() {
         let all = WATCHES.with(6);
         let smaller = STREAMS_PER_CLIENT.with(2);
         for (per_caller, own) in [(STREAMS_PER_CLIENT, all.share()), (smaller, smaller)] {
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn eight_callers_leave_room_for_a_ninth_and_for_a_holder_with_their_address() {
+    fn eight_callers_cannot_exhaust_the_quota_and_lease_holders_have_a_reserve() {
         let quota = Quota::new(WATCHES.with(1_000), STREAMS_PER_CLIENT);
         let take = |caller, is_holder| quota.take(Caller::from_number(caller), is_holder, 1).ok();
         let all_of = |caller| std::iter::from_fn(move || take(caller, false));

@@ -19,7 +19,7 @@ const ALL: bool = false;
 macro_rules! limits {
     ($group:ident: $($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal,
         $whose:ident $(, $least:expr => $most:expr)?;)*) => {
-        /// A group of rows. A daemon has a counter for each row of its groups.
+        /// A group of limits. A daemon exports one counter for each limit in its groups.
         pub const $group: &[Limit] = &[$($row,)*];
     $(
         #[doc = concat!("`", stringify!($name), "`: ", $unit, ".")]
@@ -80,10 +80,10 @@ macro_rules! node_limits {
                 }
             )*
 
-            /// Checks each setting against its row.
+            /// Checks that each setting is within its allowed range.
             ///
             /// # Errors
-            /// [`BadField`] names the first value that is not allowed.
+            /// [`BadField`] for the first value that is not allowed.
             pub fn check(&self) -> Result<(), BadField> {
                 $($row.configured(self.$name)?;)*
                 Ok(())
@@ -118,7 +118,7 @@ node_limits! {
     BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL;
     /// Four batches keep both the disk and the network busy.
     BATCHES_IN_FLIGHT batches_in_flight_max = 4, "batches in flight", ALL;
-    /// Renewals have a queue of their own, with the same limits.
+    /// Renewals have their own queue, with the same limits.
     QUEUE_COMMANDS queue_commands_max = 65_536, "queued commands", ALL;
     QUEUE_BYTES queue_bytes_max = 16 * MIB, "bytes of queued commands", ALL;
 }

@@ -46,7 +46,7 @@ pub enum LoadError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The reload thread could not be spawned.
-    #[error("the thread that reads changed files cannot be started")]
+    #[error("the thread that reloads changed files cannot be started")]
     Thread(#[from] io::Error),
 }
 
@@ -83,7 +83,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         Ok(this)
     }
 
-    /// The value of the newest valid files.
+    /// The most recent successfully loaded value.
     pub fn get(&self) -> Arc<T> {
         self.newest.borrow().clone()
     }
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_guard_postpones_a_reload_but_not_the_initial_load() {
+    async fn a_failing_guard_callback_postpones_a_reload_but_not_the_initial_load() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let ((agree, agrees), (count, mut asked)) = (watch::channel(false), watch::channel(0));
         let guard = move |_: &[Vec<u8>], _: &[Vec<u8>]| {
@@ -213,10 +213,10 @@ mod tests {
         assert_eq!(*value.get(), "new");
     }
 
-    /// Each case has two files that begin with 1. A step gives one of them a new text, or deletes
-    /// it. The cases run side by side, because each step takes two seconds.
+    /// Each case starts with two files that contain `1`. Each step rewrites or deletes one file.
+    /// The cases run concurrently, because a step takes two seconds.
     #[tokio::test]
-    async fn the_value_is_that_of_the_newest_valid_files() {
+    async fn a_reload_applies_valid_files_and_otherwise_keeps_the_previous_value() {
         let cases = [
             [(0, Some("2")), (0, Some("1"))],
             [(1, Some("2")), (0, Some("3"))],

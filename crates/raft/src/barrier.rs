@@ -1,12 +1,11 @@
 //! Linearizable reads, by Raft's ReadIndex (Ongaro, PhD thesis, 6.4).
 //!
-//! Each read needs a read point: a log position that covers everything answered before the read. A
-//! leader may return a read point only after a majority has confirmed its leadership. A node can
-//! answer the read when it has applied the log up to the read point. Reads that wait at the same
-//! time share one read point.
+//! Each read needs a read point: a log position that covers all requests that completed before the
+//! read. A leader may return a read point only after a majority has confirmed its leadership. A
+//! node can answer the read when it has applied the log up to the read point. Reads that wait at
+//! the same time share one read point.
 //!
-//! Deliberately absent: leader leases for reads, because they rely on the election timers of other
-//! machines.
+//! Reads do not use leader leases, because they rely on the election timers of other machines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,14 +36,14 @@ pub(crate) type BarrierPassed = oneshot::Receiver<Result<(), Fault>>;
 /// The largest number of barriers that can wait at the same time.
 pub(crate) const WAITERS_MAX: usize = leasehold_limits::table::READS_WAITING.value;
 
-/// Gets read points: from this node if it leads, otherwise from the leader.
+/// Gets read points: from this node if it is the leader, otherwise from the leader.
 pub(crate) struct ReadPoints<RT: AsyncRuntime> {
     pub(crate) replica: Arc<Replica<RT>>,
     pub(crate) queue: Arc<Queue<RT::Instant>>,
 }
 
 impl<RT: AsyncRuntime> ReadPoints<RT> {
-    /// Gets a read point from this node. Fails if this node does not lead.
+    /// Gets a read point from this node. Fails if this node is not the leader.
     pub(crate) async fn as_leader(&self) -> Result<LogId, Fault> {
         let wait = self.replica.timing.barrier_deadline + self.replica.latencies.allowance();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(wait);

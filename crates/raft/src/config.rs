@@ -82,10 +82,10 @@ pub struct Limits {
     pub segment_bytes: u64,
     /// A segment file grows by this many bytes at a time, which are filled with zeros in advance.
     pub segment_step_bytes: u64,
-    /// How often the synced log position of a peer is persisted, in groups (one group per fsync).
-    /// The position is used to detect a peer on an old copy of its disk. After this node restarts,
-    /// a copy that lags by fewer groups can go unnoticed. At 1,000 groups a second, the default
-    /// writes one small file every four seconds.
+    /// How often the synced log position of a peer is persisted, in record groups (one group per
+    /// fsync). The position is used to detect a peer on an old copy of its disk. After this node
+    /// restarts, a copy that lags by fewer groups can go unnoticed. At 1,000 groups a second, the
+    /// default writes one small file every four seconds.
     pub groups_unsaved_max: u64,
 }
 
@@ -126,7 +126,8 @@ pub struct SnapshotPolicy {
     pub entries: u64,
     /// Take a snapshot when the log in memory exceeds this many bytes.
     pub bytes: u64,
-    /// Entries to keep although the snapshot covers them, for followers that lag only a little.
+    /// How many log entries to keep after a snapshot, so that slightly lagging followers can catch
+    /// up.
     pub keep: u64,
 }
 
@@ -164,7 +165,7 @@ impl NodeConfig {
     /// Checks that the values are allowed and consistent.
     ///
     /// # Errors
-    /// [`BadField`] names the first invalid value.
+    /// [`BadField`] for the first invalid value.
     pub fn check(&self) -> Result<(), BadField> {
         self.settings.check().map_err(|bad| bad.inside("settings"))?;
         if self.snapshots.entries == 0 {

@@ -96,7 +96,7 @@ pub fn recover(disk: Arc<dyn Disk>, options: StreamOptions) -> Result<RecoveredL
     })
 }
 
-/// Decodes a snapshot into its head and its state. Before initialisation there is no state.
+/// Decodes a snapshot into its header and its state. Before initialisation there is no state.
 pub fn open_snapshot(bytes: Bytes) -> Result<(pb::SnapshotHead, Option<LeaseState>), String> {
     let in_one_line = |error: snapshot::BadSnapshot| leasehold_types::with_causes(&error);
     let document = Document::open(bytes).map_err(in_one_line)?;

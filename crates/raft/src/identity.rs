@@ -10,7 +10,7 @@ use leasehold_types::ClusterId;
 
 use crate::library::types::{ClusterKey, Membership};
 
-/// A membership entry names a different cluster than this node's. This can only happen if two
+/// A membership entry belongs to a different cluster than this node. This can only happen if two
 /// clusters added the node concurrently.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(

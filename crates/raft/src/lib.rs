@@ -11,13 +11,13 @@
 //!           (proposer: one task)      (library)  (log, peers)  (state machine: one task)
 //! ```
 //!
-//! Reading order: `propose` (from a command to a stamped log entry), `state_machine`, `log`, `peer`
-//! (calls between nodes), `leadership`, `barrier`, `membership`, then `node` (how they are put
-//! together). `library` has the types that openraft works with.
+//! Reading order: `propose` (from a command to a timestamped log entry), `state_machine`, `log`,
+//! `peer` (calls between nodes), `leadership`, `barrier`, `membership`, then `node` (how they are
+//! put together). `library` has the types that openraft works with.
 //!
 //! Invariants:
-//! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term
-//!   in which it was stamped.
+//! * **Only the leader timestamps entries with lease time.** The log accepts an entry only in the
+//!   term in which it was timestamped.
 //! * **Durable before acknowledged.** A vote, an append or a snapshot is acknowledged only when it
 //!   is on disk. A failed fsync stops the node.
 //! * **A node that lost its data must not vote.** In every call between nodes, each side checks the
@@ -27,8 +27,8 @@
 //! * **Everything runs on any [`AsyncRuntime`]**, so that a simulator can control time, threads and
 //!   network. Only [`grpc`] needs the tokio runtime.
 //!
-//! Deliberately absent: leader leases for reads, and decisions about leases, which
-//! `leasehold-core` makes. Clients, not nodes, retry commands whose outcome is unknown.
+//! Out of scope: leader leases for reads, and decisions about leases, which `leasehold-core` makes.
+//! Clients, not nodes, retry commands whose outcome is unknown.
 
 mod barrier;
 mod config;

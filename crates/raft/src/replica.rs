@@ -82,7 +82,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
             .map(|(_, id)| id)
     }
 
-    /// Starts a leadership transfer, if this node leads.
+    /// Starts a leadership transfer, if this node is the leader.
     ///
     /// From then on, the consensus library refuses all requests, and the transfer cannot be
     /// aborted. So this node steps down if the successor has not taken over after
@@ -117,7 +117,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         self.peers.call(node, lane, call, self.timing.answer_max).await
     }
 
-    /// Waits for `work` for `timeout`, and longer if disks or links are slow.
+    /// Runs `work` with a timeout, which is extended if disks or links are slow.
     pub(crate) async fn timeout<F>(&self, timeout: Duration, work: F) -> Option<F::Output>
     where
         F: Future + Send,

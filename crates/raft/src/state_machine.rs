@@ -248,7 +248,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     /// metadata, so the first argument is not needed.
     async fn install_snapshot(&mut self, _: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
-        // The old state is freed first, so that the new one fits. An error stops the node anyway.
+        // Free the old state first, to limit peak memory. It is not needed after an error, because
+        // the node then stops.
         let old = self.state.take();
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
             drop(old);

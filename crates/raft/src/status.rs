@@ -34,7 +34,7 @@ pub struct NodeStatus {
     pub claims: u64,
     /// The last fencing token issued, according to the applied state.
     pub last_token: Option<FencingToken>,
-    /// On the leader: whether a majority answered recently. On a follower: whether it knows a
+    /// On the leader: whether a majority responded recently. On a follower: whether it knows a
     /// leader.
     pub has_quorum: bool,
     /// Whether this node accepts requests now. A leader must have applied an entry of its term, and

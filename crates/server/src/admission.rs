@@ -4,8 +4,8 @@
 //! another cluster, it lacks the permission, the node is stopping, or the caller is above
 //! `requests_per_client_max`. Renewals, releases and cancels need no permission and are not
 //! rate-limited, so that a holder can always keep or end its lease. Each session, watch and waiting
-//! call needs a *permit*. At the limit, a new session evicts another one, and the other two are
-//! refused. Costly work waits for its *turn*.
+//! call needs a *permit*. At the limit, a new session evicts another one, but a new watch or
+//! waiting call is refused. Expensive work waits in a fair queue for its *turn*.
 //!
 //! An admitted request can still fail validation, or find a full queue in its session, in the
 //! proposer, or while waiting for a turn. The port limits connections, memory and message size.
@@ -26,12 +26,12 @@ use tokio_util::sync::CancellationToken;
 const CONCURRENT_READS: usize = 64;
 /// How many large responses are built concurrently. A page of a list can take a megabyte of memory.
 const CONCURRENT_LARGE_RESPONSES: usize = 2;
-/// The memory of a waiting call, in addition to that of any call.
+/// The additional memory of a waiting call.
 const WAITING_BYTES: usize = 4 << 10;
 /// The additional memory of a watch.
 const WATCH_BYTES: usize = 6 << 10;
 
-/// The admission checks for a call, beyond those of cluster id and permission.
+/// The admission checks for a call, in addition to the cluster id and permission checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
     /// Refused during shutdown, and counted towards `requests_per_client_max`.
@@ -80,8 +80,8 @@ impl Admission {
         }
     }
 
-    /// Admits a request for the resource or prefix `name`. This comes before the check of its
-    /// fields, so that a client without the permission learns nothing from an error.
+    /// Admits a request for the resource or prefix `name`. Admission runs before validation, so
+    /// that errors do not leak information to unauthorized clients.
     pub(crate) fn admit(
         &self,
         context: &Context,
@@ -118,7 +118,7 @@ impl Admission {
 
     /// Fails if a client expects a cluster other than this node's.
     fn refuse_other_cluster(&self, expected: &str) -> Result<(), Fault> {
-        // Without a cluster, the node could join another one while the call waits for a leader.
+        // An uninitialised node could join a different cluster while the call waits for a leader.
         let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
         if own.as_str() == expected {
             return Ok(());
@@ -130,7 +130,8 @@ impl Admission {
         })
     }
 
-    /// At `sessions_max`, this evicts a session, because the new one may be a holder's.
+    /// At `sessions_max`, this evicts a session, because the new session may belong to a lease
+    /// holder.
     pub(crate) fn permit_session(&self, context: &Context) -> Result<PoolPermit, Fault> {
         context.call.add_overhead(STREAM_BYTES)?;
         Ok(self.sessions.take(context.source()))
@@ -158,8 +159,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Waits for the turn to respond to a command. Only multi-claim renewals from an address over
-    /// its work budget wait, because the log renews claims faster than a node can send responses.
+    /// Throttles the response to a multi-claim renewal if the client's address is over its work
+    /// budget. This is needed because the log renews claims faster than a node can send responses.
     /// `behind` is the number of claims in the renewals queued after this one.
     pub(crate) async fn wait_for_response_turn(
         context: &Context,

@@ -11,7 +11,7 @@ use crate::calls::admin::backup_to_wire;
 use crate::error::ServeError;
 
 /// The offline equivalent of the `Backup` RPC. Changes nothing in the directory. `None` if the node
-/// belongs to no cluster.
+/// does not belong to a cluster.
 ///
 /// # Errors
 /// [`ServeError::OpenDisk`] if the node runs, [`ServeError::Read`] if its data is damaged.

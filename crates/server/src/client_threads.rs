@@ -13,9 +13,9 @@ const NAME: &str = "leasehold-clients";
 /// The names of the threads that serve clients. A panic there ends only its task, so that one bad
 /// request cannot stop every node.
 pub const CLIENT_THREADS: &[&str] = &[NAME, leasehold_host::HTTP_THREAD];
-/// After this many tasks, a thread takes one from tokio's global queue. The tasks that carry the
-/// cluster's responses are in that queue, because another thread wakes them. With tokio's default,
-/// they would wait for seconds during a flood of client messages.
+/// Each thread polls tokio's global queue after this many tasks. The tasks that carry the cluster's
+/// responses are in that queue, because another thread wakes them. With tokio's default, they would
+/// wait for seconds during a flood of client messages.
 const TASKS_PER_ANSWER: u32 = 2;
 
 /// The runtime for client tasks. Dropping it ends these tasks, but does not wait for them.
@@ -37,14 +37,14 @@ impl ClientThreads {
         let runtime = builder.enable_all().build()?;
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
         thread::Builder::new().name(NAME.to_owned()).spawn(move || {
-            // Nothing is ever sent: the sender is dropped.
+            // Completes when the sender is dropped.
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         })?;
         Ok(Self { runtime: handle, _stop: Some(stop) })
     }
 
-    /// Starts no threads: client tasks run on the runtime of the caller. A simulator uses this,
+    /// Runs client tasks on the caller's runtime, without extra threads. A simulator uses this,
     /// because it has only one thread.
     pub(crate) fn none() -> Self {
         Self { runtime: Handle::current(), _stop: None }

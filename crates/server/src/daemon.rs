@@ -12,7 +12,8 @@ use crate::pipeline::Pipeline;
 
 /// How long a scrape waits for the state machine, which may be installing a snapshot.
 const QUERY_MAX: Duration = Duration::from_secs(1);
-const NOT_COMPARED: &str = "the leader has not answered its calls, so its log may be behind";
+const NOT_COMPARED: &str =
+    "the leader has not responded to this node, so the local log may be behind";
 
 #[tonic::async_trait]
 impl Daemon for Pipeline {
@@ -34,10 +35,10 @@ impl Daemon for Pipeline {
         if self.node.was_removed() {
             return Err("it was removed from its cluster".into());
         } else if status.members.iter().all(|member| member.node_id() != status.node_id) {
-            return Err("it belongs to no cluster: run `leasehold status`".into());
+            return Err("it does not belong to a cluster: run `leasehold status`".into());
         }
         let Some(leader) = status.leader.filter(|_| status.serving && status.has_quorum) else {
-            return Err("it knows no leader with a majority".into());
+            return Err("it has no leader with a quorum".into());
         };
         let Some(peer) = self.node.measurements().peers.remove(&leader.node_id()) else {
             let leads = leader.node_id() == status.node_id;
@@ -47,7 +48,7 @@ impl Daemon for Pipeline {
         match peer.applied_index.filter(|_| peer.answers).map(|it| it.saturating_sub(own)) {
             None => Err(NOT_COMPARED.into()),
             Some(0 | 1) => Ok(()),
-            Some(lag) => Err(format!("its log is {lag} entries behind that of {}", leader.name)),
+            Some(lag) => Err(format!("its log is {lag} entries behind {}", leader.name)),
         }
     }
 
@@ -82,7 +83,7 @@ impl Daemon for Pipeline {
             [],
             spare,
         );
-        // During a replacement, two members can have one name.
+        // During a replacement, two members can have the same name.
         let mut peers: Vec<_> =
             measured.peers.values().map(|it| ([it.name.as_str()], it)).collect();
         peers.sort_by_key(|(name, peer)| (*name, !peer.answers));

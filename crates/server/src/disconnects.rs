@@ -3,9 +3,9 @@
 //!
 //! The node cannot know whether the client has died or moved to another node. So the state machine
 //! decides: the claim ends only if it still waits, and if its last request came on the closed
-//! connection. A request that was still in the log at the disconnect keeps the claim, because it
-//! can be applied after its own retry on a new connection. Such a claim expires with its ttl, as it
-//! does after any failure here.
+//! connection. The claim is kept if a request was still in flight at the disconnect, because that
+//! request can be applied after its own retry on a new connection. Such a claim expires after its
+//! ttl, as it does if the withdrawal fails.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! Also reports each leader change to the recorder.
 //!
 //! A node's status changes with every batch, but its leader and the members rarely do. One task
-//! follows the status, so that sessions wake up only for them.
+//! follows the status, so that sessions wake up only when the leader or the members change.
 
 use std::sync::Arc;
 

@@ -6,10 +6,10 @@
 //! calls and sessions), `hub` (delivers events), `waiting` (renews the claims of waiting calls),
 //! `daemon`, `metrics` and `history` (what operators see).
 //!
-//! Each piece of state has one owner: the node owns the replicated state, the hub the recent events
-//! and the subscriptions, the waiting room the schedule of renewals, and each session its stream.
-//! The services hold only handles. Everything is bounded, and a request above a limit fails
-//! immediately.
+//! Each piece of state has one owner: the node owns the replicated state, the hub owns the recent
+//! events and the subscriptions, the waiting room owns the renewal schedule, and each session owns
+//! its stream. The services hold only handles. Everything is bounded, and a request above a limit
+//! fails immediately.
 //!
 //! Not in this crate: decisions about leases (`leasehold-core`), batches and lease time
 //! (`leasehold-raft`), gRPC statuses (`leasehold-api`), and signals, logging set-up and the node's

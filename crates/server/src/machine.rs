@@ -20,7 +20,7 @@ pub struct Machine {
     pub disk: Arc<dyn Disk>,
     /// A random id for a disk that has none yet.
     pub fresh_disk: DiskId,
-    /// A random id for this start of the node.
+    /// A random id for this incarnation of the node.
     pub boot: BootId,
     /// The clocks that the node reads.
     pub clock: Arc<dyn Clock>,

@@ -1,8 +1,8 @@
 //! The metrics of leases and leaders. Requests are counted in the pipeline.
 //!
 //! Only the leader counts grants, ends and renewals, so that the sum over all nodes is right. Every
-//! node knows the numbers of leases and of waiting claims from the events, so a scrape reads no
-//! claim.
+//! node knows the numbers of leases and of waiting claims from the events, so a scrape does not
+//! scan the claims.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 use crate::history::{History, end_of_lease};
 
-/// The reasons of `ends_total`. The last one is for a claim that left the queue without a lease.
+/// The reason labels of `ends_total`. The last one is for a claim that left the queue without a
+/// lease.
 const ENDS: [&str; 4] = ["released", "expired", "forced", "gave_up"];
 
 /// The metrics of one resource group.
@@ -89,7 +90,7 @@ impl Recorder {
             return;
         }
         let (this, node) = (self.clone(), self.node.clone());
-        // No batch is applied while this runs, so the hub cannot have a later one yet.
+        // No batch is applied while this runs, so the hub cannot have a later batch yet.
         let count = move |state: &LeaseState| {
             let mut found = vec![(0, 0); this.monitor.prefixes.labels().count()];
             for (name, leases, waiters) in state.counts() {
@@ -160,7 +161,7 @@ impl Recorder {
         let help = "Claims that ended while this node was the leader, by reason";
         scrape.counters("ends", help, ["prefix", "reason"], ends);
         let waits = groups().map(|(prefix, it)| (prefix, it.waits.clone()));
-        scrape.add("wait_seconds", "Wait before a grant, in lease time", by, waits);
+        scrape.add("wait_seconds", "Time spent waiting for a grant, in lease time", by, waits);
         let holds = groups().map(|(prefix, it)| (prefix, it.holds.clone()));
         scrape.add("held_seconds", "How long leases were held, in lease time", by, holds);
         let renewals = [["false"], ["true"]].into_iter().zip(counts.renewals);

@@ -92,7 +92,7 @@ pub(crate) struct Pipeline {
     pub(crate) cluster: Receiver<Cluster>,
     pub(crate) admission: Admission,
     pub(crate) timing: TimingSection,
-    /// A watch ends when this node has known no leader for this long.
+    /// A watch ends when this node has had no leader for this long.
     pub(crate) leaderless_max: Duration,
     /// When a watch has last confirmed that this node is up to date.
     pub(crate) confirmed_at: Mutex<Instant>,
@@ -163,7 +163,7 @@ impl Pipeline {
     ///
     /// `by_token` is from [`renewed_by_token`], and `behind` is for
     /// [`Admission::wait_for_response_turn`]. `on_claim` gets each live claim before anything is
-    /// hidden, and whether the client has presented its request id.
+    /// hidden, with a flag that shows whether the client has presented its request id.
     pub(crate) async fn after_log(
         &self,
         context: &Context,
@@ -235,7 +235,8 @@ impl Pipeline {
         }
     }
 
-    /// Ends a claim only if it still waits, so that a mistake in the access file ends no lease.
+    /// Ends a claim only if it still waits, so that a mistake in the access file cannot end a
+    /// lease.
     pub(crate) fn withdraw(
         &self,
         context: &Context,
@@ -267,7 +268,7 @@ fn redact_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
     refusal
 }
 
-/// How many claims a command names by their tokens. They come first in the response to a renewal.
+/// How many claims a command identifies by token. They come first in the response to a renewal.
 pub(crate) fn renewed_by_token(command: &Command) -> usize {
     match command {
         Command::Renew(renew) => renew.tokens.len(),

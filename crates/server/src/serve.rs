@@ -20,9 +20,8 @@ const PEERS_DRAIN: Duration = Duration::from_secs(1);
 /// failure.
 const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new
-/// requests, and waits up to [`DRAIN_MAX`] for in-flight calls. Open streams end with an error
-/// status.
+/// Runs a node until `shutdown` resolves. Then the node transfers leadership, refuses new requests,
+/// and waits up to [`DRAIN_MAX`] for in-flight calls. Open streams end with an error status.
 ///
 /// A node that was removed from its cluster refuses all requests until `shutdown`. It does not
 /// exit, because a service manager would restart it in a loop.
@@ -61,8 +60,8 @@ pub async fn serve_with(
     run(config, machine, listeners, ClientThreads::none(), shutdown.boxed()).await
 }
 
-/// Runs a node. It is not an `async fn`, because such a function would be compiled again in each
-/// crate that calls it, together with all of the node.
+/// Runs a node. It is not an `async fn`, because every calling crate would then recompile the whole
+/// node.
 fn run(
     config: Config,
     machine: Machine,
@@ -102,7 +101,7 @@ impl RunningNode {
     /// Waits until the node, a background task or a port has failed.
     async fn failed(&mut self) -> ServeError {
         tokio::select! {
-            // The tasks for clients end when the node has failed, so its failure comes first.
+            // Check the node first, because its failure also ends the client tasks.
             biased;
             failure = self.node.failed() => ServeError::Failed(failure),
             Some(ended) = self.tasks.join_next() => ServeError::Task(
@@ -123,10 +122,10 @@ impl RunningNode {
     }
 
     async fn stop(mut self) {
-        tracing::info!("stopping: handing leadership over");
+        tracing::info!("stopping: transferring leadership");
         self.monitor.begin_stop();
         if !self.node.hand_over_leadership().await {
-            tracing::warn!("leadership was not handed over in time");
+            tracing::warn!("the leadership transfer did not finish in time");
         }
         self.stopping.token().cancel();
         if !self.clients.drain(DRAIN_MAX).await {

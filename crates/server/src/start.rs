@@ -122,7 +122,7 @@ pub(crate) async fn start(
     })
 }
 
-/// Records this start on the disk. Returns a future that starts the consensus node, and its
+/// Persists the new incarnation. Returns a future that starts the consensus node, and its
 /// incarnation.
 pub(crate) fn start_node(
     config: &Config,
@@ -179,7 +179,7 @@ fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
         tracing::info!(
             possible,
             configured,
-            "the limit of open files allows fewer connections than configured"
+            "the open file limit allows fewer connections than configured"
         );
     }
     Ok(possible.min(configured))

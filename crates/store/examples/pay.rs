@@ -1,4 +1,4 @@
-//! Pays while it holds the lease of the account. The database refuses the payment if another holder
+//! Makes a payment under the account's lease. The database refuses the payment if another holder
 //! has paid since.
 
 use std::env;

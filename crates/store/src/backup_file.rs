@@ -4,9 +4,9 @@
 //! after the backup would be lost anyway, so a restored store has a floor instead, which refuses
 //! every token issued before the restore.
 //!
-//! A file begins with the line [`HEAD`]. Then come the parts, in the order in which the store sent
-//! them: the length of the message (u32, little-endian), the message, and its CRC-32C. The last
-//! part says how many entries there are.
+//! A file begins with the line [`HEAD`]. The parts follow in the order sent. Each has the length of
+//! the message (u32, little-endian), the message, and its CRC-32C. The last part contains the entry
+//! count.
 
 use std::io::{self, Read};
 

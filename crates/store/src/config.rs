@@ -39,11 +39,12 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The address that clients connect to. Port 0 takes a free port, which is logged.
     pub listen: SocketAddr,
-    /// The smallest token that the store accepts. If an earlier start has set a higher floor, this
+    /// The smallest token that the store accepts. If an earlier run has set a higher floor, this
     /// setting has no effect.
     pub floor: Floor,
-    /// The lease cluster that the store belongs to. A store of another cluster does not start, and
-    /// an unbound store adopts no other one. This setting does not bind the store.
+    /// The lease cluster that the store belongs to. A store that is bound to another cluster
+    /// refuses to start. An unbound store can be bound only to this cluster. This setting does not
+    /// bind the store.
     pub cluster_id: Option<ClusterId>,
     /// The value of [`STORE_RESOURCES`].
     pub resources_max: usize,
@@ -59,7 +60,7 @@ pub struct Config {
     pub runtime_threads: usize,
     /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
-    /// The file with the keys that prove grants. `None`: proofs are not checked.
+    /// The key file for verifying grant proofs. `None` disables the check.
     pub grant_keys: Option<PathBuf>,
     /// TLS settings of the client port.
     pub tls: PortSecurity,
@@ -93,11 +94,11 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads and checks a configuration. Binds no port and opens no database.
+    /// Reads and checks a configuration. Does not bind a port or open the database.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
         let mut config: Self = load_config::<RawConfig, _>(sources)?;
-        // This variable is meant for clients, but it looks like the setting. So the store enforces
-        // it too.
+        // This variable is meant for clients, but is easily mistaken for the `cluster_id` setting.
+        // So the store enforces it too.
         let origin = "LEASEHOLD_CLUSTER_ID";
         if let (None, Some(id)) = (&config.cluster_id, sources.variables.get(origin)) {
             let bad = |bad: BadField| ConfigError { origin: origin.into(), why: bad.into() };
@@ -169,8 +170,7 @@ impl RawConfig {
                 Some(_) => Err(BadField::new("engine", "\"embedded\"", allowed)),
             };
         }
-        // This engine does not use these settings, so values that should have an effect are
-        // refused.
+        // Reject settings that this engine would silently ignore.
         let resources = self.resources_max.unwrap_or(STORE_RESOURCES.value);
         let unused = [
             ("floor", self.floor.to_string(), "0".to_owned()),
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_annotated_file_shows_the_defaults() {
+    fn the_example_store_config_matches_the_defaults() {
         let text = include_str!("../../../config/store.toml");
         let data_dir = PathBuf::from("/var/lib/leasehold-store");
         assert_eq!(
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_read() {
+    fn every_config_key_is_parsed() {
         let text = r#"
             data_dir = "/d"
             listen = "[::1]:0"
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn postgresql_needs_a_url_and_a_program_that_was_built_with_it() {
+    fn the_postgresql_engine_requires_a_url_and_the_cargo_feature() {
         let said = error_of("engine = 'postgres'");
         assert!(said.contains("postgres.url") || said.contains("--features postgres"), "{said}");
         let said = error_of("engine = 'postgres'\npostgres.singel = true");
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_value_is_refused_with_its_key_and_what_is_allowed() {
+    fn an_invalid_value_error_includes_the_key_and_the_allowed_values() {
         let cases = [
             ("data_dir = ''", "data_dir"),
             ("listen = 'localhost'", "listen"),
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn no_error_shows_a_secret() {
+    fn config_errors_do_not_leak_secrets() {
         let url = "postgresql://store:s3cret@db/orders";
         for text in [
             format!("postgres.url = \"{url}"),
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_and_a_wrong_type_are_refused_with_their_place() {
+    fn unknown_keys_and_wrong_types_are_reported_with_their_location() {
         let cases = [
             ("flor = 3", "flor"),
             ("log = { fromat = 'json' }", "fromat"),

@@ -14,11 +14,11 @@
 //! * `engine` is the interface of a database. `engine::redb` and `engine::postgres` implement it.
 //! * `rules` evaluates a request. It is a pure function of the request and the stored state.
 //!
-//! Invariants kept here: F1, a mark never decreases, and is deleted only below a floor; F2, stored
-//! bytes carry the token they were written under.
+//! Invariants kept here: F1, a high-water mark never decreases, and is deleted only below a floor;
+//! F2, stored bytes carry the token they were written under.
 //!
-//! Out of scope: replication (a store is one disk, and its durable marks make a restart harmless),
-//! expiry of data, and any clock.
+//! Out of scope: replication (a store is one disk, and its durable high-water marks make a restart
+//! harmless), expiry of data, and any clock.
 
 mod backup_file;
 mod config;

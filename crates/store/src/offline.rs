@@ -12,8 +12,8 @@ use crate::engine::redb::restore::{RestoreError, restore_directory};
 use crate::engine::redb::verify::verify_directory;
 
 /// Reads and checks the whole database: the checksum of every page, every row, and the invariants
-/// between rows. Changes no data. After a crash it also completes the repair that the next start
-/// would do.
+/// between rows. Does not modify data. After a crash it also completes the repair that the next
+/// start would do.
 ///
 /// # Errors
 /// [`OpenError::InUse`] if the store is running, [`OpenError::Missing`] if there is none, and other

@@ -27,8 +27,8 @@ use crate::execution::Execution;
 use crate::grpc::{DataServer, add_services};
 use crate::store::Store;
 
-/// The store pings a connection that was silent for this long, and closes it if no reply comes
-/// within the same time.
+/// The store pings a connection that was idle for this long, and closes it if no reply comes within
+/// the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// How long a stopping store waits for open calls. Writes take only milliseconds.
 pub const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ impl ServeError {
 /// Runs a store until `shutdown` completes or its disk fails. Logs `listening` with the address
 /// once clients can connect.
 ///
-/// On shutdown it accepts no new calls, answers the open ones, and closes the database.
+/// On shutdown the store refuses new calls, completes in-flight calls, and closes the database.
 pub async fn serve(
     config: Config,
     shutdown: impl Future<Output = ()> + Send,
@@ -122,8 +122,8 @@ async fn open(config: Config, execution: Execution) -> Result<Store, ServeError>
     })
 }
 
-/// An open store with a bound port. Clients can connect, but get answers only after [`Server::run`]
-/// is called.
+/// An open store with a bound port. Clients can connect, but get responses only after
+/// [`Server::run`] is called.
 #[derive(Debug)]
 pub struct Server {
     store: Store,
@@ -170,8 +170,7 @@ impl Server {
     }
 }
 
-/// This is not an `async fn`, because such a function would be compiled again in each crate that
-/// calls it, together with the whole service.
+/// This is not an `async fn`, because every calling crate would then recompile the whole service.
 fn serve_port<'a>(
     store: &'a Store,
     protection: Protection,

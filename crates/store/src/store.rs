@@ -26,7 +26,7 @@ pub struct Store {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) health: Health,
     pub(crate) execution: Execution,
-    /// The setting `cluster_id`.
+    /// The `cluster_id` setting.
     configured: Option<ClusterId>,
 }
 
@@ -112,8 +112,8 @@ impl Store {
     }
 
     /// Reads with a permit from `admit`, and returns the permit, too. While the engine raises the
-    /// high-water mark, the read has no permit, because an fsync can be slow. `admit` gets the
-    /// number of bytes that wait for the permit.
+    /// high-water mark, the read does not hold a permit, because an fsync can be slow. `admit` gets
+    /// the number of bytes that wait for the permit.
     pub(crate) async fn read<P, F: Future<Output = Result<P, Problem>>>(
         &self,
         source: Source,

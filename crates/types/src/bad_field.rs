@@ -21,7 +21,7 @@ pub struct BadField {
     pub allowed: Cow<'static, str>,
 }
 
-/// Returns `got` if it is from `least` to `most`.
+/// Returns `got` if it is in `least..=most`.
 ///
 /// # Errors
 /// [`BadField`] with the allowed range.
@@ -71,7 +71,7 @@ impl BadField {
     }
 
     /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if
-    /// a fact is missing.
+    /// a metadata key is missing.
     #[doc(hidden)]
     pub fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
         (reason == Self::REASON).then_some(())?;

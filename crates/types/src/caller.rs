@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv4_address_is_one_caller_however_it_is_written() {
+    fn equivalent_ipv4_and_ipv6_addresses_map_to_the_same_caller() {
         assert_eq!(caller("10.0.0.7"), caller("::ffff:10.0.0.7"));
         assert_eq!(caller("127.0.0.1"), caller("::1"));
         assert_ne!(caller("127.0.0.1"), caller("127.0.0.2"));
     }
 
     #[test]
-    fn all_ipv6_addresses_of_one_host_are_one_caller() {
+    fn ipv6_addresses_with_the_same_64_bit_prefix_map_to_the_same_caller() {
         assert_eq!(caller("2001:db8:1:2::1"), caller("2001:db8:1:2:ffff::9"));
         assert_ne!(caller("2001:db8:1:2::1"), caller("2001:db8:1:3::1"));
     }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn no_address_is_a_principal() {
+    fn an_ip_address_is_never_treated_as_a_principal() {
         for address in
             ["4000::1", "7fff:ffff::1", "2001:db8::1", "fe80::1", "::1", "255.255.255.255"]
         {

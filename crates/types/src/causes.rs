@@ -5,7 +5,7 @@ use core::error::Error;
 
 /// An error and its causes in one line: `outer: cause: cause of that`.
 ///
-/// Errors of this workspace name their cause either as `source` or in their own text, never in
+/// Errors of this workspace report their cause either as `source` or in their own text, never in
 /// both. So no part appears twice.
 pub fn with_causes(error: &dyn Error) -> String {
     let mut line = error.to_string().trim_end().to_string();

@@ -87,12 +87,12 @@ impl ClaimAnswer {
 pub enum Standing {
     /// In the resource's queue.
     Waiting {
-        /// Its position; 1 is next.
+        /// The position in the queue; 1 is next.
         place: u64,
     },
     /// Held: a lease.
     Held {
-        /// Its fencing token.
+        /// The lease's fencing token.
         token: FencingToken,
     },
 }
@@ -102,7 +102,7 @@ pub enum Standing {
 pub struct Event {
     /// This event's own revision.
     pub revision: Revision,
-    /// Lease time at which it happened.
+    /// Lease time at which the event happened.
     pub at: LeaseTime,
     /// The resource.
     pub resource: ResourceName,
@@ -142,28 +142,28 @@ pub struct EventDetails {
 pub enum EventKind {
     /// The claim became a lease.
     Granted {
-        /// Its token.
+        /// The lease's fencing token.
         token: FencingToken,
         /// The effective ttl.
         ttl: LeaseTtl,
-        /// Its deadline. A claim that waited keeps the deadline that it had in the queue.
+        /// The lease's deadline. A claim that waited keeps the deadline that it had in the queue.
         deadline: LeaseTime,
     },
     /// The claim joined the queue.
     Queued {
-        /// Its position at that time; 1 is next.
+        /// The initial position in the queue; 1 is next.
         place: u64,
         /// The effective ttl.
         ttl: LeaseTtl,
     },
     /// The claim's note changed.
     NoteSet {
-        /// Its token, if it is a lease.
+        /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
     },
     /// The claim ended.
     Ended {
-        /// Its token, if it was a lease.
+        /// The fencing token, if the claim was a lease.
         token: Option<FencingToken>,
         /// Why the claim ended.
         why: EndReason,

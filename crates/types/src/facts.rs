@@ -1,4 +1,4 @@
-//! Converts error fields to and from facts: the key-value metadata of an error.
+//! Converts error fields to and from key-value metadata.
 
 use alloc::borrow::Cow;
 use alloc::string::{String, ToString};
@@ -10,7 +10,7 @@ use crate::numbers::FencingToken;
 use crate::refusal::{EndReason, HeldBy};
 use crate::table::{Fact, Facts, FindFact};
 
-/// Encodes each of these types as a single fact, using `Display`.
+/// Encodes each of these types as a single metadata entry, using `Display`.
 macro_rules! text_facts {
     ($($type:ty => $read:expr),* $(,)?) => {
         $(impl Fact for $type {
@@ -38,7 +38,7 @@ text_facts! {
     EndReason => |text| EndReason::ALL.into_iter().find(|why| why.to_string() == text),
 }
 
-/// Encodes each of these structs as one fact per field, keyed by the field's name.
+/// Encodes each of these structs as one metadata entry per field, keyed by the field's name.
 macro_rules! struct_facts {
     ($($type:ident { $($field:ident),* })*) => {
         $(impl Fact for $type {

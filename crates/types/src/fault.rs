@@ -8,7 +8,7 @@ use crate::members::Address;
 use crate::table::{NEVER, SOON, table};
 
 table! {
-    /// The reason why a request got no definite answer. The cluster has neither accepted nor
+    /// The reason why a request got no definite response. The cluster has neither accepted nor
     /// refused it.
     ///
     /// [`Fault::surely_not_applied`] says whether the request can have had an effect. The gRPC
@@ -88,7 +88,7 @@ table! {
         /// Retry on another node, and remove this one from the endpoints.
         #[error("this node was removed from its cluster; use another node, such as {others}")]
         NodeRemoved {
-            /// The addresses of the other members that the node knew last, separated by commas.
+            /// The last known addresses of the other members, separated by commas.
             others: String,
         } => "NODE_REMOVED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// The request may have been applied, or may still be applied.
@@ -128,7 +128,7 @@ mod tests {
     use alloc::string::String;
 
     #[test]
-    fn only_a_request_that_was_never_admitted_was_surely_not_applied() {
+    fn only_faults_that_reject_a_request_up_front_count_as_not_applied() {
         let why = String::from("it said so");
         let never = [
             Fault::NoLeader { leader_address: None },

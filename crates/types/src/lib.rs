@@ -4,7 +4,7 @@
 //! the [`BadField`] names the field, the value and what is allowed.
 //!
 //! Reading order: [`BadField`], the names, the numbers, then [`Refusal`] and [`Fault`]. A refusal
-//! is a definite rejection. A fault means that no definite answer arrived.
+//! is a definite rejection. A fault means that no definite response arrived.
 //!
 //! Out of scope: clocks, wire formats, serde. The crate is `no_std`, so that the state machine can
 //! use it.

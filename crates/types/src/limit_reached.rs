@@ -19,7 +19,7 @@ pub struct LimitReached {
     pub per_caller: bool,
 }
 
-/// How much of `limit` one caller may have, while all callers together have `used`.
+/// The per-caller share of `limit`, given the total usage `used`.
 ///
 /// This is half of the limit. But the last quarter is reserved for callers that use less than 1/64
 /// of the limit, because otherwise two callers could take everything.
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn eight_callers_that_take_all_they_can_leave_a_tenth_for_the_others() {
+    fn eight_callers_at_their_quota_leave_a_tenth_of_the_limit_free() {
         for limit in [64, 100, 1_000, 100_000] {
             let mut used = 0;
             for caller in 0..8 {

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_and_a_real_port() {
+    fn an_address_must_have_a_valid_host_and_a_nonzero_port() {
         for good in ["lease-1:7200", "127.0.0.1:1", "[::1]:65535", "a.b.example:7100"] {
             assert!(Address::new("peer_address", good).is_ok(), "{good}");
         }

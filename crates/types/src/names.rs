@@ -112,7 +112,7 @@ impl ResourceName {
 /// The resource that a slot belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the
 /// name of a slot.
 pub fn resource_of_slot(name: &str) -> Option<&str> {
-    // Fast path: many names end in digits, but few have this character.
+    // Fast path: many names end in digits, but few contain `#`.
     has_byte(name, b'#').then_some(())?;
     let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
     name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
@@ -182,7 +182,7 @@ impl Note {
 }
 
 /// The authenticated identity of a claim's owner, such as `cn:worker`. Empty for an anonymous
-/// owner, and in answers to clients without the permission `force`.
+/// owner, and in responses to clients without the permission `force`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PrincipalName(Option<Arc<str>>);
 
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_shell_safe_and_a_cluster_id_appends_16_digits() {
+    fn names_must_be_shell_safe_and_a_cluster_id_is_the_name_plus_16_hex_digits() {
         let name = Name::new("cluster_name", "prod.eu-1_b").expect("a host name");
         assert_eq!(ClusterId::generate(&name, 0xAB).as_str(), "prod.eu-1_b-00000000000000ab");
         for bad in ["", "a b", "$x", "é", &"x".repeat(65)] {

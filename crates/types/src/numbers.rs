@@ -27,7 +27,7 @@ impl FencingToken {
     /// Checks a token that arrived in a message.
     ///
     /// # Errors
-    /// [`BadField`] naming `token` for 0.
+    /// [`BadField`] if the value is 0.
     pub fn from_wire(value: u64) -> Result<Self, BadField> {
         Self::new(value)
             .ok_or_else(|| BadField::new("token", "0", "1 or more: the token of a lease"))
@@ -183,8 +183,8 @@ up_to_a_day! {
 }
 
 up_to_a_day! {
-    /// How long a resource or slot stays closed after its lease: 0 to 24 h of lease time. There is
-    /// no lock-delay if the holder releases the lease and says that its work has stopped.
+    /// How long a resource or slot stays blocked after its lease ends: 0 to 24 h of lease time.
+    /// There is no lock-delay if the holder releases the lease and says that its work has stopped.
     ///
     /// It protects data that cannot check tokens. The name is from Chubby (Burrows, OSDI 2006,
     /// section 2.4).
@@ -193,7 +193,7 @@ up_to_a_day! {
 }
 
 up_to_a_day! {
-    /// How long a resource or slot stays closed after its grant: 0 to 24 h of lease time. If the
+    /// How long a resource or slot stays blocked after its grant: 0 to 24 h of lease time. If the
     /// lease ends earlier, its lock-delay lasts for the rest of this time.
     HoldTime, "hold_at_least", "0 to 24 h", none:
     /// No minimum hold time.
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ttl_is_one_millisecond_to_a_day() {
+    fn a_ttl_must_be_between_one_millisecond_and_one_day() {
         assert_eq!(LeaseTtl::from_ms(1).map(LeaseTtl::as_ms), Ok(1));
         assert_eq!(LeaseTtl::from_ms(DAY_MS), Ok(LeaseTtl::MAX));
         for bad in [0, DAY_MS + 1, u64::from(u32::MAX), u64::from(u32::MAX) + 1_001, u64::MAX] {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_shorter_than_a_millisecond_is_still_a_wait() {
+    fn a_wait_limit_below_one_millisecond_is_rounded_up() {
         let wait = WaitLimit::from_duration(Duration::from_nanos(1)).expect("within the bounds");
         assert_eq!(wait.as_ms(), 1);
         assert!(WaitLimit::from_duration(Duration::ZERO).expect("try").is_none());

@@ -21,7 +21,7 @@ table! {
         #[error("token {token} is stale: the store has seen token {mark_token} for this resource; \
                  acquire a new lease")]
         StaleToken {
-            /// The token presented.
+            /// The token in the request.
             token: u64,
             /// The largest token seen for the resource.
             mark_token: u64,
@@ -34,7 +34,7 @@ table! {
         #[error("sequence {sequence} is stale: the store has seen sequence {mark_sequence} under \
                  token {mark_token}; use a larger sequence")]
         StaleSequence {
-            /// The sequence presented.
+            /// The sequence in the request.
             sequence: u64,
             /// The token in the request, which is also the largest one seen for the resource.
             mark_token: u64,
@@ -48,18 +48,18 @@ table! {
                  each write its own sequence, or, if the token was granted twice, see `leasehold \
                  status`")]
         SequenceReused {
-            /// The token presented.
+            /// The token in the request.
             token: u64,
-            /// The sequence presented.
+            /// The sequence in the request.
             sequence: u64,
         } => "SEQUENCE_REUSED", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The token is older than the store's last restore, adoption or prune.
         ///
         /// Acquire a new lease, and read the data again.
-        #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a \
-                 new lease")]
+        #[error("token {token} is too small: this store accepts only tokens of {floor} or higher; \
+                 acquire a new lease")]
         BelowFloor {
-            /// The token presented.
+            /// The token in the request.
             token: u64,
             /// The smallest token accepted.
             floor: u64,
@@ -80,7 +80,7 @@ table! {
                  {presented:?}; check the address of the store, or run `leasehold data adopt` if \
                  {cluster_id:?} is lost forever")]
         WrongCluster {
-            /// The cluster id presented.
+            /// The cluster id in the request.
             presented: String,
             /// The id of the store's own cluster.
             cluster_id: String,
@@ -88,8 +88,8 @@ table! {
         /// The client's stores do not all use the same database.
         ///
         /// Correct `LEASEHOLD_STORE`. After a restore of the database, restart the client.
-        #[error("the stores that this client uses do not have the same database, so an old token \
-                 that one of them refuses could be accepted by another; check their addresses")]
+        #[error("the stores that this client uses do not have the same database, so one store \
+                 could accept a token that another has refused as stale; check their addresses")]
         WrongDatabase
             => "WRONG_DATABASE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A key does not have the expected version. The mark was raised, but no data changed.
@@ -100,7 +100,7 @@ table! {
         VersionMismatch {
             /// Position of the mutation, from 0.
             mutation: u64,
-            /// Its key.
+            /// The mutation's key.
             key: String,
             /// The version expected.
             expected_version: u64,
@@ -125,7 +125,7 @@ table! {
         ///
         /// Run `leasehold data reset-mark` again.
         #[error("the mark of {resource:?} has changed to ({mark_token}, {mark_sequence}), or marks \
-                 were reset meanwhile; start again")]
+                 were reset meanwhile; retry the reset")]
         MarkChanged {
             /// The resource.
             resource: String,
@@ -147,8 +147,8 @@ table! {
         ///
         /// Delete data, or raise `bytes_per_client_max`.
         #[error(
-            "the data of {resource:?} counts for the client that created it, and {reached}; \
-             delete some data, or raise the limit"
+            "the data of {resource:?} counts against the quota of the client that created it, and \
+             {reached}; delete some data, or raise the limit"
         )]
         TooManyBytes {
             /// The resource.
@@ -162,7 +162,7 @@ table! {
         #[error("the store's disk is full: this write needs {needed} free bytes; delete some \
                  values, or free some space in {directory}")]
         DiskFull {
-            /// Free bytes that the write needs at most.
+            /// An upper bound of the disk space that the write needs, in bytes.
             needed: u64,
             /// The store's data directory.
             directory: String,
@@ -180,7 +180,7 @@ table! {
         #[error("events after revision {asked} are no longer kept (oldest: {oldest}); list the \
                  resources, then watch from the list's revision")]
         NotRetained {
-            /// The revision asked for.
+            /// The requested revision.
             asked: u64,
             /// The smallest `after_revision` that can still be served.
             oldest: u64,
@@ -191,7 +191,7 @@ table! {
         #[error("revision {asked} is in the future: the cluster is at revision {current}; list the \
                  resources, then watch from the list's revision")]
         InFuture {
-            /// The revision asked for.
+            /// The requested revision.
             asked: u64,
             /// The cluster's revision.
             current: u64,
@@ -224,7 +224,7 @@ table! {
         CannotJoin {
             /// The name of the node.
             name: String,
-            /// Its peer address.
+            /// The node's peer address.
             address: String,
             /// What went wrong.
             why: String,
@@ -252,24 +252,24 @@ table! {
         /// The cluster would have no members, or too many.
         ///
         /// Keep one to nine members.
-        #[error("the cluster would have {voters} members; 1 to {limit} are possible")]
+        #[error("the cluster would have {voters} members; 1 to {limit} are allowed")]
         MembersOutOfBounds {
             /// The number of members after the change.
             voters: u64,
-            /// The largest number.
+            /// The maximum number of members.
             limit: u64,
         } => "MEMBERS_OUT_OF_BOUNDS", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// After this membership change, too few members would be reachable for a quorum.
         ///
         /// First start, replace or remove the unreachable members.
-        #[error("the cluster would stop: {needed} of its {voters} members must answer, but only \
-                 {answering} do; first start, replace or remove the unreachable members")]
+        #[error("the cluster would lose its quorum: {needed} of its {voters} members must respond, \
+                 but only {answering} do; first start, replace or remove the unreachable members")]
         MajorityWouldBeLost {
             /// The number of members after the change.
             voters: u64,
-            /// The size of their majority.
+            /// The quorum size after the change.
             needed: u64,
-            /// How many of them answer now.
+            /// How many of the resulting members are reachable.
             answering: u64,
         } => "MAJORITY_WOULD_BE_LOST", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
     }
@@ -295,10 +295,10 @@ table! {
         ///
         /// Send the lease's proof and cluster id. Check that nodes and stores have the same
         /// `grant_keys`.
-        #[error("token {token} comes without a valid proof of its grant; present the proof and the \
-                 cluster id of the lease")]
+        #[error("token {token} has no valid grant proof; present the proof and the cluster id of \
+                 the lease")]
         BadProof {
-            /// The token presented.
+            /// The token in the request.
             token: u64,
         } => "BAD_PROOF", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// The server does not accept the bearer token.

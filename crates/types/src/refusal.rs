@@ -41,7 +41,7 @@ table! {
             |by| format!(" by {:?}; the lease ends in {} s unless it is renewed; {} waiting",
                          by.holder, by.ends_in_ms.div_ceil(1_000), by.queue_length)))]
         Held {
-            /// The resource asked for.
+            /// The requested resource.
             resource: ResourceName,
             /// The current holder. `None` for a client that may not inspect the resource.
             by: Option<HeldBy>,
@@ -51,11 +51,12 @@ table! {
         /// Use another name, or wait until the existing claims have ended.
         #[error("{resource} {}; use another name, or wait until these claims have ended",
                 match .has_slots {
-                    true => "has slots, and this claim is not for a slot",
-                    false => "has claims that are not for slots, and this one is",
+                    true => "is in use as a semaphore, but this claim is not for a slot",
+                    false => "has exclusive or shared claims, but this claim is for a semaphore \
+                        slot",
                 })]
         KindMismatch {
-            /// The resource asked for.
+            /// The requested resource.
             resource: ResourceName,
             /// Whether the existing claims are for slots.
             has_slots: bool,
@@ -65,10 +66,10 @@ table! {
         ///
         /// Acquire with a wait time, or skip the work. Do not retry a scheduled job, because it
         /// would run twice.
-        #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; skip \
-                 the work, or wait", .remaining_ms.div_ceil(1_000))]
+        #[error("{resource} is in lock-delay for another {} s, as requested by its last holder; \
+                 skip the work, or wait", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
-            /// The resource asked for.
+            /// The requested resource.
             resource: ResourceName,
             /// Milliseconds of lease time left.
             remaining_ms: u64,
@@ -108,14 +109,15 @@ table! {
         /// Stop any work under it. Acquire again, with a new request id.
         #[error("the claim with this request id has ended ({why}); use a new request id")]
         Ended {
-            /// Why it ended.
+            /// Why the claim ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
         /// The request id belongs to a claim with a different principal, resource, holder, ttl,
         /// kind or lock-delay.
         ///
         /// Use a new random request id for each claim.
-        #[error("this request id belongs to a claim with another {field}; use a new request id")]
+        #[error("this request id belongs to a claim with a different {field}; use a new request \
+            id")]
         RequestReused {
             /// The first field that differs.
             field: Cow<'static, str>,
@@ -125,7 +127,7 @@ table! {
         /// Stop the work, and acquire a new lease.
         #[error("no live lease has token {token}; stop all work under this token")]
         NotHolder {
-            /// The token presented.
+            /// The token in the request.
             token: FencingToken,
         } => "NOT_HOLDER", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
         /// The lease with this token belongs to another principal.
@@ -134,7 +136,7 @@ table! {
         #[error("the lease with token {token} belongs to another client; use the request id of the \
                  claim, or ask for a forced release")]
         NotOwner {
-            /// The token presented.
+            /// The token in the request.
             token: FencingToken,
         } => "NOT_OWNER", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// All shared leases of a resource have this token, so it does not identify one.
@@ -143,7 +145,7 @@ table! {
         #[error("token {token} belongs to all shared leases of its resource; use the request id of \
                  your lease")]
         SharedToken {
-            /// The token presented.
+            /// The token in the request.
             token: FencingToken,
         } => "SHARED_TOKEN", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// This cluster has never issued the token.
@@ -151,7 +153,7 @@ table! {
         /// Check the token and the endpoints.
         #[error("this cluster never issued token {token}; use the token of your lease")]
         TokenNotFound {
-            /// The token presented.
+            /// The token in the request.
             token: FencingToken,
         } => "TOKEN_NOT_FOUND", NotFound, OTHER, NOT_APPLIED, NEVER;
         /// The token belongs to a lease on another resource.
@@ -161,7 +163,7 @@ table! {
                 .actual.as_ref().map_or("another resource", ResourceName::as_str),
                 advice_for(.asked))]
         WrongResource {
-            /// The token presented.
+            /// The token in the request.
             token: FencingToken,
             /// The resource named in the request.
             asked: ResourceName,
@@ -171,7 +173,7 @@ table! {
         /// The cluster or this client has reached its limit of claims.
         ///
         /// Release claims, or raise the named limit with `leasehold cluster set`.
-        #[error("{reached}; release or cancel some")]
+        #[error("{reached}; release or cancel some claims")]
         TooManyClaims {
             /// `claims_max` or `claim_bytes_max`, a caller's share of it, or
             /// `claims_per_client_max`.
@@ -182,7 +184,7 @@ table! {
         /// Retry later, or raise the named limit with `leasehold cluster set`.
         #[error("{reached} in the queue of {resource}; retry later")]
         TooManyWaiters {
-            /// The resource asked for.
+            /// The requested resource.
             resource: ResourceName,
             /// `waiters_per_resource_max`, a caller's share of it, or `waiters_per_client_max`.
             reached: LimitReached,
@@ -198,8 +200,9 @@ table! {
         /// A restored cluster grants nothing until all leases of the lost one have expired.
         ///
         /// Wait for the remaining time.
-        #[error("this new cluster grants nothing for another {} s, because leases of the lost one \
-                 may still be held; retry then", .remaining_ms.div_ceil(1_000))]
+        #[error("this new cluster does not grant leases for another {} s, because leases of the \
+                 lost cluster may still be held; retry after that \
+                 time", .remaining_ms.div_ceil(1_000))]
         GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
@@ -207,7 +210,7 @@ table! {
         /// A 64-bit counter of the cluster would overflow, so all commands are refused.
         ///
         /// Report a bug, because normal use cannot reach this limit.
-        #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more \
+        #[error("a 64-bit counter of the cluster is exhausted; the cluster accepts no more \
                  commands")]
         Exhausted
             => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
@@ -216,7 +219,7 @@ table! {
 
 fn advice_for(asked: &ResourceName) -> String {
     match resource_of_slot(asked.as_str()).is_some() {
-        true => format!("{asked} is a slot, so name its resource"),
+        true => format!("{asked} is a slot, so specify its resource"),
         false => format!("use the token of your lease on {asked}"),
     }
 }
@@ -228,9 +231,9 @@ pub enum EndReason {
     Released,
     /// Cancelled by its request id.
     Cancelled,
-    /// Its deadline passed without a renewal, or its client disconnected while it waited.
+    /// The claim was not renewed in time, or its client disconnected while waiting.
     Expired,
-    /// Its requested wait time passed.
+    /// The claim timed out in the queue.
     WaitOver,
     /// An operator has ended the lease.
     Forced,

@@ -8,7 +8,7 @@ use crate::names::Holder;
 /// The slots of a resource grouped by holder, such as the shards of each worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotMap {
-    /// The number of slots. If the leases disagree, the largest one.
+    /// The number of slots. If the leases specify different counts, this is the maximum.
     pub slots: u32,
     /// The slots of each holder, in ascending order.
     pub holders: BTreeMap<Holder, Vec<u32>>,

@@ -45,7 +45,7 @@ pub struct CheckedMutation {
     pub key: String,
     /// The version that the key must have; 0 if it must not exist. `None` accepts any version.
     pub expected_version: Option<u64>,
-    /// What to do.
+    /// The operation on the key.
     pub kind: MutationKind,
 }
 
@@ -89,7 +89,7 @@ pub struct CheckedStoreGet {
 pub struct CheckedStoreList {
     /// The resource.
     pub resource: ResourceName,
-    /// Lists only keys that start with this.
+    /// Lists only keys that start with this prefix.
     pub prefix: String,
     /// Maximum number of entries per page.
     pub page_size: usize,

@@ -1,5 +1,5 @@
 //! The table of errors: it maps each variant of a refusal or fault to its reason, gRPC status, exit
-//! code and retry delay. The fields of a variant are sent as string metadata, called facts.
+//! code and retry delay. The fields of a variant are sent as string metadata.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -62,7 +62,7 @@ pub mod exit_code {
 /// The fields of a refusal or fault, as pairs of name and text.
 pub type Facts = Vec<(&'static str, String)>;
 
-/// Finds a fact by its name.
+/// Looks up an error metadata value by its key.
 pub type FindFact<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
 /// A field that is sent as text.
@@ -132,7 +132,7 @@ macro_rules! table {
             }
 
             /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason
-            /// is unknown, or if a fact is missing or invalid.
+            /// is unknown, or if a metadata value is missing or invalid.
             #[doc(hidden)]
             pub fn from_facts(reason: &str, find: &$crate::table::FindFact<'_>) -> Option<Self> {
                 Some(match reason {
@@ -148,11 +148,11 @@ macro_rules! table {
 
 pub(crate) use table;
 
-/// The request surely had no effect and never will.
+/// The request definitely had no effect and never will.
 pub(crate) const NOT_APPLIED: bool = true;
 /// The request may have had an effect, or may still have one.
 pub(crate) const MAYBE_APPLIED: bool = false;
-/// Retry delay for faults that usually pass soon: no leader, a full queue, a node that is stopping.
+/// Retry delay for transient faults: no leader, a full queue, a node that is stopping.
 pub(crate) const SOON: Option<u64> = Some(100);
 /// Waiting alone does not help.
 pub(crate) const NEVER: Option<u64> = None;

@@ -82,9 +82,9 @@ impl fmt::Display for SlotCount {
 pub struct ClaimOptions {
     /// The kind of lease: exclusive, shared or slot.
     pub kind: LeaseKind,
-    /// How long the resource or slot stays closed after the lease.
+    /// How long the resource or slot stays blocked after the lease ends.
     pub lock_delay: LockDelay,
-    /// How long the resource or slot stays closed after the grant.
+    /// How long the resource or slot stays blocked after the grant.
     pub hold_at_least: HoldTime,
     /// The initial note. The claim's owner can replace it.
     pub note: Note,
@@ -102,16 +102,16 @@ impl ClaimOptions {
     }
 }
 
-/// A lease that has ended, and whose lock-delay still closes its resource or slot.
+/// A lease that has ended, and whose lock-delay still blocks its resource or slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInLockDelay {
     /// The token that the lease had.
     pub token: FencingToken,
     /// The former holder, whose work may still be running.
     pub holder: Holder,
-    /// Its owner.
+    /// The owner of the ended lease.
     pub principal: PrincipalName,
-    /// Its slot, if it had one.
+    /// The slot of the ended lease, if any.
     pub slot: Option<u32>,
     /// Milliseconds of lease time until the lock-delay ends.
     pub ends_in_ms: u64,

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_every_script_is_allowed() {
+    fn printable_non_ascii_text_is_allowed() {
         for text in ["jobs/nightly", "заказы/7", "日次/集計", "أعمال", "naïve 🦀"]
         {
             assert_eq!(error_of(text), None, "{text}");
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fast_paths_classify_every_character_at_every_position() {
+    fn ascii_fast_paths_are_correct_for_every_character_and_position() {
         for (before, after) in (0..10).flat_map(|before| (0..10).map(move |after| (before, after)))
         {
             for c in '\0'..='\u{100}' {

@@ -194,7 +194,7 @@ function timeWindow(end = now()) {
 
 // ---- Requests ----
 
-/** Calls the API. Throws a problem, which has a reason and a message. */
+/** Calls the API. Throws an error object with a reason and a message. */
 async function call(path, body) {
   const headers = { 'Leasehold-UI': sessionStorage.getItem('key') ?? '1' };
   // Without TLS or loopback, others on the network could read the bearer token.
@@ -221,7 +221,7 @@ async function load(kind, path, isWanted = () => true) {
   const [answer, problem] = await call(path).then(found => [found, null], error => [null, error]);
   if (!isWanted()) return;
   problems[kind] = problem;
-  // During an outage the old response stays, because it may explain the outage.
+  // Keep the last response during an outage, because it may explain the outage.
   if (answer || REFUSALS.includes(problem.reason)) answers[kind] = answer;
   if (answer?.now_ms) clockOffset = answer.now_ms - Date.now();
 }
@@ -456,7 +456,7 @@ function drawLeaders(scale) {
       fits(title) && text(name && 'on-bar', left + 9, 20, svg('tspan.bold', title),
         outage && fits(title + outage) && svg('tspan', { dx: 9 }, outage))));
   });
-  // The times between the spans, which no node remembers.
+  // The gaps between leader spans, which no node has recorded.
   const gaps = [...leaders, { from_ms: answers.list.now_ms }]
     .map(({ from_ms }, index) => ({ from_ms: leaders[index - 1]?.to_ms ?? 0, to_ms: from_ms }))
     .filter(gap => gap.to_ms > Math.max(gap.from_ms, scale.from) && gap.from_ms < scale.to);
@@ -692,7 +692,7 @@ function drawResource(row, scale, isSelected) {
   if (row.delays.length && !bars.length && scale.to === now()) {
     shapes.push(drawDelay(scale.from, scale.to, firstLane, scale));
   }
-  // Lost leases come last, because a tiny neighbour could cover them.
+  // Draw lost leases last, because a tiny neighbour could cover them.
   for (const bar of bars.toSorted((a, b) => isLost(a.lease) - isLost(b.lease))) {
     shapes.push(drawBar(bar, scale, areStairs));
   }
@@ -719,7 +719,7 @@ function drawResource(row, scale, isSelected) {
 
 // ---- The header and the servers ----
 
-/** The tone and the text of the health pill. */
+/** The colour and text of the health badge. */
 function verdict() {
   const { health } = answers;
   if (problems.health?.reason === 'UNREACHABLE') return ['failure', 'No connection.'];
@@ -736,7 +736,7 @@ function verdict() {
 const toneOf = findings => (findings.some(({ severity }) => severity !== 'warning') ? 'failure'
   : findings.length ? 'warning' : '');
 
-/** All servers refuse a viewer without permissions. That says nothing about their health. */
+/** All servers refuse a viewer without permissions. That does not mean they are unhealthy. */
 const isLockedOut = () => ['NOT_AUTHENTICATED', 'NOT_ALLOWED'].includes(problems.list?.reason)
   && !answers.health?.servers.some(server => !server.error);
 const maySignIn = () => answers.health?.accepts_token && isSecureContext;
@@ -774,7 +774,7 @@ function serverCard(server, allFindings) {
         && figure('Up', server.uptime_ms, ms => span(ms - ms % (ms < MINUTE ? SECOND : MINUTE)))));
 }
 
-/** Findings with the same remedy share a row, because one cause often hits all nodes. */
+/** Findings with the same remedy share a row, because one cause often affects all nodes. */
 function findingRows(findings) {
   const keyOf = ({ severity, reason, remedy }) => [severity, reason, remedy].join();
   return [...new Set(findings.map(keyOf))].map(key => {
@@ -818,7 +818,7 @@ function problemMessage({ reason, message: cause }) {
       + 'or start leasehold ui with --ui-cert and --ui-key.');
   switch (reason) {
     case 'NO_KEY':
-      return message('This tab needs the key', 'Paste the whole address that leasehold ui has '
+      return message('This tab needs the key', 'Paste the full URL that leasehold ui has '
         + 'printed, with the part after #key=. Each start generates a new key.');
     case 'NOT_AUTHENTICATED':
       return message('Sign in to see the leases', sentence(cause), signIn);
@@ -843,7 +843,7 @@ function problemMessage({ reason, message: cause }) {
   }
 }
 
-/** Offers the next longer range, because an incident is often older than the shown minutes. */
+/** Offers the next longer range, because an incident is often older than the visible range. */
 function widenButton() {
   const { from, range } = timeWindow();
   const longer = from > answers.list?.since_ms && RANGES.find(ms => ms > range);
@@ -1005,7 +1005,7 @@ function eventsOf(row) {
   return events.map(event => ({ ...event, resource: row.name }));
 }
 
-/** The newest events first. If there are too many, incidents are left out last. */
+/** The newest events first. If there are too many, routine events are dropped before incidents. */
 function eventList(events, showsResource) {
   const newestFirst = (a, b) => b.time - a.time
     || Number(BigInt(b.token) - BigInt(a.token)) || b.order - a.order;
@@ -1109,7 +1109,7 @@ function toast(content, duration = 3 * SECOND) {
   toastTimer = setTimeout(() => patch($('#toast')), duration);
 }
 
-/** Opens a dialog. `submit` gets the fields, and may throw a problem for the dialog to show. */
+/** Opens a dialog. `submit` gets the fields, and may throw an error for the dialog to show. */
 function ask(dialog, submit) {
   const [form, error] = [dialog.querySelector('form'), dialog.querySelector('.error')];
   form.reset();

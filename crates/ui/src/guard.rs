@@ -38,7 +38,7 @@ fn require(holds: bool, message: impl Into<String>) -> Result<(), Rejection> {
     if holds { Ok(()) } else { Err(Rejection { status, reason, message: message.into() }) }
 }
 
-/// The name in the header `Host`, in lower case, and its value if it is an IP address.
+/// The lower-case host name from the `Host` header, and the parsed IP address if it is one.
 fn host_of(request: &Request<Bytes>) -> (String, Option<IpAddr>) {
     let authority = header_text(request, header::HOST).and_then(|it| it.parse::<Authority>().ok());
     let name = authority.map(|it| it.host().to_ascii_lowercase()).unwrap_or_default();
@@ -53,8 +53,8 @@ impl RequestGuard {
         require(
             address.is_some() || name == "localhost" || is_named,
             format!(
-                "this server is not {name:?}; use its IP address, or start `leasehold ui` with \
-                 --host for that name"
+                "the host name {name:?} is not allowed; use the server's IP address, or start \
+                 `leasehold ui` with --host for that name"
             ),
         )
     }
@@ -63,9 +63,9 @@ impl RequestGuard {
         let (origin, is_get) =
             (header_text(request, header::ORIGIN), request.method() == Method::GET);
         let of_origin = origin.map(|origin| origin.split_once("://").map(|(_, host)| host));
-        // A browser leaves the origin out only for a GET to the page's own server.
+        // A browser omits `Origin` only for a same-origin GET.
         let is_own = of_origin.map_or(is_get, |host| host == header_text(request, header::HOST));
-        require(is_own, "the header Origin must name this server")?;
+        require(is_own, "the Origin header must match this server")?;
         let is_json = header_text(request, header::CONTENT_TYPE)
             .is_some_and(|it| it.starts_with("application/json"));
         require(is_get || is_json, "the body must have the type application/json")?;
@@ -73,7 +73,7 @@ impl RequestGuard {
         require(presented.is_some(), format!("the header {OWN_HEADER} is missing"))?;
         let is_key = |key: &String| key.as_bytes().ct_eq(presented.unwrap_or("").as_bytes()).into();
         if !self.key.as_ref().is_none_or(is_key) {
-            let message = "open the whole address that `leasehold ui` has printed".to_owned();
+            let message = "open the full URL that `leasehold ui` printed".to_owned();
             return Err(Rejection { status: StatusCode::UNAUTHORIZED, reason: "NO_KEY", message });
         }
         let (name, address) = host_of(request);

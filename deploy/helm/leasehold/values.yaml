@@ -25,7 +25,7 @@ nodes:
   # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}. The section `cluster` applies only to
   # a new cluster.
   settings: {}
-  # Set no CPU limit, because throttling pauses the leader.
+  # Do not set a CPU limit, because throttling pauses the leader.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   podAnnotations: {}
@@ -35,7 +35,7 @@ nodes:
 
 store:
   enabled: true
-  # More than 1 needs PostgreSQL.
+  # More than one replica requires PostgreSQL.
   replicas: 1
   # With `urlSecret`, the data is in PostgreSQL, and the store has no volume.
   postgres:
@@ -86,12 +86,12 @@ tls:
   serverSecret: ""
   # For `kubectl exec POD -- leasehold`, the Jobs and the web UI. An access file must give this client `admin` and `inspect`.
   clientSecret: ""
-  # For the peer port. Its CA must sign nothing else.
+  # For the peer port. Use a dedicated CA.
   peerSecret: ""
 
-# A Secret with the key `access.toml`, which says who may do what.
+# A Secret with the key `access.toml`, which contains the access rules.
 accessSecret: ""
-# A Secret with the key `grant.keys`, with which stores check that a token is real.
+# A Secret with the key `grant.keys`. Stores use these keys to detect forged tokens.
 grantKeysSecret: ""
 
 podSecurityContext:

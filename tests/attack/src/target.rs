@@ -56,7 +56,7 @@ impl Origin {
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) cluster: Arc<Cluster>,
-    /// The index of the node that led when the attack began.
+    /// The index of the node that was the leader when the attack began.
     pub(crate) leader: usize,
     pub(crate) from: Origin,
     pub(crate) protocol: Protocol,

@@ -21,7 +21,7 @@ use crate::testbed::Cluster;
 const BASELINE_DURATION: Duration = Duration::from_secs(3);
 /// How long the load continues after the attack, because harm can appear late.
 const COOLDOWN: Duration = Duration::from_secs(2);
-/// How long an attacker may take to end after its time is over.
+/// How long an attacker may take to stop after the attack's deadline.
 const ATTACKER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the cluster may take to grant a lease after the attack.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_increment_that_is_not_there_is_lost() {
+    fn a_missing_acknowledged_increment_is_reported_as_lost() {
         assert_eq!(audit(1, &["yes"]).missing, 1);
         assert_eq!(audit(2, &["yes", "perhaps"]).missing, 1);
     }

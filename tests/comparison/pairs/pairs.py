@@ -1,4 +1,4 @@
-"""Times pairs of a Python library, as `tests/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
+"""Times acquire-release pairs with a Python library, as `tests/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
 
 import asyncio
 import sys
@@ -48,7 +48,7 @@ match sys.argv[1:]:
 
         client = KazooClient(address)
         client.start(timeout=60)
-        # One object for all pairs, because a new one first checks that its path exists.
+        # Reuse one Lock object, because each new object first checks that its path exists.
         lock = client.Lock("/pairs")
         time_pairs(lambda: lock)
     case other:

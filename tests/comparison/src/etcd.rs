@@ -1,9 +1,9 @@
 //! etcd, used with its two common locking methods.
 //!
 //! `lock` is the Lock service: the server puts a key into a queue, and answers when the key is the
-//! first one. `txn` is the minimum that excludes a second holder: one transaction creates the key
-//! if it does not exist, and another deletes it if it has not changed. A second client is refused.
-//! Each client has its own lease, to which its keys are bound. The lease is granted once and lasts
+//! first one. `txn` is the cheapest form of mutual exclusion: one transaction creates the key if it
+//! does not exist, and another deletes it if it has not changed. A second client is refused. Each
+//! client has its own lease, to which its keys are bound. The lease is granted once and lasts
 //! longer than any run, so that no renewals disturb the measurement. A real program would renew it,
 //! or grant one for each lock.
 //!

@@ -118,7 +118,7 @@ impl Driver {
                     let Some(shard) = shard? else { return Ok(()) };
                     tokio::spawn(work(shard, request.clone(), store.clone()));
                 }
-                // The call begins to leave, and `next` reports the end.
+                // The worker starts leaving, and `next` reports when it has left.
                 () = claim.cancel.notified() => drop(shards.leave()),
             }
         }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_committed_budgets_are_read_and_name_parts_that_exist() {
+    fn the_committed_budgets_parse_and_refer_to_existing_components() {
         let budgets = Budgets::committed().expect("they are read");
         let known: Vec<&str> = crate::parts::ALL.iter().map(|part| part.name).collect();
         let mut named: Vec<&str> = budgets.instructions.keys().map(String::as_str).collect();

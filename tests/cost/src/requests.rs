@@ -38,7 +38,7 @@ struct Meter {
     /// Reads the cumulative count.
     read: fn(&Daemon) -> Outcome<u64>,
     decimals: usize,
-    /// The allowed factor between value and budget. `README.md` lists the variation behind it.
+    /// The allowed factor between value and budget. `README.md` lists the measured variation.
     ratio_max: f64,
 }
 

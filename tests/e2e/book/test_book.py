@@ -31,12 +31,12 @@ REASON_SOURCES = {
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_the_reference_is_current(page):
+def test_the_generated_reference_is_up_to_date(page):
     check_generated(page, PAGES[page])
 
 
 @pytest.mark.parametrize("files", REASON_SOURCES)
-def test_each_error_reason_has_an_entry(files):
+def test_each_error_reason_is_documented(files):
     source = "".join(file.read_text() for file in ROOT.glob(files))
     reasons = set(re.findall(rf'(?:{REASON_SOURCES[files]})"([A-Z_]{{4,}})"', source))
     entries = re.findall(r"(?m)^(?:### \w+|\|.*?\|)", (DOCS / "reference/errors.md").read_text())
@@ -55,7 +55,7 @@ def test_the_book_builds_without_warnings_and_has_no_broken_link(directory):
     run("lychee", "--offline", "--include-fragments", "--no-progress", "--root-dir", directory / "book", *directory.glob("book/**/*.html"))
 
 
-def test_the_tutorial_prints_what_it_shows():
+def test_the_tutorial_commands_print_the_documented_output():
     """In the shown output, `...` matches any text."""
     steps = [step.partition("\n") for step in re.split(r"(?m)^\$ ", "".join(blocks("tutorial.md", "console")))[1:]]
     script = "exec 2>&1\n" + "".join(f"{command}\necho @@\n" for command, _, _ in steps)

@@ -52,7 +52,7 @@ def check_paused_holder(directory, cluster, new_schedule, last_step, outcome):
     with new_schedule() as schedule:
         paused = holder(5, "--ttl", "5s")
         late = schedule.start_paused(int(paused.token), paused).resume(until="change").resume(until=last_step)
-        # The watchdog stops, too, because it would otherwise end the program in time.
+        # Pause the watchdog too. Otherwise it would kill the program before the lease expires.
         stopped = process_tree(paused.pid)
         try:
             for pid in stopped:

@@ -15,7 +15,7 @@ def cluster(module_directory):
 
 @pytest.fixture(scope="module")
 def hosts(module_directory, recipe):
-    """They start after `recipe`, because they inherit the environment variables for its storage."""
+    """The hosts start after `recipe`, because they inherit the environment variables for its storage."""
     return [Host(module_directory, minutes) for minutes in (-4, 4, 0, -2, 2)]
 
 

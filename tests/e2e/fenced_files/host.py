@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 STEPS = Path(__file__).with_name("steps.bash")
-# Writes its line in two parts, so that a draft can be incomplete.
+# Writes its line in two parts, so that a temporary file can be incomplete.
 APPEND = 'cat; printf "%s " "$LEASEHOLD_TOKEN"; [ -z "$2" ] || { echo "step change" >&9; read -r _ <&8; }; echo "$1"'
 
 
@@ -44,7 +44,7 @@ def client():
 
 
 def call_object(recipe, location, token, name, paused, fault=None):
-    """The fault hits the first attempt of the first three PUTs. A 409 comes instead of the write, the other faults after it."""
+    """The fault hits the first attempt of the first three PUTs. A 409 prevents the write. Other faults follow it."""
     from botocore.awsrequest import AWSResponse
     from botocore.exceptions import BotoCoreError
     from urllib3 import HTTPResponse

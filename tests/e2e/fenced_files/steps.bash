@@ -1,5 +1,5 @@
-# Given to bash as BASH_ENV, this file holds the unchanged recipe before each command that uses the directory.
-# It names each step on descriptor 9, and waits for a line on descriptor 8.
+# Given to bash as BASH_ENV, this file pauses the unchanged recipe before each command that uses the directory. It prints each step on descriptor 9,
+# and waits for a line on descriptor 8.
 unset BASH_ENV
 
 step() { echo "step $1" >&9 && read -r _ <&8; }

@@ -16,7 +16,7 @@ def recipe(module_directory):
     return save(module_directory / "fenced-file", block("files.md", "# fenced-file:"))
 
 
-def test_the_example_counts_and_a_failed_command_changes_nothing(cluster, recipe):
+def test_the_example_increments_a_counter_and_a_failed_command_changes_nothing(cluster, recipe):
     environment = cluster.environment() | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"}
     counts = [run("sh", "-ec", block("files.md", "mkdir -p"), cwd=recipe.parent, env=environment) for _ in range(2)]
     failed = attempt(LEASEHOLD, "lock", "counter", "--", recipe, "shared/counter", "update", "false", cwd=recipe.parent, env=environment)
@@ -24,7 +24,7 @@ def test_the_example_counts_and_a_failed_command_changes_nothing(cluster, recipe
     assert counts == ["1\n", "2\n", "2\n"] and failed.returncode == 1, f"the example gives {counts}, and {failed}"
 
 
-def test_the_draft_is_synced_before_the_link_and_the_directory_before_the_cleanup(new_schedule):
+def test_the_temp_file_is_synced_before_linking_and_the_directory_before_cleanup(new_schedule):
     with new_schedule() as schedule:
         schedule.run(FIRST)
         steps = schedule.start_paused(EARLY).resume().steps
@@ -45,11 +45,11 @@ def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(dire
     check_paused_holder(directory, cluster, new_schedule, "ln", "unknown")
 
 
-def test_a_call_can_be_overtaken_at_each_step(new_schedule):
+def test_fencing_holds_if_a_newer_holder_writes_at_any_step_of_a_call(new_schedule):
     run_all(overtaken(new_schedule), "refused", "unknown")
 
 
-def test_two_writers_can_pause_at_any_pair_of_steps(new_schedule, long):
+def test_fencing_holds_if_two_writers_pause_at_any_pair_of_steps(new_schedule, long):
     run_all(interleaved(new_schedule, stride=1 if long else 17), "refused", "unknown")
 
 
@@ -57,7 +57,7 @@ def test_random_schedules_lose_no_write(new_schedule, long):
     run_all(shuffled(new_schedule, range(100 if long else 10)), "refused")
 
 
-check_fsyncs = test_the_draft_is_synced_before_the_link_and_the_directory_before_the_cleanup
+check_fsyncs = test_the_temp_file_is_synced_before_linking_and_the_directory_before_cleanup
 check_output = test_a_command_keeps_its_environment_and_all_its_output_is_published
 before_the_link = functools.partial(interleaved, only="ln", stride=4)
 # Name, original text, replacement, the test that detects the bug, and the violation that it reports.
@@ -81,5 +81,5 @@ BUGS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug[0])
-def test_a_planted_bug_is_detected(hosts, recipe, bug):
+def test_an_injected_bug_is_detected(hosts, recipe, bug):
     check_bug_is_detected(hosts, recipe, *bug[1:])

@@ -73,7 +73,7 @@ def recipe(module_directory, s3):
     return save(module_directory / "fenced_object.py", block("files.md", "# fenced_object.py:"))
 
 
-def test_one_of_three_racing_puts_wins_with_each_condition(s3):
+def test_exactly_one_of_three_concurrent_conditional_puts_succeeds(s3):
     """The races run at the same time, because the server delays each loser by a second."""
 
     def put(key, condition, barrier):
@@ -94,7 +94,7 @@ def test_one_of_three_racing_puts_wins_with_each_condition(s3):
                 conditions[key] = {"IfMatch": winners[0]}
 
 
-def test_the_example_counts(cluster, recipe):
+def test_the_example_increments_a_counter(cluster, recipe):
     example = save(recipe.with_name("count.py"), block("files.md", "# count.py:"))
     assert [cluster.run("lock", "counter", "--wait", "10m", "--", sys.executable, example) for _ in range(2)] == ["1\n", "2\n"]
 
@@ -111,7 +111,7 @@ def intercept_puts(new_schedule, on_put):
     return module["FencedObject"](s3, "test", schedule.location), module["Refused"]
 
 
-def test_the_check_refuses_a_server_that_ignores_a_condition(new_schedule):
+def test_the_check_refuses_a_server_that_ignores_put_preconditions(new_schedule):
     for ignored in "IfMatch", "IfNoneMatch":
         fenced, _ = intercept_puts(new_schedule, lambda put: put.pop(ignored, None))
         with contextlib.suppress(RuntimeError):
@@ -119,7 +119,7 @@ def test_the_check_refuses_a_server_that_ignores_a_condition(new_schedule):
             require(False, f"the check accepts a server without {ignored}")
 
 
-def test_no_old_write_returns_after_an_equal_value_or_none(new_schedule):
+def test_a_stale_write_is_refused_after_an_aba_update_or_a_delete(new_schedule):
     puts = []
     fenced, refused = intercept_puts(new_schedule, lambda put: puts.append(dict(put)))
     for value in "A", "B", "A":
@@ -133,7 +133,7 @@ def test_no_old_write_returns_after_an_equal_value_or_none(new_schedule):
     require(fenced.read() is None, "a late write won")
 
 
-def test_a_lost_response_is_overtaken_by_more_writes_than_the_object_remembers(new_schedule):
+def test_a_lost_response_has_an_unknown_outcome_after_many_later_writes(new_schedule):
     with new_schedule(fault="503") as schedule:
         call = schedule.start_paused(EARLY).resume(until="change").resume(until="503 hides 200")
         for _ in range(20):
@@ -145,16 +145,16 @@ def test_a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(dire
     check_paused_holder(directory, cluster, new_schedule, "PUT", "refused")
 
 
-def test_a_call_can_be_overtaken_at_each_step(new_schedule):
+def test_fencing_holds_if_a_newer_holder_writes_at_any_step_of_a_call(new_schedule):
     run_all(overtaken(new_schedule), "refused")
 
 
-def test_two_writers_can_pause_at_any_pair_of_steps(new_schedule):
+def test_fencing_holds_if_two_writers_pause_at_any_pair_of_steps(new_schedule):
     run_all(interleaved(new_schedule), "refused")
 
 
 @pytest.mark.parametrize(("fault", "hidden"), [("503", 200), ("timeout", 200), ("409", None)])
-def test_a_fault_in_each_put_loses_no_write(new_schedule, long, fault, hidden):
+def test_no_write_is_lost_if_every_put_hits_a_fault(new_schedule, long, fault, hidden):
     faulty = functools.partial(new_schedule, fault=fault)
     schedules = run_all(
         [*overtaken(faulty, only="" if long else fault), *interleaved(faulty, stride=1 if long else 11), *shuffled(faulty, range(30 if long else 4))],
@@ -167,8 +167,8 @@ def with_lost_responses(new_schedule):
     return overtaken(functools.partial(new_schedule, fault="503"))
 
 
-check, old_writes = test_the_check_refuses_a_server_that_ignores_a_condition, test_no_old_write_returns_after_an_equal_value_or_none
-forgotten = test_a_lost_response_is_overtaken_by_more_writes_than_the_object_remembers
+check, old_writes = test_the_check_refuses_a_server_that_ignores_put_preconditions, test_a_stale_write_is_refused_after_an_aba_update_or_a_delete
+forgotten = test_a_lost_response_has_an_unknown_outcome_after_many_later_writes
 # Name, original text, replacement, the test that detects the bug, and the violation that it reports.
 BUGS = [
     ("a check and then a plain PUT", "json.dumps(new), **condition", "json.dumps(new)", overtaken, "a write is lost"),
@@ -199,5 +199,5 @@ BUGS = [
 
 @pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug[0])
-def test_a_planted_bug_is_detected(hosts, recipe, bug):
+def test_an_injected_bug_is_detected(hosts, recipe, bug):
     check_bug_is_detected(hosts, recipe, *bug[1:])

@@ -284,7 +284,7 @@ pub fn launch() -> &'static Path {
         std::fs::write(build.path().join("launch.c"), include_str!("launch.c")).unwrap();
         let output = Command::new("cc").arg("launch.c").current_dir(&build).output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        // A rename, because another run of the tests may be using the program.
+        // Install by renaming, because another run of the tests may be using the program.
         std::fs::rename(build.path().join("a.out"), directory.join("launch")).unwrap();
         directory.join("launch")
     });

@@ -63,7 +63,7 @@ def enter_namespaces():
         earlier = {path for path in cgroups() if path.name != "k8s.io" or any(path.glob("*/"))}
         try:
             namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--mount-proc", "--kill-child"]
-            # The shell is the first process, because that one must reap the orphans of containerd.
+            # The shell runs as PID 1, because PID 1 must reap containerd's orphans.
             command = ["unshare", *namespaces, "sh", "-c", '"$@"; exit', "sh", sys.executable, *sys.argv]
             variables = os.environ | {"KUBERNETES_TEST_DIRECTORY": str(directory)}
             sys.exit(subprocess.run(["setpriv", "--pdeathsig=KILL", *command], env=variables, check=False).returncode)
@@ -156,7 +156,7 @@ class Kubernetes:
         self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
         self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
         self.start("coredns")
-        # As in most clouds, a claim is bound only when a pod uses it.
+        # As in most clouds, a PersistentVolumeClaim is bound only when a pod uses it.
         create(
             {
                 "apiVersion": "storage.k8s.io/v1",

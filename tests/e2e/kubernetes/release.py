@@ -88,7 +88,7 @@ class Release:
         return f"kubectl exec -i {self.name}-0 -- {found[1]}"
 
     def wait_for_jobs(self):
-        """Returns the logs of the Jobs that initialise, when all have ended."""
+        """Waits for all init Jobs to finish, and returns their logs."""
         has_ended = lambda job: job["status"].get("succeeded") or job["status"].get("failed")
         self.wait(lambda: all(map(has_ended, self.get("jobs", "init").values())), "the end of the Jobs")
         return kubectl("logs", self.selector("init"), "--tail=-1")
@@ -132,7 +132,7 @@ class ContendedLease:
         return self
 
     def compete(self):
-        # The nodes' own Services also lead to nodes that are not ready.
+        # The per-node Services also route to nodes that are not ready.
         endpoints = [self.release.endpoint, ",".join(self.release.address(f"{self.release.name}-{number}") for number in range(3))]
         while not self.is_over.wait(0.5):
             command = ["leasehold", f"--endpoints={endpoints[len(self.statuses) % 2]}", *self.options, "--timeout=2s", "acquire", "held", "--ttl=1s"]

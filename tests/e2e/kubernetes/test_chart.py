@@ -45,7 +45,7 @@ BAD_VALUES = {
 }
 
 
-def test_a_bad_value_is_refused_with_its_remedy(release):
+def test_an_invalid_chart_value_fails_with_a_suggested_fix(release):
     run("helm", "lint", "--strict", CHART, "--set=init=true")
     for value, remedy in BAD_VALUES.items():
         assert_fails(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
@@ -58,7 +58,7 @@ def test_a_bad_value_is_refused_with_its_remedy(release):
     assert "claims_max = 5000000" in config and '"b/"' in config, config
 
 
-def test_the_notes_warn_of_missing_access_rules_and_backups(release):
+def test_the_helm_notes_warn_about_missing_access_rules_and_backups(release):
     tls, everybody = "tls.serverSecret=a,tls.clientSecret=b", "every pod that can connect is an admin"
     notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
     for values, words in {
@@ -85,7 +85,7 @@ def check_web_ui(release):
     forward.stop()
 
 
-def test_the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease(release):
+def test_the_guide_demonstrates_fencing_and_an_upgrade_keeps_all_leases(release):
     started = time.monotonic()
     notes = release.run_block("--set init=true --wait\nkubectl exec")
     print(f"the chart serves after {time.monotonic() - started:.0f} s")
@@ -133,7 +133,7 @@ def test_a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
 
 
 def check_disruption_budget(release):
-    """A finalizer keeps the first evicted pod from being replaced, so it uses up the budget."""
+    """A finalizer keeps the first evicted pod from being replaced, so it uses up the disruption budget."""
 
     def evict(pod):
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
@@ -147,7 +147,7 @@ def check_disruption_budget(release):
 
 
 @pytest.mark.long
-def test_a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_refuses_old_tokens(release):
+def test_leases_and_fencing_survive_pod_eviction_and_volume_loss(release):
     release.install()
     with ContendedLease(release, "10s") as lease:
         check_disruption_budget(release)
@@ -192,7 +192,7 @@ def served_certificate(release, service, port):
 
 
 @pytest.mark.long
-def test_with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_automatically(release):
+def test_a_tls_cluster_survives_certificate_rotation_and_recovers_from_volume_loss(release):
     release.run_block("leasehold certs")
     release.run_block("tls.serverSecret")
     assert "without TLS" not in release.run("status"), "a port accepts plain text"
@@ -213,7 +213,7 @@ def test_with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replace
 
 
 @pytest.mark.long
-def test_a_running_cluster_switches_on_tls_access_rules_and_proofs_and_keeps_its_lease(release):
+def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
     release.install()
     release.run_block("leasehold certs")
     sections = "nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls"
@@ -244,7 +244,7 @@ def test_a_running_cluster_switches_on_tls_access_rules_and_proofs_and_keeps_its
 
 
 @pytest.mark.long
-def test_with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninstalled_release(release):
+def test_cron_job_backups_work_with_access_rules_and_restore_an_uninstalled_release(release):
     release.kubernetes.add_image("busybox:1", {f"bin/{name}": Path(shutil.which("busybox")).read_bytes() for name in ("sleep", "ls", "cat")})
     release.run_block("leasehold certs")
     release.run_block("tls.serverSecret")
@@ -257,7 +257,7 @@ def test_with_access_rules_the_cron_jobs_run_and_their_backups_restore_an_uninst
     kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
     release.run_block("image: busybox")
     release.helm("install", "--values", release.directory / "values.yaml", "--set=init=false")
-    release.wait_for_status("belong to no cluster")
+    release.wait_for_status("do not belong to a cluster")
     release.shell(release.block("cluster restore").replace("2m", "1s"))
     check_restore(release)
 
@@ -272,7 +272,7 @@ def check_restore(release):
 
 
 @pytest.mark.long
-def test_the_remedies_of_status_repair_a_changed_setting_and_a_lost_majority_and_a_piped_backup_restores_the_store(release):
+def test_recovery_steps_fix_config_drift_and_quorum_loss_and_restore_the_store(release):
     release.install()
     release.helm("upgrade", "--wait", "--set=nodes.settings.cluster.claims_max=54321")
     release.shell(release.remedy("cluster set"))
@@ -369,7 +369,7 @@ def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
 
 
 @pytest.mark.long
-def test_the_pods_of_the_recipe_lead_one_after_another(release):
+def test_the_example_pods_become_leader_one_at_a_time(release):
     """Each leader appends its name to a log in the store, in a loop."""
     release.install()
     path = release.block("COPY --from", "recipes.md", "dockerfile").split()[-1]

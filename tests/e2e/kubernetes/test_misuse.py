@@ -1,4 +1,4 @@
-"""Tests that misuse the chart. Each error must say what to do, and nothing may give two holders.
+"""Tests that misuse the chart. Each error must say what to do, and mutual exclusion must hold.
 
 A holder with a ttl of an hour does not contact the cluster during a test. So it relies on its lease even after the cluster is lost.
 """
@@ -13,7 +13,7 @@ from testkit import Failure, attempt, run
 
 pytestmark = pytest.mark.long
 
-NO_CLUSTER = "the nodes belong to no cluster yet"
+NO_CLUSTER = "the nodes do not belong to a cluster yet"
 
 
 def advice(text, words):
@@ -21,7 +21,7 @@ def advice(text, words):
     return re.search(f"kubectl .*{words}.*", text)[0]
 
 
-def test_an_install_without_init_or_with_wrong_values_says_how_to_continue(release):
+def test_an_install_without_init_or_with_wrong_values_prints_the_next_steps(release):
     assert_fails(release.try_helm("install", "--wait"), "--set init=true", "gracePeriod")
     release.helm("install", "--set=init=true,image.tag=missing,store.enabled=false")
     assert_fails(release.try_helm("upgrade", "--install", "--set=init=true"), "helm uninstall")
@@ -39,7 +39,7 @@ def test_an_install_without_init_or_with_wrong_values_says_how_to_continue(relea
     release.helm("upgrade", "--set=store.volume.size=20Gi", "--wait")
 
 
-def test_a_second_install_upgrade_or_release_changes_no_lease(release):
+def test_a_repeated_install_an_upgrade_or_a_second_helm_release_keeps_all_leases(release):
     release.helm("upgrade", "--install", "--set=init=true", "--wait")
     with ContendedLease(release, "1h") as lease:
         pods = release.uids()
@@ -57,7 +57,7 @@ def test_a_second_install_upgrade_or_release_changes_no_lease(release):
             run("helm", "uninstall", release.name, "--wait")
             release.helm("install", "--wait", *options)
             lease.wait_for_rival()
-        assert "initialised already" in release.wait_for_jobs() and not pods & release.uids(), "no Job has found the cluster"
+        assert "already initialised" in release.wait_for_jobs() and not pods & release.uids(), "no Job has found the cluster"
 
 
 def test_rendered_manifests_can_be_applied_repeatedly(release):
@@ -66,14 +66,14 @@ def test_rendered_manifests_can_be_applied_repeatedly(release):
     with ContendedLease(release, "1h") as lease:
         for values in "init=true", "init=true", "init=true,image.tag=next":
             kubectl("apply", "--filename=-", input=release.helm("template", f"--set={values}"))
-        assert release.wait_for_jobs().count("initialised already") == 2, "a Job has not found the cluster"
+        assert release.wait_for_jobs().count("already initialised") == 2, "a Job has not found the cluster"
         kubectl("rollout", "status", "statefulset/leasehold")
         lease.wait_for_rival()
         release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
         release.lose_volumes(0, 1, 2)
         for values in "init=true", "init=false":
             kubectl("apply", "--filename=-", input=release.helm("template", f"--set={values}"))
-        assert release.wait_for_jobs().count("initialised already") == 2, "a Job has run again"
+        assert release.wait_for_jobs().count("already initialised") == 2, "a Job has run again"
         kubectl("rollout", "status", "statefulset/leasehold-store")
         kubectl("apply", "--filename=-", input=release.helm("template", "--set=init=true,nodes.resources.requests.memory=300Mi"))
         assert "has seen the token" in release.wait_for_jobs(), "the new Job has not asked the store"
@@ -81,14 +81,14 @@ def test_rendered_manifests_can_be_applied_repeatedly(release):
         lease.wait_for_rival(UNAVAILABLE)
 
 
-def test_careless_scaling_loses_at_most_the_quorum_and_can_be_undone(release):
+def test_unsafe_scaling_at_worst_loses_the_quorum_and_can_be_undone(release):
     scale = lambda name, replicas: kubectl("scale", "statefulset", name, f"--replicas={replicas}")
     release.install()
     with ContendedLease(release, "1h") as lease:
         scale("leasehold", 2)
-        release.wait_for_status("degraded: 1 of 3 nodes does not answer")
+        release.wait_for_status("degraded: 1 of 3 nodes does not respond")
         scale("leasehold", 1)
-        release.wait_for_status("down: 2 of 3 nodes do not answer")
+        release.wait_for_status("down: 2 of 3 nodes do not respond")
         lease.wait_for_rival(UNAVAILABLE)
         scale("leasehold", 4)
         release.wait_until_healthy()
@@ -113,7 +113,7 @@ def test_careless_scaling_loses_at_most_the_quorum_and_can_be_undone(release):
         lease.wait_for_rival()
 
 
-def test_after_a_loss_of_volumes_no_upgrade_rollback_or_job_creates_a_second_cluster(release):
+def test_upgrades_rollbacks_and_jobs_do_not_create_a_second_cluster_after_volume_loss(release):
     def nothing_is_granted():
         release.wait_for_jobs()
         release.wait_for_status(NO_CLUSTER)
@@ -126,7 +126,7 @@ def test_after_a_loss_of_volumes_no_upgrade_rollback_or_job_creates_a_second_clu
         run("helm", "uninstall", release.name, "--wait")
         assert_fails(release.try_helm("install", "--set=init=true"), "leave out init=true", "gracePeriod")
         release.helm("install", "--set=init=true,gracePeriod=0s")
-        assert "initialised already, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes"
+        assert "already initialised, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes"
         lease.wait_for_rival(UNAVAILABLE)
         release.lose_volumes(0)
         nothing_is_granted()
@@ -145,7 +145,7 @@ def test_after_a_loss_of_volumes_no_upgrade_rollback_or_job_creates_a_second_clu
         assert_fails(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
 
 
-def test_after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_follows_the_new_cluster(release):
+def test_after_total_data_loss_init_waits_for_old_leases_and_rebinds_the_store(release):
     release.install()
     token = release.run("acquire", "old").strip()
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
@@ -157,7 +157,7 @@ def test_after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_f
         assert release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the store accepts an old token"
 
 
-def test_after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two_holders(release):
+def test_after_total_data_loss_init_without_a_grace_period_warns_and_allows_two_holders(release):
     release.install()
     with pytest.raises(Failure, match="two holders"), ContendedLease(release, "1h") as lease:
         run("helm", "uninstall", release.name, "--wait")

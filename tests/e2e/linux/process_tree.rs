@@ -92,7 +92,7 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
         ("lock", "forced release, suspended watchdog", 76),
         ("lock", "killed watchdog", 1),
     ] {
-        // With this ttl, an expiry cannot be what stops the processes.
+        // The ttl is long, so a lease expiry cannot stop the processes.
         let mut job =
             Job::start(&cluster, &[subcommand, "r", "--ttl", "1h"], ESCAPING_STEPS, STEPS);
         assert_eq!(job.running(), job.steps);
@@ -125,7 +125,7 @@ async fn all_descendants_of_a_killed_or_suspended_lock_exit_before_the_next_gran
 }
 
 #[tokio::test]
-async fn only_a_daemon_outlives_a_normal_exit() {
+async fn only_daemonized_children_survive_a_normal_command_exit() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         trap 'exit 3' USR1
@@ -145,7 +145,7 @@ async fn only_a_daemon_outlives_a_normal_exit() {
 }
 
 #[tokio::test]
-async fn a_step_in_another_group_gets_term_while_its_shell_waits_for_it() {
+async fn a_child_in_another_process_group_gets_sigterm_while_its_shell_waits() {
     let cluster = Cluster::start(1).await;
     let script = "trap 'exit 7' TERM; timeout 600 sh -c 'echo $$; exec sleep 600'";
     let mut job = Job::start(&cluster, &["lock", "r"], script, 1);
@@ -167,7 +167,7 @@ async fn a_child_inherited_through_exec_is_not_killed_with_the_command() {
 
 #[tokio::test]
 #[ignore = "needs ptrace: tests/run.py privileged"]
-async fn the_lease_is_renewed_until_a_process_that_cannot_be_stopped_has_ended() {
+async fn the_lease_is_renewed_until_an_unkillable_process_exits() {
     use nix::sys::ptrace;
     let cluster = Cluster::start(1).await;
     let script = "timeout 600 sh -c 'echo $$; exec sleep 600' & wait";

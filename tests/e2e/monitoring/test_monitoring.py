@@ -137,7 +137,7 @@ def test_the_rules_pass_their_tests():
     run("promtool", "test", "rules", *HERE.glob("*.test.yml"))
 
 
-def test_each_rule_has_a_test_in_which_it_fires_and_one_in_which_it_is_silent():
+def test_each_alert_has_a_firing_and_a_non_firing_test():
     tests = "".join(file.read_text() for file in HERE.glob("*.test.yml"))
     assert set(re.findall(r"- alertname: (\w+)\n.*\n +exp_alerts:\n +- ", tests)) == set(ALERTS)
     assert set(re.findall(r"- \{alertname: (\w+), eval_time: \w+}", tests)) == set(ALERTS)
@@ -172,7 +172,7 @@ def metric_rows(scrapes):
         yield f"`{name}`", kind, ", ".join(f"`{label}`" for label in re.findall(r'(\w+)="', series)), meaning
 
 
-def test_the_reference_of_the_metrics_is_current(cluster, prometheus):
+def test_the_metrics_reference_is_up_to_date(cluster, prometheus):
     *of_nodes, of_store = get_from_each_server(cluster, "/metrics")
     node, store = set(metric_rows(of_nodes)), set(metric_rows([of_store]))
     groups = {"Nodes and stores": node & store, "Nodes": node - store, "Stores": store - node}
@@ -180,12 +180,12 @@ def test_the_reference_of_the_metrics_is_current(cluster, prometheus):
     check_generated("metrics.md", [f"## {title}\n\n{markdown_table(header, sorted(rows))}" for title, rows in groups.items()])
 
 
-def test_the_probes_answer_a_client_without_a_certificate(cluster):
+def test_health_probes_do_not_require_a_client_certificate(cluster):
     for path in ("/livez", "/readyz"):
         assert {answer.strip() for answer in get_from_each_server(cluster, path)} == {"ok"}
 
 
-def test_a_port_with_tls_gives_no_metrics_in_plain_text(cluster):
+def test_a_tls_port_does_not_serve_metrics_in_plain_text(cluster):
     with pytest.raises((OSError, HTTPException)):
         http_get(f"http://{cluster.nodes[0].target}/metrics")
 
@@ -207,7 +207,7 @@ def test_each_metric_and_label_value_that_a_rule_selects_exists(prometheus):
     assert_eventually(lambda: prometheus.without_data(selectors), [])
 
 
-def test_after_both_backups_only_the_late_write_and_the_limit_raise_an_alert(cluster, prometheus):
+def test_only_the_stale_write_and_limit_alerts_fire_once_backups_exist(cluster, prometheus):
     for kind in "cluster", "data":
         assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached", "BackupOld"})
         cluster.run(kind, "backup", cluster.directory)
@@ -215,7 +215,7 @@ def test_after_both_backups_only_the_late_write_and_the_limit_raise_an_alert(clu
     assert {rule["health"] for rule in prometheus.rules()} == {"ok"}
 
 
-def test_a_dead_follower_raises_tickets_and_a_dead_cluster_pages_an_operator(cluster, prometheus):
+def test_alert_severity_is_ticket_for_a_dead_follower_and_page_for_a_dead_cluster(cluster, prometheus):
     """This test must be the last one, because it kills the shared cluster."""
     active = lambda: prometheus.active_alerts() & {"ServerDown", "PeerUnreachable", "NoSpareVoter", "NoLeader", "StoreDown"}
     cluster.follower().stop(signal.SIGKILL)

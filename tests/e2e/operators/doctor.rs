@@ -94,7 +94,7 @@ async fn doctor_reports_a_lost_quorum() {
         status.round_trips_us.is_empty() && status.leader_id == 0
     })
     .await;
-    let expected = ["down (MEMBER_MISSING) : 2 of 3 nodes do not answer: node-1"];
+    let expected = ["down (MEMBER_MISSING) : 2 of 3 nodes do not respond: node-1"];
     let output = wait_for_findings(async || cluster.cli(&DOCTOR).await, &expected).await;
     assert_eq!(output.status.code(), Some(69));
 }
@@ -144,7 +144,7 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     let doctor = async || cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
     let expected = [
         "warning (CERTIFICATE) node-1: ",
-        "old.pem of node-1 does not name 127.0.0.1",
+        "old.pem of node-1 is not valid for 127.0.0.1",
         "the certificate of the client dns:bob.example expires at",
         "the values of [timing] differ",
         "the access files differ",
@@ -170,7 +170,7 @@ async fn doctor_finds_a_disk_with_little_space() {
 }
 
 #[tokio::test]
-async fn doctor_finds_wrong_addresses_of_stores() {
+async fn doctor_finds_wrong_store_addresses() {
     let (own, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let stores =
         format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
@@ -196,7 +196,7 @@ impl Clock for FastClock {
     }
 }
 
-/// Once the switch is on, delays all links, and loses large packets to one port.
+/// When enabled, delays all links, and drops large packets to one port.
 #[derive(Debug)]
 struct FaultyConnector(Arc<AtomicBool>, u16);
 
@@ -314,9 +314,9 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     };
     eventually("the bad links", has_noticed).await;
     let expected = [
-        "down (CLOCK_RATE) node-1: the clock of node-1 runs",
+        "down (CLOCK_RATE) node-1: the clock of node-1 drifts",
         "warning (TIME_OF_DAY) node-1",
-        "degraded (BROKEN_LINK) node-2: node-2 cannot call node-3",
+        "degraded (BROKEN_LINK) node-2: node-2 cannot reach node-3",
         "the round trip from node-2 to node-1 is",
         "warning (SLOW_DISK) node-3",
     ];
@@ -328,7 +328,7 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     eventually("the repaired link", is_repaired).await;
     let history = async || {
         Some(text(&run_against(&cluster, "history r").await))
-            .filter(|it| it.contains("(from node-") && !it.contains("not answered"))
+            .filter(|it| it.contains("(from node-") && !it.contains("did not respond"))
     };
     let shown = eventually("a history from all nodes", history).await;
     assert!(!shown.contains("(from node-1)"), "its clock is wrong: {shown}");

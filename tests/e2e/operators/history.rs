@@ -142,7 +142,7 @@ async fn the_history_survives_a_shutdown_and_reports_a_gap_after_a_crash() {
     cluster.wait_for_leader().await;
     assert_eq!(states(&history(&cluster, "job").await), ["saved released"]);
     let shown = run_ok(&cluster, "history job").await;
-    assert!(shown.contains("node-1 lacks the leases that ended from"), "{shown}");
+    assert!(shown.contains("node-1 has no record of the leases that ended from"), "{shown}");
 
     cluster.kill(0);
     std::fs::write(cluster.nodes[0].data.join("history"), "damaged").unwrap();
@@ -186,8 +186,8 @@ async fn the_history_marks_estimated_times_and_truncated_results() {
     };
     let minute = eventually("two leases in one minute", in_one_minute).await;
     let shown = run_ok(&cluster, &format!("history many --limit 1 --at {minute}")).await;
-    assert!(shown.contains("and others that --limit leaves out"), "{shown}");
-    assert!(run(&cluster, "history many --at 1h").await.1.contains("until then"));
+    assert!(shown.contains("and others omitted because of --limit"), "{shown}");
+    assert!(run(&cluster, "history many --at 1h").await.1.contains("up to that time"));
 
     assert!(cluster.terminate(0).success());
     cluster.start_node(0);
@@ -251,7 +251,7 @@ async fn the_history_flags_a_release_after_a_late_renewal() {
 }
 
 #[tokio::test]
-async fn busy_resources_displace_neither_another_prefix_nor_an_expired_lease() {
+async fn busy_resources_do_not_evict_the_history_of_other_prefixes_or_expired_leases() {
     let node_keys = "prefixes = ['busy/']".to_owned();
     let node_config = "[limits]\nhistory_records_max = 10".to_owned();
     let options = Options { node_keys, node_config, ..Options::default() };

@@ -110,7 +110,7 @@ async fn renew_late(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
+async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality() {
     let files = SecurityFiles::new();
     let Options { node_keys, node_config, store_config, .. } = files.options();
     let settings = "[timing]\nheartbeat = '500ms'\nelection_min = '4s'\nelection_max = '5s'\n\
@@ -142,7 +142,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     let changes =
         ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
     tracker.wait_for(&cluster, &changes).await;
-    // Only an increase is certain for the CLI, because it retries slow requests.
+    // For the CLI, check only that the counters increase, because it retries slow requests.
     assert_eq!(run(&cluster, "--timeout=1m acquire jobs/nightly/a").await.0, 75);
     tracker.wait_for(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
     run_ok(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
@@ -229,7 +229,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_installed_a_snapshot_knows_the_number_of_leases() {
+async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
     let node_config = format!("[snapshots]\nentries = 5\nkeep = 0\n{HTTP}");
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
     let follower = (cluster.wait_for_leader().await + 1) % 3;
@@ -264,11 +264,11 @@ async fn a_node_without_a_cluster_or_a_majority_is_live_but_not_ready() {
         eventually(text, async || Some(get_from(node, "/readyz")).filter(matches)).await;
         assert_eq!(get_from(node, "/livez"), (200, "ok\n".to_owned()));
     };
-    assert_probes(&cluster.nodes[new], 503, "belongs to no cluster").await;
+    assert_probes(&cluster.nodes[new], 503, "does not belong to a cluster").await;
     assert_probes(&cluster.nodes[0], 200, "ok").await;
     cluster.kill(1);
     cluster.kill(2);
-    assert_probes(&cluster.nodes[0], 503, "no leader with a majority").await;
+    assert_probes(&cluster.nodes[0], 503, "no leader with a quorum").await;
     cluster.start_node(1);
     assert_probes(&cluster.nodes[0], 200, "ok").await;
     assert_eq!(get_from(&cluster.nodes[0], "/other").0, 404);

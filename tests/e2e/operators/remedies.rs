@@ -45,7 +45,7 @@ async fn wait_until_resolved(cluster: &Cluster, reason: &str) {
     eventually(&format!("the end of {reason}"), is_gone).await;
 }
 
-/// Follows a remedy whose first command is enough.
+/// Runs only the first command of a suggested fix.
 async fn repair(cluster: &Cluster, code: i32, reason: &str) {
     shell(cluster, &remedy(cluster, code, reason).await[0]).await;
     wait_until_resolved(cluster, reason).await;
@@ -65,7 +65,7 @@ async fn roll_back(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test]
-async fn the_remedies_for_one_member_work_even_if_it_advertises_an_unreachable_address() {
+async fn suggested_fixes_repair_a_member_even_if_it_advertises_an_unreachable_address() {
     let node_keys = "client_address = '127.0.0.1:9'".to_owned();
     let mut cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
     wait_until_resolved(&cluster, "").await;
@@ -76,7 +76,8 @@ async fn the_remedies_for_one_member_work_even_if_it_advertises_an_unreachable_a
     repair(&cluster, 1, "DISK_LOST").await;
 
     roll_back(&mut cluster, 2).await;
-    // Without a quorum, starting the silent node could give the old disk a majority.
+    // Without a quorum, starting the stopped node could let it form a majority with the rolled-back
+    // node.
     remedy(&cluster, 1, "OLD_DISK").await;
     cluster.kill(0);
     assert_eq!(remedy(&cluster, 69, "OLD_DISK").await, ["leasehold status"]);
@@ -90,7 +91,7 @@ async fn the_remedies_for_one_member_work_even_if_it_advertises_an_unreachable_a
 }
 
 #[tokio::test]
-async fn the_remedies_for_the_list_of_members_work() {
+async fn suggested_fixes_repair_membership_problems() {
     let mut cluster = Cluster::start(2).await;
     let commands = remedy(&cluster, 1, "TOO_FEW_VOTERS").await;
     cluster.start_new_node();
@@ -103,7 +104,7 @@ async fn the_remedies_for_the_list_of_members_work() {
         cluster.configure(node, |config| config.replace("peer_listen", &moved));
     }
     cluster.start_daemons().unwrap();
-    // The remedy names only the nodes that answer.
+    // The suggested fix lists only reachable nodes.
     for node in 0..4 {
         wait_for_status(&cluster, node, |status| status.members.len() == 4).await;
     }
@@ -111,7 +112,7 @@ async fn the_remedies_for_the_list_of_members_work() {
 }
 
 #[tokio::test]
-async fn the_remedies_for_a_lost_quorum_and_for_the_loss_of_all_disks_work() {
+async fn suggested_fixes_recover_from_quorum_loss_and_total_data_loss() {
     let mut cluster = Cluster::start(3).await;
     run_ok(&cluster, "cluster set ttl_max 7m").await;
     wait_for_rejoin(&cluster, 0).await;
@@ -134,7 +135,7 @@ async fn the_remedies_for_a_lost_quorum_and_for_the_loss_of_all_disks_work() {
 }
 
 #[tokio::test]
-async fn the_remedies_for_stores_settings_and_limits_work() {
+async fn suggested_fixes_repair_store_setting_and_limit_problems() {
     let mut cluster = Cluster::start(1).await;
     cluster.kill_store();
     remedy(&cluster, 69, "NO_ANSWER").await;

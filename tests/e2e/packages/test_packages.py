@@ -45,7 +45,7 @@ def test_the_checksums_cover_every_file():
     assert {*checked, "SHA256SUMS"} == {file.name for file in DIST.iterdir()}, checked
 
 
-def test_a_tag_of_another_version_is_refused():
+def test_a_release_tag_that_does_not_match_the_version_is_refused():
     done = attempt(ROOT / "deploy" / "release", "compose", env=os.environ | {"TAG": "v999.0.0"})
     assert done.returncode == 1 and "the tag is v999.0.0" in done.stderr, done
 
@@ -61,7 +61,7 @@ def test_the_archive_has_licences_and_valid_man_pages(directory):
     run("mandoc", "-T", "lint", "-W", "error", *pages)
 
 
-def test_the_chart_and_the_compose_files_name_the_released_image():
+def test_the_chart_and_the_compose_files_use_the_released_image():
     image = run("docker", "load", "--input", release_file("leasehold-image-*")).split()[-1]
     version = run("docker", "run", "--rm", image, "--version").split()[1]
     assert image == f"leasehold:{version}", f"{image} has the version {version}"
@@ -72,7 +72,7 @@ def test_the_chart_and_the_compose_files_name_the_released_image():
         assert named == {image}, f"expected only {image}, but found {named}"
 
 
-def test_the_libraries_have_their_licences_and_need_no_checkout(directory):
+def test_library_packages_include_licences_and_work_without_the_repository(directory):
     # The suite `python` installs and tests this wheel.
     names = zipfile.ZipFile(release_file("*-abi3-manylinux*.whl")).namelist()
     assert any(name.endswith("/LICENSE-MIT") for name in names), names
@@ -82,7 +82,7 @@ def test_the_libraries_have_their_licences_and_need_no_checkout(directory):
     run("go", "list", "-deps", "./...", cwd=directory)
 
 
-def test_the_two_wheels_start_a_test_cluster_in_an_environment_that_is_not_activated(directory):
+def test_the_wheels_start_a_test_cluster_without_activating_the_virtualenv(directory):
     python = directory / "bin" / "python"
     run(sys.executable, "-m", "venv", "--without-pip", directory)
     wheels = release_file("leasehold_client-*.whl"), release_file("leasehold_cli-*.whl")
@@ -210,7 +210,7 @@ def check_the_backup_unit(machine):
         assert (kinds(), pruned) == (backups, prunes), f"with {changes!r}, the backups are {kinds()}, and pruned is {pruned}"
 
     settings.write_text(f"{original}KEEP=1\n")
-    # The old stamp tells the timer that it has missed a run.
+    # The old timestamp file tells the timer that it has missed a run.
     machine.run(
         "leasehold lock kept -- leasehold data put kept value timer; systemctl reset-failed; systemctl stop leasehold-backup.timer\n"
         "touch --date='2 days ago' /var/lib/systemd/timers/stamp-leasehold-backup.timer"
@@ -222,7 +222,7 @@ def check_the_backup_unit(machine):
     assert machine.run(f"{state} Result") == "success" and kinds() == ["cluster", "store"], machine.run("journalctl -u leasehold-backup")
 
 
-def test_every_command_of_the_operating_and_security_guides_works_and_an_upgrade_keeps_a_lease(directory, machines):
+def test_operating_and_security_guide_commands_work_and_an_upgrade_keeps_a_lease(directory, machines):
     guide = GuideRunner(machines)
     operator = guide.operator
     guide.follow(until="until leasehold status")
@@ -291,7 +291,7 @@ def test_a_restored_cluster_waits_for_leases_that_are_missing_from_the_backup(ma
     error = exits_with(machine, USAGE, f"{restore} --grace-period 9s")
     assert "too short" in error and "known (10s" in error
     machine.run(f"{restore} --grace-period 5s --holders-stopped")
-    assert "grants nothing for another" in exits_with(machine, UNAVAILABLE, "leasehold acquire unknown")
+    assert "does not grant leases for another" in exits_with(machine, UNAVAILABLE, "leasehold acquire unknown")
     # The restore is idempotent.
     machine.run(f"{restore} --grace-period 5s --holders-stopped")
     # Tokens grow even if the same backup is restored as fast as a node can restart.
@@ -362,12 +362,12 @@ def test_the_deb_keeps_data_and_configs_and_a_purge_keeps_the_data(directory, ma
 def test_the_rpm_keeps_data_and_configs(directory, machines):
     machine = machines.boot("lease-1")
     machine.receive(release_file("*.rpm"), newer_package(directory, "newer.rpm"))
-    # On Debian, the database of rpm knows no shell and no groupadd.
+    # On Debian, the rpm database does not list the shell or groupadd, so skip the dependency check.
     rpm = "rpm --nodeps"
     package_keeps_data_and_configs(machine, f"{rpm} -i leasehold-*.rpm", f"{rpm} -U newer.rpm", f"{rpm} -e leasehold", saved=".rpmsave")
 
 
-def test_the_archive_works_a_bad_config_fails_the_start_and_no_nss_module_is_loaded(machines):
+def test_the_archived_binary_runs_without_nss_modules_and_refuses_a_bad_config(machines):
     machine = machines.boot("lease-7")
     machine.receive(release_file("leasehold-*-linux-*.tar.gz"))
     machine.run(block("operating.md", "# on lease-7"))

@@ -42,7 +42,7 @@ def through_a_store(address, clients):
 
 
 def plain(way, server, clients):
-    """The better of one and two connections."""
+    """Measures with one and with two connections, and returns the better result."""
     load = [
         PEERS,
         "load",

@@ -262,8 +262,8 @@ def nothing_is_acknowledged_without_a_standby(cluster, clients):
         count = lambda rows: admin.execute(f"select count(*) {rows}").fetchone()[0]
         with cluster.cut_off_standbys():
             begin = time.monotonic()
-            # Half of the writers have connections of their own. One more commit belongs to the history, whose other writers wait for
-            # its lock, and each store has at least one.
+            # Expected waiting commits: one per directly connected log writer, one for the history (its other writers wait for a lock), and at least
+            # one per store.
             expected = LOG_WRITERS // 2 + 3
             wait_for(lambda: count(waiting) >= expected, "commits that wait for a standby")
             # The clients lose their connections and retry their writes, which only the leader has committed.

@@ -32,7 +32,7 @@ def assert_pays(primary, cluster, *command):
     assert primary.sql("select balance from accounts where id = '7'") == [(2,)]
 
 
-def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(directory):
+def test_the_sql_install_is_idempotent_and_grants_applications_only_fencing_access(directory):
     primary = Server(directory, "primary").create().start()
     # Many databases give the application all new objects.
     primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
@@ -56,7 +56,7 @@ def test_the_sql_file_can_be_installed_again_and_gives_an_application_nothing_bu
                 refused("42501", lambda: app.execute(forbidden))
 
 
-def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
+def test_the_database_owner_cannot_run_code_with_installer_privileges(primary):
     trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
     trigger = [
         f"create function public.trap() returns trigger {trap}",
@@ -110,7 +110,7 @@ def test_the_owner_of_the_database_cannot_make_the_installer_run_its_code(primar
     reset()
 
 
-def test_an_installation_that_cannot_connect_does_not_show_the_password():
+def test_a_connection_error_during_install_does_not_leak_the_password():
     for url in [
         "postgresql://u:s3cret@[::1/d",
         "postgresql://u:s3cret%zz@localhost/d",
@@ -122,7 +122,7 @@ def test_an_installation_that_cannot_connect_does_not_show_the_password():
         assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
 
 
-def test_bad_arguments_are_refused_with_what_is_allowed(primary, accounts):
+def test_invalid_argument_errors_list_the_allowed_values(primary, accounts):
     with primary.connect("app", autocommit=True) as app:
         for arguments in [(None, 1, 0), ("", 1, 0), ("x" * 257, 1, 0), ("r", None, 0), ("r", 0, 0), ("r", -1, 0), ("r", 1, None), ("r", 1, -1)]:
             assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
@@ -150,7 +150,7 @@ def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, e
     assert len(seen) == 4 and min(seen.values()) > 20, seen
 
 
-def test_writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary, accounts):
+def test_slow_writers_never_overwrite_data_from_a_newer_holder(primary, accounts):
     with primary.connect(autocommit=True) as admin:
         admin.execute("create table history (number serial, token bigint)")
         admin.execute("create table kept (id int primary key, token bigint)")
@@ -188,7 +188,7 @@ def test_writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(pri
     assert counts["done"] > 50 and counts["stale"] > 50, counts
 
 
-def test_a_protected_table_changes_only_after_a_fence_that_succeeded(primary, accounts):
+def test_a_protected_table_can_be_modified_only_after_a_successful_fence_call(primary, accounts):
     with primary.connect("app", autocommit=True) as app:
         insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
         for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
@@ -207,7 +207,7 @@ def test_a_protected_table_changes_only_after_a_fence_that_succeeded(primary, ac
         assert app.execute("select balance from accounts").fetchall() == [(1,)]
 
 
-def test_a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary, accounts):
+def test_a_retried_write_has_no_effect_in_any_statement_order(primary, accounts):
     new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
     change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
     released = lambda step: f"savepoint s; {step}; release s"
@@ -221,7 +221,7 @@ def test_a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(pri
             app.rollback()
 
 
-def test_a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
+def test_table_inheritance_does_not_bypass_fencing(primary):
     primary.sql(
         "create table whole (id int) partition by list (id)",
         "create table one partition of whole for values in (1)",
@@ -240,13 +240,13 @@ def test_a_protected_table_does_not_change_through_its_parent_or_its_children(pr
         assert primary.sql(f"select id from {table}") == [(2,)]
 
 
-def test_the_sql_file_is_installed_again_beside_an_open_transaction(primary):
+def test_the_sql_file_can_be_reinstalled_during_an_open_transaction(primary):
     with primary.connect() as app:
         fence(app, "open", 1)
         run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=TIMEOUT)
 
 
-def test_a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
+def test_raise_floor_and_retried_writes_wait_for_replication(primary, standby):
     """A naive protocol acknowledges a retried write from the visible mark, although no standby has that mark."""
 
     def cancelled_while_it_waits(statement):
@@ -265,7 +265,7 @@ def test_a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
         assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
 
 
-def test_a_floor_is_seen_by_transactions_that_began_before_it(primary, accounts):
+def test_a_raised_token_floor_applies_to_already_open_transactions(primary, accounts):
     with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
         early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         early.execute("select 1 from accounts")
@@ -312,4 +312,4 @@ def test_the_engine_agrees_with_the_model(primary, rust_programs):
     results = run(
         rust_programs["leasehold_store"], "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store"
     )
-    assert "postgresql_answers_as_the_model_does ... ok" in results, results
+    assert "the_postgresql_engine_matches_the_model ... ok" in results, results

@@ -33,7 +33,7 @@ def the_mark_is_read_before_the_transaction(connection, token, value, pause):
 
 
 def one_statement_reads_the_mark_and_changes_the_data(connection, token, value, pause):
-    """When the statement has waited for the row, it looks at the mark as it was before."""
+    """After waiting for the row lock, the statement still reads the old high-water mark from its snapshot."""
     with connection.transaction():
         changed = connection.execute(
             "update tried.data set token = %s, value = %s where exists (select 1 from tried.mark where token <= %s)", (token, value or "", token)

@@ -71,7 +71,7 @@ def wait_for_error(words, client, *arguments):
     wait_for(has_words, f"an error with {words!r}")
 
 
-def test_a_store_says_why_it_cannot_use_a_database(directory, primary, standby):
+def test_the_store_reports_why_it_cannot_use_a_database(directory, primary, standby):
     primary.sql("create database other", "create role owner login", "create database owned owner owner")
     owned = lambda user: primary.url(user, database="owned")
     install(owned("owner"))
@@ -95,12 +95,12 @@ def test_a_store_says_why_it_cannot_use_a_database(directory, primary, standby):
     primary.set_standby_names("*")
 
 
-def test_a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(directory, primary, standby):
+def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_modes(directory, primary, standby):
     version = re.search(r"(\d+)\.(\d+)", run(PGBOUNCER, "--version")).groups()
     manages_statements = tuple(map(int, version)) >= (1, 21)
     unmanaged = ["max_prepared_statements = 0"] * manages_statements
     for works, settings in [
-        # Without its reset, the pooler shows what the store has left in a session.
+        # Without a reset query, the pooler exposes any session state that the store leaves behind.
         (True, ["pool_mode = session", "server_reset_query = deallocate all"]),
         (False, ["pool_mode = transaction", *unmanaged]),
         (False, ["pool_mode = transaction", "server_round_robin = 1", *unmanaged]),
@@ -177,7 +177,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
             assert "invalid peer certificate" in replica.refusal(), make
 
 
-def test_a_store_connects_with_the_urls_of_hosted_databases_or_names_the_option(directory):
+def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_option(directory):
     server = Server(directory, "hosted").create()
     server.port, ca = free_port(), server.data / "server.crt"
     for name in ("server", "other"):
@@ -213,13 +213,13 @@ def exercise_all_paths(replica, resource):
     store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
 
 
-def test_a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(directory, primary, standby):
+def test_the_store_prefers_a_remote_primary_to_a_local_standby_and_reports_the_latency(directory, primary, standby):
     with slow_link(primary, connect=5, round_trip=0.4) as slow, replicas(directory, slow.url("store", standby)) as [store]:
         exercise_all_paths(store, "distant")
         assert "the database is slow" in (output := store.output()), output
 
 
-def test_a_store_does_not_depend_on_the_defaults_of_its_sessions(directory, primary, standby):
+def test_the_store_does_not_depend_on_postgresql_session_defaults(directory, primary, standby):
     defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
     primary.sql(
@@ -279,7 +279,7 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(dire
             run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
 
 
-def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pruned(directory, primary, standby, cluster, cluster_id):
+def test_a_new_database_must_be_bound_before_use_and_supports_pruning(directory, primary, standby, cluster, cluster_id):
     with replicas(directory, primary.url("store"), cluster_id=None) as [replica]:
         store, client = replica.stub(), Client(cluster.endpoints, replica.address())
         acquire = lambda resource: int(client.run("acquire", resource, "--ttl=1h"))
@@ -295,7 +295,7 @@ def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pr
         snapshots = [primary.connect() for _ in range(6)]
         for app, level in zip(snapshots, 2 * ["read committed", "repeatable read", "serializable"]):
             app.execute(f"set transaction isolation level {level}; select 1")
-        # These snapshots know neither the mark nor the floor that replaces it.
+        # These transaction snapshots see neither the high-water mark nor the token floor that replaces it.
         primary.sql(f"select leasehold.fence('order/unseen', {new})")
         [pruned] = client.rows("data", "prune", "order/")
         assert (pruned["floor"], pruned["deleted"], pruned["kept"], pruned["oldest_lease"]["resource"]) == (held, 1500, 1, "order/held"), pruned
@@ -314,7 +314,7 @@ def test_an_empty_database_serves_nothing_until_it_is_bound_and_its_marks_are_pr
         install(primary.url())
 
 
-def test_no_loss_of_marks_lets_an_old_token_in(primary, client, cluster_id):
+def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, client, cluster_id):
     with primary.connect(autocommit=True) as app:
         client.run("data", "prune", "other/")
         for table in "mark", "prefix_floor":
@@ -343,7 +343,7 @@ def test_no_loss_of_marks_lets_an_old_token_in(primary, client, cluster_id):
             client.run("data", "adopt", cluster_id)
 
 
-def test_a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(directory, primary, standby, cluster):
+def test_the_store_stops_serving_and_suggests_a_fix_if_its_tables_are_replaced(directory, primary, standby, cluster):
     dump = run(bin_directory() / "pg_dump", "--clean", primary.url())
     status = lambda store: store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
     calls = [lambda store: append(store, "restored", 1 << 62, 0, "x"), lambda store: log_of(store, "restored"), status]
@@ -357,7 +357,7 @@ def test_a_store_whose_tables_are_replaced_serves_nothing_and_names_the_remedy(d
     assert "install-sql" in Replica(directory, primary.url("store")).refusal()
 
 
-def test_two_stores_on_one_database_are_one_store(stores):
+def test_two_stores_on_one_database_share_their_state(stores):
     a, b = stores[0].stub(), stores[1].stub()
     assert append(a, "pair", 33, 1, "a").revision == append(b, "pair", 33, 1, "a").revision == 1, "a repeated write"
     assert append(b, "pair", 34, 1, "b").revision == 2
@@ -369,7 +369,7 @@ def test_two_stores_on_one_database_are_one_store(stores):
 
 
 @pytest.mark.parametrize("engine", ["embedded", "postgres"])
-def test_late_and_impatient_writers_leave_a_valid_history(request, engine):
+def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, engine):
     """Holders write after their successors, time out and retry, and delete the data."""
     addresses = [request.getfixturevalue("embedded")] if engine == "embedded" else [it.address() for it in request.getfixturevalue("stores")]
     stores = [store_rpc.StoreServiceStub(channel(address)) for address in addresses]
@@ -417,7 +417,7 @@ def test_the_cli_uses_a_list_of_stores_and_refuses_two_databases(stores, embedde
     assert use([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
 
 
-def test_two_databases_are_noticed_although_counting_the_rows_takes_long(primary, stores, embedded):
+def test_a_database_mismatch_is_detected_even_if_counting_rows_is_slow(primary, stores, embedded):
     with primary.connect() as slow:
         slow.execute("lock table leasehold.value")
         command = [LEASEHOLD, "--store", f"{stores[0].address()},{embedded}", "data", "get", "list", "k"]
@@ -431,7 +431,7 @@ def test_an_operator_resets_a_mark_although_the_first_store_is_down(client):
     assert store.Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
 
 
-def test_a_copy_of_the_database_is_another_database(directory, primary, stores):
+def test_a_database_copy_has_a_different_identity(directory, primary, stores):
     primary.sql("create database copy")
     url = primary.url(database="copy")
     run(bin_directory() / "psql", "-q", url, input=run(bin_directory() / "pg_dump", primary.url()))
@@ -444,7 +444,7 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
     frozen, other = stores[0], stores[1].stub()
     append(other, "frozen", 1, 1, "a")
     sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
-    # The trigger holds the store in its transaction. Appends are written before the commit is sent.
+    # The trigger blocks the store inside its transaction. Appends are written before the commit is sent.
     primary.sql(
         "create function slow() returns trigger language plpgsql as "
         "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
@@ -492,7 +492,7 @@ def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, stores)
     assert command.returncode == 0
 
 
-def test_a_transaction_of_an_application_blocks_only_its_own_resource(primary, store):
+def test_an_application_transaction_blocks_only_its_own_resource(primary, store):
     """`fence` and the store share the token, but not the sequence."""
     refusal = lambda resource, token: reason(lambda: append(store, resource, token, 1, "x"))
     with ThreadPoolExecutor(30) as threads, primary.connect() as app:
@@ -514,7 +514,7 @@ def test_a_transaction_of_an_application_blocks_only_its_own_resource(primary, s
 
 
 def test_a_busy_old_holder_does_not_starve_its_successor(primary, store):
-    """The successor waits in the queue of the database. By polling, it would rarely find the gap between two transactions."""
+    """The successor waits in the database's lock queue. By polling, it would rarely find the gap between two transactions."""
     queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event_type = 'Lock'"
     write, read = lambda: append(store, name, 2, 1, "b"), lambda: log_of(store, name, token=2)
     for name, take_over in [("busy/write", write), ("busy/read", read), ("new/write", write), ("new/read", read)]:
@@ -537,8 +537,8 @@ def test_a_busy_old_holder_does_not_starve_its_successor(primary, store):
         assert reason(lambda: append(store, name, 1, 2, "late")) == "STALE_TOKEN"
 
 
-def test_reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, stores):
-    """Each client appends its number, and reads with its token. In the end, the value is too long for a read in a group."""
+def test_requests_for_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, stores):
+    """Each client appends its number, and reads with its token. In the end, the value is too long for a batched read."""
     stores = [store.stub() for store in stores]
     append(stores[0], "crowded", 1, 0, "")
     next_transaction = lambda: primary.sql("select pg_current_xact_id()::text::int8")[0][0]
@@ -550,7 +550,7 @@ def test_reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_w
 
     with ThreadPoolExecutor(32) as threads:
         list(threads.map(work, range(300)))
-        # The reads gather while an application holds the resource.
+        # The reads queue up while an application holds the resource.
         with primary.connect() as app:
             app.execute("select leasehold.fence('crowded', 1)")
             reads = [stores[0].Get.future(store_pb.GetRequest(resource="crowded", key=key, token=1)) for key in 50 * ["log", "none"]]
@@ -562,7 +562,7 @@ def test_reads_and_writes_of_a_busy_resource_share_commits_and_see_all_earlier_w
     assert len(log_of(stores[-1], "crowded", token=2)) == 450 * 42
 
 
-def test_a_stream_of_appends_to_a_long_value_has_no_gap(store):
+def test_streamed_appends_to_a_large_value_are_applied_without_gaps(store):
     append(store, "long", 1, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))
     writes = [store_pb.WriteRequest(resource="long", token=1, sequence=number, mutations=[mutation]) for number in range(2, 1002)]
@@ -585,7 +585,7 @@ def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(pri
     assert reason(lambda: append(second, "late", 999, 1, "x")) == "BELOW_FLOOR"
 
 
-def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
+def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, standby, stores):
     """A naive store would acknowledge a retried write that is visible but not yet replicated."""
     stores = {"repeated": stores[0].stub(), "read": stores[1].stub()}
     answers = {}
@@ -608,7 +608,7 @@ def test_nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
     [append(store, name, 1, 1, "a") for name, store in stores.items()]
     with standby.frozen():
         first = [call(name, lambda name=name, store=store: append(store, name, 1, 2, "b")) for name, store in stores.items()]
-        # An administrator can do this, and so can a driver that cancels slow queries.
+        # An administrator can cancel a waiting commit, and so can a driver that cancels slow queries.
         for pid in wait_for(two_commits_wait, "commits that wait for the standby"):
             primary.sql(f"select pg_cancel_backend({pid})")
         [thread.join() for thread in first]
@@ -634,7 +634,7 @@ def test_a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(prim
     primary.set_standby_names("*")
 
 
-def test_a_repeated_adoption_waits_for_the_standby(primary, standby, stores):
+def test_a_retried_cluster_adoption_waits_for_replication(primary, standby, stores):
     admin = store_rpc.StoreAdminServiceStub(channel(stores[0].address()))
     adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=TIMEOUT)
     with ThreadPoolExecutor() as threads, standby.frozen():
@@ -646,7 +646,7 @@ def test_a_repeated_adoption_waits_for_the_standby(primary, standby, stores):
     adopt()
 
 
-def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, stores):
+def test_acknowledged_writes_survive_a_primary_failure(primary, standby, stores):
     """32 writers continue through the failover, half of them with the fence in their own transactions. Old holders write late."""
     url = primary.url("postgres", standby)
     written, accepted, stopping = [0] * 32, [], threading.Event()
@@ -694,7 +694,7 @@ def test_nothing_acknowledged_is_lost_when_the_primary_dies(primary, standby, st
         standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
         add_standby(standby, "successor")
         wait_for(lambda: progress(before, range(0, 32, 2)), "writes through the stores after the failover")
-    # Then it wakes up, and believes that it still is the primary.
+    # Then the old primary resumes, and still acts as the primary.
     with replicas(primary.directory, url) as [late]:
         append(late.stub(), "woken", SUCCESSOR, 1, "new")
         assert [log_of(store, "woken") for store in stubs] == ["new", "new"]

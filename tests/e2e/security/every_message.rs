@@ -62,13 +62,13 @@ struct Case {
     needs: Requirement,
 }
 
-/// The leases that the messages name. None of them belongs to a client of the table.
+/// The leases that the messages refer to. The clients under test own none of them.
 struct Leases {
     cluster_id: String,
     /// Belongs to `ann`. The clients present its proof to the store.
     owned: pb::Lease,
     shared: pb::Lease,
-    /// Belongs to everybody, because an anonymous client has acquired it.
+    /// Any client may use this lease, because an anonymous client has acquired it.
     public: pb::Lease,
     /// A revision before these grants.
     revision: u64,
@@ -306,8 +306,8 @@ impl TestClient {
         }
     }
 
-    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them what
-    /// it needs, and whether it showed the note.
+    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns each watch's required
+    /// permission, and whether it showed the note.
     async fn drain_watches(&mut self) -> Vec<(Requirement, bool)> {
         let mut results = Vec::new();
         for (needs, mut watch) in self.watches.drain(..) {
@@ -354,7 +354,7 @@ async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 /// Each client sends each message. Then the clients swap their permissions, and continue with the
 /// same streams.
 #[tokio::test]
-async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
+async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() {
     let files = SecurityFiles::new();
     let names: Vec<String> = (0..rules().len()).map(|number| format!("v{number}")).collect();
     files.create_certificates("certs", &names.iter().map(String::as_str).collect::<Vec<_>>());
@@ -427,7 +427,7 @@ async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
         }
     }
     assert!(watches_ended > 0);
-    // All sessions have renewed this lease by its token, so the node pushes its end to them.
+    // All sessions have renewed this lease by its token, so the node notifies them when it ends.
     let request_id = leases.public.request_id.clone();
     anonymous.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
     for client in &mut clients {
@@ -447,7 +447,7 @@ async fn each_message_needs_its_permission_and_no_answer_has_a_secret() {
     }
 }
 
-/// Compares this table and that of the servers with the proto files.
+/// Compares this table and the servers' permission table with the proto files.
 fn assert_has_every_message(table: &[Case]) {
     let all = FileDescriptorSet::decode(leasehold_api::DESCRIPTORS).unwrap().file;
     let methods_of = |file: &FileDescriptorProto| -> Vec<String> {

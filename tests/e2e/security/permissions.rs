@@ -87,7 +87,7 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
 }
 
 #[tokio::test]
-async fn a_token_is_public_and_a_request_id_is_the_key() {
+async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
     let files = SecurityFiles::new();
     let cluster = stable_cluster_with(1, files.options()).await;
     let [mut ann, mut bob] = ["ann", "bob"]
@@ -143,8 +143,7 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         let expected = [Default::default(), (lease.request_id.clone(), lease.proof.clone())];
         assert_eq!(secrets.collect::<Vec<_>>(), expected);
     }
-    // The request id is enough for everybody who knows it, for example after a change of
-    // certificates.
+    // Any client that knows the request id can renew, for example after a certificate rotation.
     let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![request.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
@@ -153,7 +152,7 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
 }
 
 #[tokio::test]
-async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_locked() {
+async fn an_operator_can_force_a_release_and_unblock_a_resource_after_a_forged_token() {
     let files = SecurityFiles::new();
     // Without keys for proofs, a store must trust every token.
     let mut options = files.options();
@@ -331,7 +330,7 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
 }
 
 #[tokio::test]
-async fn access_check_names_the_matching_rule() {
+async fn access_check_prints_the_matching_rule() {
     let files = SecurityFiles::new();
     let check = |arguments: &[&str]| {
         let mut command = Command::new(binary());
@@ -348,7 +347,7 @@ async fn access_check_names_the_matching_rule() {
 
 /// A client that reaches a limit does not affect other clients.
 #[tokio::test]
-async fn each_client_has_limits_of_its_own() {
+async fn limits_apply_per_client() {
     let files = SecurityFiles::new();
     let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &everything);
@@ -373,7 +372,7 @@ async fn each_client_has_limits_of_its_own() {
 
     let get = pb::GetRequest { resource: "jobs/a".into() };
     let refused = loop {
-        // One request after another can be too slow for the limit.
+        // Send concurrently, because sequential requests may not reach the rate limit.
         let burst = (0..10).map(|_| async { ann.clone().get(get.clone()).await });
         if let Err(refused) = futures_util::future::try_join_all(burst).await {
             break refused;

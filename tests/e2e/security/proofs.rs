@@ -78,7 +78,7 @@ async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_wr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_are_exchanged() {
+async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation() {
     let files = SecurityFiles::new();
     let cluster = stable_cluster_with(3, files.options()).await;
     let ann = files.client(&cluster, "ann");
@@ -108,10 +108,10 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
         (store("other").with_proof(proof), "data/a", Some(lease.token())),
     ] {
         let refused = client.get(resource, "k", token).await.unwrap_err().to_string();
-        assert!(refused.contains("without a valid proof"), "{resource} {token:?}: {refused}");
+        assert!(refused.contains("no valid grant proof"), "{resource} {token:?}: {refused}");
     }
     fenced.put("k", "still the holder").await.unwrap();
-    // Key rotation: the new key comes second, then first, then alone.
+    // Key rotation: add the new key, move it to the front, and then remove the old key.
     let (old, new) = ("a1".repeat(32), "b2".repeat(32));
     let id_of = |proof: String| proof[..8].to_owned();
     let first = id_of(proof.unwrap().to_string());

@@ -71,7 +71,7 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
             ticks.tick().await;
-            // The next renewal replaces one that fails.
+            // Errors are ignored, because the loop renews again.
             let _ = renewer.renew(renew.clone()).await;
         }
     });
@@ -138,7 +138,7 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
 }
 
 #[tokio::test]
-async fn a_client_without_the_permission_to_inspect_learns_no_name_from_a_guessed_token() {
+async fn a_guessed_token_does_not_reveal_names_without_the_inspect_permission() {
     let files = SecurityFiles::new();
     set_permissions_of_bob(&files, "jobs/", &["hold", "force"]);
     let cluster = stable_cluster_with(1, files.options()).await;
@@ -169,7 +169,7 @@ async fn a_client_without_the_permission_to_inspect_learns_no_name_from_a_guesse
 }
 
 #[tokio::test]
-async fn a_backup_of_the_cluster_leaves_an_audit_line() {
+async fn a_cluster_backup_is_recorded_in_the_audit_log() {
     let files = SecurityFiles::new();
     let cluster = stable_cluster_with(1, files.options()).await;
     let mut ann = AdminServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
@@ -179,7 +179,7 @@ async fn a_backup_of_the_cluster_leaves_an_audit_line() {
 }
 
 #[tokio::test]
-async fn a_client_on_the_same_address_cannot_evict_an_ended_request_id() {
+async fn a_client_cannot_evict_the_retained_request_ids_of_another_client_on_the_same_ip() {
     let node_config = "[cluster]\nended_memory = '1h'\nended_memory_max = 4\n".to_owned();
     let cluster = stable_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let connect = || LeaseServiceClient::new(wire::channel(cluster.address(0)));

@@ -17,7 +17,7 @@ use crate::harness::wire::acquire;
 use crate::harness::{Cluster, TIMEOUT, binary, text, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
+async fn a_rolling_restart_enables_tls_without_losing_leases() {
     let files = SecurityFiles::new();
     let mut cluster = Cluster::start(3).await;
     let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
@@ -170,7 +170,7 @@ async fn unfinished_handshakes_time_out_and_block_no_other_client() {
     let record =
         [&[0x16, 3, 1, 0x40, 0][..], &[1, 0xFF, 0xFF, 0xFF], &[0; (16 << 10) - 4]].concat();
     for number in 0..400 {
-        // One after the other, because macOS limits the backlog to 128.
+        // Connect sequentially, because macOS limits the backlog to 128.
         let mut stream = tokio::net::TcpStream::connect(cluster.address(0)).await.unwrap();
         let bytes = match number % 4 {
             0 => Vec::new(),

@@ -58,7 +58,7 @@ def write(browser, directory, path):
     def cron(number):
         cluster.spawn("cron", "lock", "sync/prices", "--holder", f"cron-{number % 3}", "--", "sleep", 5 + -number % 4)
 
-    # The second of each step, its function and the arguments. The picture shows the last 120 s.
+    # Each step's start time in seconds, its function and the arguments. The picture shows the last 120 s.
     steps = [
         (0, lock, "billing/invoices", "worker-a"),
         (0, lock, "billing/scheduler", "api-2", "--note", "10.0.4.17:8443"),

@@ -114,7 +114,7 @@ def visit_attacker(browser, stack):
     browser.open(f"http://attacker.test:{Server(stack, EmptySite).port}/")
 
 
-def test_markup_in_names_notes_and_reasons_stays_text(browser, cluster, ui):
+def test_html_in_names_notes_and_reasons_is_escaped(browser, cluster, ui):
     holder, note = "<script>alert(2)</script>", '"><svg onload=alert(3)>'
     reason = "<iframe src=javascript:alert(4)>"
     cluster.run("force-release", MARKUP, "--token", cluster.acquire(MARKUP, holder), "--reason", reason)
@@ -130,7 +130,7 @@ def test_markup_in_names_notes_and_reasons_stays_text(browser, cluster, ui):
     assert browser.console() == []
 
 
-def test_the_policy_refuses_inner_html(browser, stack, ui):
+def test_the_content_security_policy_blocks_inner_html(browser, stack, ui):
     script = """return new Promise(resolve => { window.alert = resolve; document.body.innerHTML = arguments[0] })
         .then(() => 'the markup ran', error => error.message)"""
     visit_attacker(browser, stack)
@@ -139,7 +139,7 @@ def test_the_policy_refuses_inner_html(browser, stack, ui):
     assert "TrustedHTML" in browser.run(script, MARKUP)
 
 
-def test_a_form_on_another_site_forces_no_release(browser, stack, ui, victim):
+def test_a_cross_site_form_cannot_force_a_release(browser, stack, ui, victim):
     proxy = RecordingProxy(stack, ui.port)
     visit_attacker(browser, stack)
     # The browser joins name and value with "=", so the body is valid JSON.
@@ -161,7 +161,7 @@ def test_a_form_on_another_site_forces_no_release(browser, stack, ui, victim):
     victim.assert_lease_survived()
 
 
-def test_a_script_on_another_site_reads_nothing_and_forces_no_release(browser, stack, ui, victim):
+def test_a_cross_site_script_cannot_read_data_or_force_a_release(browser, stack, ui, victim):
     proxy = RecordingProxy(stack, ui.port)
     visit_attacker(browser, stack)
     outcomes = browser.run(
@@ -188,19 +188,19 @@ def test_a_wrong_or_missing_origin_is_refused(ui, victim):
     victim.assert_refused(*({"Origin": origin} for origin in origins))
 
 
-def test_a_request_without_the_header_of_the_web_ui_is_refused(cluster, victim):
+def test_a_request_without_the_csrf_header_is_refused(cluster, victim):
     victim.assert_refused({"Leasehold_Page": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
     ui = cluster.start_shared_ui()
     statuses = [victim.request("GET", "/api/health", ui, Leasehold_Page=value)[0].status for value in (None, "1")]
     assert statuses == [403, 200], "a web UI without a key needs the header, too"
 
 
-def test_only_post_with_json_forces_a_release(victim):
+def test_force_release_requires_a_json_post(victim):
     query = f"/api/force-release?resource={victim.resource}&token={victim.token}&reason=attack"
     victim.assert_refused({"method": "GET", "path": query}, {"method": "PUT"}, {"Content_Type": "text/plain"}, {"Content_Type": None})
 
 
-def test_a_missing_or_wrong_key_opens_nothing(browser, ui, victim):
+def test_a_missing_or_wrong_access_key_is_refused(browser, ui, victim):
     key = ui.key
     wrong = key[:-1] + ("1" if key.endswith("0") else "0")
     browser.new_tab()
@@ -213,11 +213,11 @@ def test_a_missing_or_wrong_key_opens_nothing(browser, ui, victim):
     victim.assert_refused(*({"Leasehold_Page": guess} for guess in ("1", "", wrong, key[:-1], key + "0")))
 
 
-def test_dns_rebinding_reaches_nothing(browser, stack, cluster, ui, victim):
+def test_dns_rebinding_is_blocked(browser, stack, cluster, ui, victim):
     def statuses_after_rebinding(ui):
         proxy = RecordingProxy(stack, Server(stack, EmptySite).port)
         browser.open(f"http://attacker.test:{proxy.port}/")
-        # From now on the attacker's name leads to the web UI, so the browser sees one origin.
+        # From now on the attacker's host name resolves to the web UI, so the browser sees one origin.
         proxy.target = ui.port
         return browser.run(
             """const [key, body] = arguments;
@@ -251,7 +251,7 @@ def test_another_site_cannot_show_the_web_ui_in_a_frame(browser, stack, ui):
     browser.command("/frame", id=None)
 
 
-def test_responses_have_the_policy_and_neither_cookies_nor_cors(victim):
+def test_responses_have_a_csp_header_and_no_cookie_or_cors_headers(victim):
     reads = [("GET", path) for path in ("/", "/page.js", "/page.css", "/api/health", "/api/history", "/missing")]
     for method, path in [*reads, ("OPTIONS", "/api/force-release"), ("POST", "/api/force-release")]:
         headers = victim.request(method, path, Access_Control_Request_Method="POST")[0].headers
@@ -260,7 +260,7 @@ def test_responses_have_the_policy_and_neither_cookies_nor_cors(victim):
         assert not re.search("(?im)^(set-cookie|access-control)", str(headers))
 
 
-def test_a_shared_web_ui_refuses_credentials_of_its_own(cluster):
+def test_a_shared_web_ui_refuses_to_start_with_server_side_credentials(cluster):
     process = cluster.spawn("refused", "ui", "--listen", "0.0.0.0:0")
     assert process.wait(TIMEOUT) == 2
     assert "no credentials of its own" in process.output()
@@ -291,7 +291,7 @@ def test_a_shared_web_ui_has_only_the_permissions_of_its_viewer(browser, cluster
     browser.wait_for_resources()
 
 
-def test_the_bearer_token_does_not_leave_an_insecure_origin(browser, stack, cluster, victim):
+def test_the_bearer_token_is_not_sent_from_an_insecure_origin(browser, stack, cluster, victim):
     proxy = RecordingProxy(stack, cluster.start_shared_ui("--host", "page.test").port)
 
     def open_with_token(host):

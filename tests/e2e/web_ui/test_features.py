@@ -8,7 +8,7 @@ from testkit import LEASEHOLD, Process, wait_for
 from ui_cluster import SecureCluster, UiServer
 
 
-def test_the_late_write_of_the_demo_appears(directory, browser):
+def test_the_web_ui_shows_the_stale_write_from_the_demo(directory, browser):
     ui = UiServer(Process(directory, "demo", [LEASEHOLD, "demo", "--ui"], stop_signal=signal.SIGTERM))
     browser.open(ui.url)
     browser.wait_for_match(
@@ -21,7 +21,7 @@ def test_the_late_write_of_the_demo_appears(directory, browser):
     assert browser.console() == []
 
 
-def test_dev_serves_an_empty_cluster_with_a_command_to_try(directory, browser):
+def test_the_web_ui_suggests_a_command_for_an_empty_dev_cluster(directory, browser):
     command = [LEASEHOLD, "dev", "--", "sh", "-c", 'echo "$LEASEHOLD_UI"; exec sleep 600']
     ui = UiServer(Process(directory, "dev", command, stop_signal=signal.SIGTERM))
     browser.open(ui.url)
@@ -58,7 +58,7 @@ def test_a_forced_release_works_by_keyboard_and_appears_with_its_reason(browser,
     assert not cluster.is_held("deploy/web", token)
 
 
-def test_an_open_dialog_does_not_end_the_lease_of_the_next_holder(browser, cluster, ui):
+def test_a_stale_force_release_dialog_does_not_affect_the_next_holder(browser, cluster, ui):
     first = cluster.acquire("race", "first")
     browser.show(ui, "race")
     open_force_dialog(browser)
@@ -83,7 +83,7 @@ def test_tokens_above_2_to_the_53_are_exact(browser, cluster, ui):
     assert [cluster.is_held("pool", token) for token in tokens] == [True, False]
 
 
-def test_a_search_narrows_the_list_and_its_link_shows_the_same_in_another_tab(browser, cluster, ui):
+def test_a_search_filters_the_list_and_has_a_shareable_url(browser, cluster, ui):
     for resource in ("shop/cart", "shop/stock", "mail/out"):
         cluster.acquire(resource, "worker")
     browser.open(ui.url)
@@ -106,7 +106,7 @@ def test_a_search_narrows_the_list_and_its_link_shows_the_same_in_another_tab(br
     assert browser.run("return location.href") == link
 
 
-def test_a_past_time_shows_who_held_then(browser, cluster, ui):
+def test_selecting_a_past_time_shows_the_holder_at_that_time(browser, cluster, ui):
     token = cluster.acquire("nightly", "earlier")
     browser.show(ui, "nightly")
     wait_for_refresh(browser)
@@ -126,7 +126,7 @@ def test_a_past_time_shows_who_held_then(browser, cluster, ui):
     assert "time=" not in browser.run("return location.hash")
 
 
-def test_the_queue_is_shown_in_its_order(browser, cluster, ui):
+def test_waiters_are_shown_in_queue_order(browser, cluster, ui):
     cluster.acquire("queue", "holder")
     browser.show(ui, "queue")
     for name in ("zeta", "alpha"):
@@ -135,7 +135,7 @@ def test_the_queue_is_shown_in_its_order(browser, cluster, ui):
     assert re.search(r"(?s)1\s+zeta.*2\s+alpha", browser.text("#panel [data-key=Waiting]"))
 
 
-def test_of_1024_shards_each_shows_its_owner_or_that_it_has_none(browser, cluster, ui):
+def test_ownership_is_shown_for_each_of_1024_shards(browser, cluster, ui):
     workers = ["<img src=x onerror=alert(1)>", "__proto__", *(f"worker-{number}" for number in range(10, 28))]
     # A response has the details of only 101 leases.
     tokens = cluster.acquire_slots("orders", 1024, sorted(workers * 6))
@@ -178,14 +178,14 @@ def test_focus_and_selected_text_survive_a_refresh(browser, cluster, ui):
     assert browser.text("#panel h2") == "Overview"
 
 
-def test_a_phone_needs_no_horizontal_scrolling(browser, cluster, ui):
+def test_the_mobile_layout_needs_no_horizontal_scrolling(browser, cluster, ui):
     cluster.acquire("long/" + "name" * 50, "holder" * 40, "--note", "note" * 200)
     browser.resize(390, 800)
     browser.show(ui, "long/" + "name" * 50)
     assert not browser.run("return [...document.querySelectorAll('html, #panel > div')].some(node => node.scrollWidth > node.clientWidth)")
 
 
-def test_a_missing_permission_is_named_and_a_narrower_prefix_works(browser, cluster):
+def test_a_missing_permission_is_reported_and_a_narrower_prefix_works(browser, cluster):
     cluster.acquire("billing/invoices", "worker")
     browser.open(cluster.start_ui("--bearer-file", cluster.directory / "tenant").url)
     browser.wait_for_text("#state", "You need the “inspect” permission")
@@ -197,7 +197,7 @@ def test_a_missing_permission_is_named_and_a_narrower_prefix_works(browser, clus
     assert browser.texts("#panel button:disabled") == ["Force release…"]
 
 
-def test_the_web_ui_keeps_its_data_and_says_so_when_its_server_exits(browser, cluster):
+def test_the_web_ui_shows_cached_data_with_a_warning_when_its_server_exits(browser, cluster):
     cluster.acquire("kept", "worker")
     ui = cluster.start_ui()
     browser.open(f"{ui.url}&prefix=kept")
@@ -208,7 +208,7 @@ def test_the_web_ui_keeps_its_data_and_says_so_when_its_server_exits(browser, cl
     assert browser.resources() == ["kept"]
 
 
-def test_without_a_leader_the_history_stays_and_holders_are_outdated(directory, browser):
+def test_without_a_leader_the_history_stays_visible_and_holders_are_marked_outdated(directory, browser):
     cluster = SecureCluster(directory)
     ui = cluster.start_ui()
     cluster.run("release", "job", "--token", cluster.acquire("job", "earlier"))
@@ -224,11 +224,11 @@ def test_without_a_leader_the_history_stays_and_holders_are_outdated(directory, 
     browser.wait_for_text("#notices", "The cluster has no leader")
     assert "earlier released its lease" in browser.text("#panel")
     assert re.search(r"(?s)later.*Outdated", browser.text("#panel .holder"))
-    browser.wait_for_match("#findings", "Down: MEMBER_MISSING.*2 of 3 nodes do not answer.*Remedy")
+    browser.wait_for_match("#findings", "Down: MEMBER_MISSING.*2 of 3 nodes do not respond.*Remedy")
     assert browser.texts("#servers .tag").count("no answer") == 2
 
 
-def test_of_100000_leases_the_web_ui_shows_100_and_finds_any_other(directory, browser):
+def test_the_web_ui_lists_100_of_100000_leases_and_can_search_all_of_them(directory, browser):
     cluster = SecureCluster(directory)
     ui = cluster.start_ui()
     cluster.acquire("zebra", "last")

@@ -4,10 +4,10 @@
 //! name changes are visible immediately, but durable only after an fsync of the file or of the
 //! directory.
 //!
-//! After a [`FakeDisk::crash`], an unsynced write is there completely, partly (in pieces of 512
-//! bytes or 4 KiB) or not at all. An unsynced name change is there or not. This is decided for each
-//! of them independently. No real file system is as harsh, so the tests fail if the code relies on
-//! anything that POSIX does not promise.
+//! After a [`FakeDisk::crash`], an unsynced write survives completely, partly (in pieces of 512
+//! bytes or 4 KiB) or not at all. An unsynced name change survives or is lost. This is decided for
+//! each of them independently. No real file system is as harsh, so the tests fail if the code
+//! relies on anything that POSIX does not promise.
 //!
 //! After a failed fsync, the written bytes stay readable but are not durable, and later fsyncs do
 //! not write them. Linux does the same.

@@ -1,7 +1,7 @@
 //! Segments from an independent writer, which follows the format in the documentation of the disk
 //! crate. Any field of a header can be wrong although its checksum is valid, or the other way
-//! round. Reading must give all groups before the first wrong one, or report damage if something
-//! proves that more was durable.
+//! round. Reading must give all record groups before the first invalid one, or report damage if
+//! something proves that more was durable.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const RECORDS_MAX: usize = 4;
 struct Segment {
     groups: Vec<Vec<RecordSpec>>,
     marker: Option<u8>,
-    /// The number of synced groups in the manifest, if there is a manifest.
+    /// The number of synced record groups in the manifest, if there is a manifest.
     manifest: Option<u8>,
 }
 
@@ -114,7 +114,8 @@ fn expected(segment: &Segment, headers: &BTreeMap<usize, Header>) -> Option<Vec<
 /// The kind and the payload of a record.
 type Record = (u8, Vec<u8>);
 
-/// Reads the next group. Returns its end and its records, or `None` if the group is not complete.
+/// Reads the next record group. Returns its end and its records, or `None` if the group is not
+/// complete.
 fn next_group(
     headers: &BTreeMap<usize, Header>,
     start: usize,

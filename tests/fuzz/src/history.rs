@@ -1,5 +1,5 @@
-//! Recorded histories. A line survives an encoding round trip. No history crashes the checker.
-//! The order of the lines has no meaning.
+//! Recorded histories. A line survives an encoding round trip. No history crashes the checker. The
+//! order of the lines does not affect the result.
 
 use std::collections::BTreeSet;
 

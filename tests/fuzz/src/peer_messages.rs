@@ -39,8 +39,8 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// Reads the bytes as a sealed message. Then reads them as a message without a checksum, and seals
-/// it.
+/// Reads the bytes as a message with a checksum. Then reads them as a message without a checksum,
+/// and adds the checksum.
 fn check_sealed_message(raw: &[u8]) {
     let naive = raw.split_last_chunk::<4>().and_then(|(message, checksum)| {
         let fits = crc32c::crc32c(message).to_le_bytes() == *checksum;

@@ -1,6 +1,6 @@
 //! Both directions of the Session stream. A node reads a command like the same unary call. What a
-//! client has read survives an encoding round trip. A problem is the same in a stream and in
-//! a gRPC status. A response keeps the number of its request.
+//! client has read survives an encoding round trip. An error is the same in a stream and in a gRPC
+//! status. A response keeps the number of its request.
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
@@ -129,7 +129,7 @@ fn check_failure(raw: &Failure) {
     }
 }
 
-/// Checks that the problem is the same after it was sent in a stream and in a gRPC status.
+/// Checks that the error survives a round trip through a stream and through a gRPC status.
 fn check_problem_round_trip(problem: &Problem) {
     let wire: pb::Failure = Failure::from(problem).into();
     assert_eq!(Failure::from(wire).problem(), *problem);

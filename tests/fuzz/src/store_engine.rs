@@ -1,6 +1,6 @@
 //! Compares the store's rules and tables, on a backend in memory, with a naive model. Every
-//! response is the same, and so are the contents after every group. No invariant is broken. The
-//! steps include restarts and new floors.
+//! response is the same, and so are the contents after every group commit. No invariant is broken.
+//! The steps include restarts and new floors.
 
 mod backend;
 mod model;

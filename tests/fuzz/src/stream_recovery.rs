@@ -1,7 +1,7 @@
 //! A record stream with appends, crashes and restarts, and then one corruption of its files at
 //! rest. All acknowledged data is there, or the stream is refused and its files are unchanged. This
-//! must hold because the last process was only killed, so the markers of its last group are on the
-//! disk.
+//! must hold because the last process was only killed, so the markers of its last record group are
+//! on the disk.
 //!
 //! Also segment files with any bytes: opening them twice gives the same result.
 
@@ -93,7 +93,7 @@ fn raw(body: &[u8]) {
     }
 }
 
-/// A stream, and the groups that it has acknowledged.
+/// A stream, and the record groups that it has acknowledged.
 struct Harness {
     disk: FakeDisk,
     acknowledged: Vec<Group>,
@@ -139,8 +139,8 @@ impl Harness {
         }
     }
 
-    /// Appends a group. If the disk fails, returns the payloads. Then either the whole group is in
-    /// the stream, or nothing of it.
+    /// Appends a record group. If the disk fails, returns the payloads. Then either the whole group
+    /// is in the stream, or nothing of it.
     fn append(
         &mut self,
         stream: &mut RecordStream,

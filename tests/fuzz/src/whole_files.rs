@@ -83,16 +83,16 @@ fn identity(payload: &[u8]) {
     }
 }
 
-/// The size of the history of starts: twelve bytes for each earlier start, and at most 128 starts.
+/// The size of the boot history: twelve bytes for each of at most 128 earlier incarnations.
 fn start_history_bytes(incarnation: u64) -> usize {
     12 * usize::try_from(incarnation.saturating_sub(1)).map_or(128, |before| before.min(128))
 }
 
-/// The last known start of each node, and how far its log was synced.
+/// The last known incarnation of each node, and how far its log was synced.
 type Entries = BTreeMap<NodeId, (Start, u64)>;
 
-/// Reads the entries by their documented format. Returns `None` if bytes are left over, if a start
-/// is impossible, or if a node recovered more than it had reached.
+/// Reads the entries by their documented format. Returns `None` if bytes are left over, if a boot
+/// record is invalid, or if a node recovered more than it had synced.
 fn entries(mut payload: &[u8]) -> Option<Entries> {
     let mut read = BTreeMap::new();
     while !payload.is_empty() {
@@ -121,9 +121,8 @@ fn peers(payload: &[u8]) {
     };
     let expected = expected.expect("read by the program");
     assert_eq!(all(&memory), expected);
-    // The peer table refuses an older start, a second start with the same number, a start that
-    // recovered less than was reached, and a start with another history. It accepts the correct
-    // next start.
+    // The peer table must accept the correct next incarnation. It must refuse an incarnation that
+    // is older, reuses a number, has lost synced records, or has a different boot history.
     for (id, (seen, reached)) in &expected {
         let other = BootId([0xAB; 16]);
         let again = Start { boot_id: other, ..seen.clone() };

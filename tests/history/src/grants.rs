@@ -39,7 +39,7 @@ pub(crate) fn occurrences(history: &History) -> Vec<TokenOccurrence<'_>> {
     for line in &history.lines {
         collect_tokens(line.number, &line.record, &mut occurrences);
     }
-    // The token of a shared lease belongs to a group, and not to one request.
+    // The token of a shared lease belongs to a group of readers, and not to one request.
     let shared = history.lines.iter().filter_map(|line| match &line.record {
         Record::Acquire(call) if call.terms.shared => Some(call.request_id.as_str()),
         Record::Event(event) if event.terms.shared => Some(event.request_id.as_str()),

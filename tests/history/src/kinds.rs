@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn events_and_beliefs_both_show_leases_that_must_not_be_held_together() {
+    fn conflicting_leases_are_detected_in_both_server_events_and_client_records() {
         for (first, second, token, is_allowed) in [
             (READER, READER, "1", true),
             (READER, READER, "2", false),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_the_kind_and_the_slot_of_its_event() {
+    fn a_response_must_match_the_lease_kind_and_slot_of_its_event() {
         let history = |terms: &str, answer: &str| {
             let acquire = format!(
                 r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r",
@@ -300,14 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_within_a_lock_delay_is_found() {
+    fn a_grant_during_a_lock_delay_is_a_violation() {
         let history = |at| [belief(0, "1", r#"{"lock_delay_ms":100}"#), belief(at, "2", WRITER)];
         assert_eq!(violated_properties(&history(110)), []);
         assert_eq!(violated_properties(&history(100)), [S4Beliefs]);
     }
 
     #[test]
-    fn a_reader_that_overtakes_a_waiting_writer_is_found() {
+    fn a_reader_that_overtakes_a_waiting_writer_is_a_violation() {
         let history = |requested_ns: u64| {
             [
                 event(2, "a", "granted", "1", READER),

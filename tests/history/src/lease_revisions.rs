@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::History;
 use super::record::{EventKind, Record, Token};
 
-/// A revision, and the line that names it.
+/// A revision, and the line that reports it.
 pub(crate) type RevisionAndLine = (u64, usize);
 
 /// The known revisions of one lease. Reads are not included, because they are checked against

@@ -50,7 +50,7 @@ pub use report::{Property, Report, Violation};
 use index::IndexedHistory;
 use record::Record;
 
-/// The recorded lines in any order. Their positions have no meaning.
+/// The recorded lines in any order. The checks do not depend on the order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The lines.

@@ -146,13 +146,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_a_time_is_a_contradiction() {
+    fn a_response_without_a_timestamp_is_rejected() {
         let parse_error = parse_error(&GOOD.replace("\"answered_ns\":2,", ""));
         assert_eq!(parse_error, "line 1: an ok or refused call needs answered_ns");
     }
 
     #[test]
-    fn a_claim_that_is_neither_held_nor_waiting_is_a_contradiction() {
+    fn a_claim_that_is_neither_held_nor_waiting_is_rejected() {
         let text = concat!(
             r#"{"kind":"acquire","client":"c","request_id":"q","resource":"r","#,
             r#""invoked_ns":1,"answered_ns":2,"outcome":{"ok":{"revision":3}}}"#

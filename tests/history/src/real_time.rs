@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_steps_take_any_order() {
+    fn concurrent_steps_may_be_linearized_in_any_order() {
         assert_eq!(lines(vec![step(2, false, 0, 10), step(1, false, 5, 20)]), []);
     }
 

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greatest_value_before_a_moment_need_not_be_the_latest() {
+    fn the_running_max_returns_the_largest_earlier_value_not_the_latest() {
         let running_max = RunningMax::new(vec![(30, 2), (10, 1), (20, 5)]);
         let before = [10, 11, 20, 21, 99].map(|ns| running_max.before(ns));
         assert_eq!(before, [None, Some(1), Some(1), Some(5), Some(5)]);

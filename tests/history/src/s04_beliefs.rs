@@ -122,8 +122,8 @@ fn check_belief(
     }
 }
 
-/// When the holder stopped relying on its lease, or when another client released it. Any client can
-/// do that with the token, and the holder cannot know it in time.
+/// When the holder stopped relying on its lease, or when another client released it. Any client
+/// with the token can release it, and the holder cannot know it in time.
 fn effective_end(lease_times: &BTreeMap<Token, LeaseTimes<'_>>, belief: &Belief) -> u64 {
     let given_up = lease_times.get(&belief.token).into_iter().flat_map(|times| &times.given_up);
     let by_others = given_up.filter(|(by, _)| *by != belief.client).map(|(_, at)| at.0);

@@ -280,12 +280,12 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_its_node_learned_of_late_may_be_older_than_the_watch() {
+    fn a_grant_reported_by_a_lagging_node_may_predate_the_watch() {
         assert!(!breaks_s8(UNSEEN_GRANT));
     }
 
     #[test]
-    fn a_grant_that_was_asked_for_during_the_watch_must_be_in_it() {
+    fn a_grant_requested_during_a_watch_must_appear_in_the_watch() {
         let get = concat!(
             r#"{"kind":"get","client":"c","resource":"r","invoked_ns":100,"answered_ns":150,"#,
             r#""outcome":{"ok":{"revision":10}}}"#

@@ -18,13 +18,13 @@ pub(crate) enum Action {
     Elect { again: bool, keeps_entry: bool },
     /// The new leader applies its first entry and anchors its clock to the current lease time.
     AnchorClock,
-    /// The leader proposes a stamp without commands.
+    /// The leader proposes an entry with a timestamp and no commands.
     Pulse,
     /// The leader receives a request. With `copy`, a duplicate stays on the network.
     Serve { message: usize, copy: bool },
     /// One more request joins the open batch.
     Join { message: usize },
-    /// The leader closes the batch, stamps it and proposes it.
+    /// The leader closes the batch, timestamps it and proposes it.
     Close,
     /// The proposal is committed, applied and answered.
     Commit,
@@ -54,7 +54,7 @@ pub(crate) enum Action {
     Sync,
     /// The store loses power.
     CrashStore,
-    /// A deposed leader proposes its stamp.
+    /// A deposed leader proposes an entry with its own timestamp.
     DeposedPulse,
     /// A deposed leader's timer ends a lease (mutants only).
     DeposedRevoke,

@@ -10,8 +10,8 @@ pub(crate) const TICK_MS: u64 = 1_000;
 pub enum LogMode {
     /// Proposing, committing and applying are one step.
     Atomic,
-    /// A batch is stamped when it is closed. It is committed later, or lost in a leader change. A
-    /// new leader anchors its clock in a separate step.
+    /// A batch is timestamped when it is closed. It is committed later, or lost in a leader change.
+    /// A new leader anchors its clock in a separate step.
     Split {
         /// Maximum number of commands in a batch.
         batch: usize,

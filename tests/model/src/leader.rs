@@ -1,4 +1,4 @@
-//! The leader: elections, stamps and the log.
+//! The leader: elections, timestamps and the log.
 
 use leasehold_core::{Answer, ClaimAnswer, Command, EventKind, Standing};
 use leasehold_types::Refusal;
@@ -13,7 +13,7 @@ use crate::protocol;
 use crate::state::{Body, DeposedLeader, Entry, Leader, Message, Reply, SystemState, number};
 
 impl Leader {
-    /// The stamp that the leader would assign now. A freeze counts for at most `cap_ms`.
+    /// The timestamp that the leader would assign now. A freeze counts for at most `cap_ms`.
     fn stamp_ms(&self, config: &Config) -> u64 {
         let owed = match config.mutant {
             Mutant::NoStepCap => self.uncounted_ms,
@@ -58,7 +58,7 @@ impl SystemState {
     }
 
     /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the
-    /// last stamp.
+    /// last timestamp.
     pub(crate) fn is_pulse_due(&self, config: &Config) -> bool {
         let lead = self.stamp_lead_ms(config);
         let view = self.lease.view();
@@ -75,7 +75,7 @@ impl SystemState {
         self.entry = Some(Entry { requests, stamp_ms, closed: false });
     }
 
-    /// Closes the batch and stamps it.
+    /// Closes the batch and assigns its timestamp.
     pub(crate) fn close(&mut self, config: &Config) {
         let leader = self.leader.as_mut().expect("only a leader closes a batch");
         let stamp_ms = leader.take_stamp(config);
@@ -125,7 +125,7 @@ impl SystemState {
 
     /// Clamps how far the leader's clock is ahead of lease time. Beyond the limit, every claim has
     /// ended and every id is forgotten. Skipped while a proposal is in flight, because the age of
-    /// its stamp still matters.
+    /// its timestamp still matters.
     pub(crate) fn clamp_clock_lead(&mut self, config: &Config) {
         if self.entry.is_some() || config.checks_expiry_bound || !config.mutant.drops_above_cap() {
             return;

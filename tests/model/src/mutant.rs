@@ -10,9 +10,10 @@ pub enum Mutant {
     PromotionResetsDeadline,
     /// Waiting claims have no deadline.
     WaitersNeverExpire,
-    /// Ended ids are not remembered.
+    /// The request ids of ended claims are not remembered.
     NoEndedMemory,
-    /// Ended ids are remembered for a shorter time than a message can be in flight.
+    /// The request ids of ended claims are remembered for a shorter time than a message can be in
+    /// flight.
     MemoryTooShort,
     /// A cancel of an unknown id is answered, but not remembered.
     CancelOfUnknownForgotten,
@@ -26,7 +27,7 @@ pub enum Mutant {
     RepeatedAcquireSaysFullTtl,
     /// The response to a renewal says only that the claim is alive, not whether it is held.
     RenewAnswerWithoutToken,
-    /// The log accepts a pulse of a deposed leader, with its stamp.
+    /// The log accepts a pulse with a deposed leader's timestamp.
     DeposedPulseAccepted,
     /// A timer of a deposed leader ends a lease.
     RevokeByTimer,
@@ -42,7 +43,7 @@ pub enum Mutant {
     NoStepCap,
     /// After a long freeze, a leader catches up on the time above the cap, even in its next term.
     CapCaughtUpLater,
-    /// A batch is stamped when it is opened.
+    /// A batch gets its timestamp when it is opened, not when it is closed.
     StampWhenOpened,
     /// Renewals are applied after expired claims have ended.
     RenewalsAfterExpiry,
@@ -99,7 +100,7 @@ pub enum Mutant {
     StaleCopyAccepted,
     /// Nodes do not compare how far the log of a disk was synced.
     SyncPositionIgnored,
-    /// Nodes do not compare the list of earlier starts of a disk.
+    /// Nodes do not compare the boot history of a disk.
     StartHistoryIgnored,
     /// A node on a stale disk copy can reach a peer that has seen nothing newer. Leasehold cannot
     /// prevent this, so this mutant drops an assumption instead of adding a bug.

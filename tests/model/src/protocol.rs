@@ -7,7 +7,7 @@ use crate::lease::{Replica, Transition, cancel, release, renew_requests};
 use crate::mutant::Mutant;
 use crate::state_view::{ClaimPhase, number_bytes};
 
-/// Applies one log entry with stamp `at`.
+/// Applies one log entry with timestamp `at`.
 pub(crate) fn apply_entry(
     config: &Config,
     lease: &Replica,

@@ -122,8 +122,7 @@ impl fmt::Display for MessageDisplay<'_> {
     }
 }
 
-/// The most important facts of a state: lease time, claims, which clients rely on a lease, and the
-/// store's mark.
+/// A summary of a state: lease time, claims, which clients rely on a lease, and the store's mark.
 pub(crate) struct StateDisplay<'a>(pub(crate) &'a SystemState);
 
 impl fmt::Display for StateDisplay<'_> {

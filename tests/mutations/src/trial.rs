@@ -162,7 +162,7 @@ mod tests {
     const GREEN: &str = "\nrunning 1 test\n.\ntest result: ok. 1 passed; 0 failed";
 
     #[test]
-    fn a_test_that_ran_and_failed_has_killed_the_mutation() {
+    fn a_failing_test_kills_the_mutation() {
         assert_eq!(verdict(classify(false, RED)), Verdict::Killed);
         assert_eq!(baseline(classify(true, GREEN)), Ok(()));
     }

@@ -23,7 +23,7 @@ fn a_failed_sweep_prints_its_seed_and_the_violated_property() {
 }
 
 #[test]
-fn seeds_give_different_runs_and_one_seed_misses_the_coverage_minimums() {
+fn runs_differ_by_seed_and_a_single_seed_does_not_reach_minimum_coverage() {
     assert_ne!(sim(0, "run --seed 3 --hash"), sim(0, "run --seed 4 --hash"));
     let printed = sim(1, "sweep --seeds 3..4");
     assert!(
@@ -51,22 +51,22 @@ fn nodes_with_slow_disks_elect_a_leader_and_replace_it() {
 }
 
 #[test]
-fn an_idle_cluster_serves_although_the_links_of_its_leader_are_slow() {
+fn an_idle_cluster_stays_available_if_the_leader_has_slow_links() {
     assert_scenario_passes("slow-leader", "messages on slow links");
 }
 
 #[test]
-fn a_leader_that_cannot_be_called_is_replaced_and_no_lease_is_lost() {
+fn a_leader_with_blocked_inbound_calls_is_replaced_without_losing_leases() {
     assert_scenario_passes("unreachable-leader", "drops by firewalls");
 }
 
 #[test]
-fn a_leader_that_cannot_be_called_is_replaced_although_it_cannot_probe_all_followers() {
+fn a_leader_with_blocked_inbound_calls_is_replaced_even_if_some_probes_fail() {
     assert_scenario_passes("leader-calls-few", "drops by firewalls");
 }
 
 #[test]
-fn a_stall_of_all_disks_does_not_delay_the_failover_after_its_end() {
+fn failover_is_not_delayed_after_all_disks_recover_from_a_stall() {
     assert_scenario_passes("stalled-disks", "slow fsyncs");
 }
 

@@ -26,7 +26,7 @@ LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" 
 # Seconds. Only a failing test waits this long.
 TIMEOUT = 300
 STOP_TIMEOUT = 15
-# These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
+# This range is below the ports of `leasehold dev` and the ephemeral ports, which could take the port of a stopped node.
 PORTS, BLOCK = range(10_000, 18_000), 100
 
 _processes = []

@@ -39,7 +39,7 @@ impl Process {
         Self { name: name.to_owned(), log_file, state: Mutex::default() }
     }
 
-    /// Starts the command. Its output goes to the log, unless `stderr` names another place.
+    /// Starts the command. Its output goes to the log, unless `stderr` redirects it.
     ///
     /// # Panics
     /// If the process is up.

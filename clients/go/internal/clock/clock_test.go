@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestAHolderCountsTheFasterClockAndTheSuspendedTime(t *testing.T) {
+func TestElapsedTimeUsesTheFasterClockAndIncludesSuspend(t *testing.T) {
 	for later, want := range map[Reading]time.Duration{
 		{monotonic: 108, raw: 100, boot: 108}: 108,
 		{monotonic: 92, raw: 100, boot: 92}:   100,
@@ -19,7 +19,7 @@ func TestAHolderCountsTheFasterClockAndTheSuspendedTime(t *testing.T) {
 	}
 }
 
-func TestEachClockOfTheMachineAdvances(t *testing.T) {
+func TestEverySystemClockAdvances(t *testing.T) {
 	earlier := Now()
 	time.Sleep(20 * time.Millisecond)
 	now := Now()

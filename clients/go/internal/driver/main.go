@@ -182,7 +182,7 @@ func answer(r request, fields object, err error) {
 	case errors.As(err, &details):
 		fields = object{"error": details.Reason, "message": err.Error()}
 	case err != nil:
-		log.Fatalf("an error of no known kind: %v", err)
+		log.Fatalf("unknown error kind: %v", err)
 	}
 	fields["id"] = r.ID
 	write(fields)

@@ -78,9 +78,9 @@ class Cluster:
         self._tell_relay("reconnect")
 
     def take_over(self, resource: str) -> Lease:
-        """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival.
+        """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival client.
 
-        The store has already seen the rival's token. The old holder may not know of its loss yet, as after a pause.
+        The store has already seen the rival's token. The old holder may not notice the loss yet, as after a pause.
         Claims that wait before the rival are granted and ended in turn. For a semaphore, the rival takes slot 0.
         The rival keeps its lease until you release it or the test ends, even during `cut_off`.
         """
@@ -128,7 +128,7 @@ class Cluster:
         assert self._relay.stdout
         answer: str = self._relay.stdout.readline()
         if not answer:
-            raise RuntimeError(f"`{self._binary} dev` has ended: see its stderr, and use the version of this package")
+            raise RuntimeError(f"`{self._binary} dev` exited: see its stderr, and check that its version matches this package")
         return answer
 
 
@@ -144,7 +144,7 @@ def _find_binary() -> str:
         if found := shutil.which(named):
             return os.path.abspath(found)
         raise FileNotFoundError(f"LEASEHOLD_BINARY: got {named!r}, expected the path of the `leasehold` executable")
-    # The wheel comes first, because PATH lacks a virtual environment that is not activated.
+    # Prefer the wheel's binary, because an inactive virtual environment is not in PATH.
     installed = []
     with suppress(metadata.PackageNotFoundError):
         installed = [str(file.locate()) for file in metadata.files("leasehold-cli") or [] if file.name == "leasehold"]

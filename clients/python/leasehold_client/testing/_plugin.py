@@ -7,7 +7,7 @@ import pytest
 from .._connection import Connection
 from . import Cluster
 
-# Not in a hook, because other plugins import the application in their earliest hooks.
+# Set at import time instead of in a hook, because other plugins import the application in their earliest hooks.
 Connection.defers_errors = True
 
 

@@ -1,4 +1,4 @@
-//! Compares the clocks of the servers with that of this machine.
+//! Compares the server clocks with the local clock.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub struct Estimate {
 /// One reading of a server's clocks.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// `CLOCK_MONOTONIC_RAW` of this machine in the middle of the round trip, and of the server.
+    /// The local `CLOCK_MONOTONIC_RAW` at the midpoint of the round trip, and the server's reading.
     own: Duration,
     remote: Duration,
     round_trip: Duration,

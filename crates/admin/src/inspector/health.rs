@@ -1,4 +1,4 @@
-//! The verdict on a cluster and its stores, with the measurements and the findings behind it.
+//! The overall health of a cluster and its stores, with measurements and findings.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ const CLOCK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 pub struct Health {
     /// "healthy", "degraded" or "down". It follows from the [`Severity`] of the first finding.
     pub verdict: &'static str,
-    /// Empty if no member answers, or if the members belong to several clusters.
+    /// Empty if no member responds, or if the members belong to several clusters.
     pub cluster_id: String,
-    /// This client's authenticated name. Empty if no server answers.
+    /// This client's authenticated name. Empty if no server responds.
     pub principal: String,
     /// `None` unless the cluster commits.
     pub leader_id: Option<u64>,
@@ -40,7 +40,7 @@ pub struct Health {
     pub denial: Option<Error>,
 }
 
-/// The measurements of one server. They are `None` if it gives no response.
+/// The measurements of one server. They are `None` if the server does not respond.
 #[derive(Clone, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "the message DiagnoseResponse explains the other fields")]
 pub struct ServerHealth {
@@ -68,7 +68,7 @@ pub struct ServerHealth {
     pub uptime_ms: Option<u64>,
     /// The time until the first of the server's certificates expires.
     pub certificate_left_ms: Option<i64>,
-    /// How much faster the server's clock runs than that of this machine, in parts per million.
+    /// How much faster the server's clock runs than the local clock, in parts per million.
     pub clock_rate_ppm: Option<Estimate>,
     /// How far the server's wall clock is ahead of this machine's.
     pub clock_offset_ms: Option<Estimate>,
@@ -82,8 +82,8 @@ pub struct ServerHealth {
 
 impl Inspector {
     /// Runs all checks. Commits a no-op entry through each node, and tests each link. Each step
-    /// waits up to the request timeout. The rates of the clocks become more precise with each call,
-    /// for up to a minute.
+    /// waits up to the request timeout. The clock rate estimates become more precise with each
+    /// call, for up to a minute.
     pub async fn health(&self) -> Health {
         let mut servers = self.find_servers(self.admin.timeout()).await;
         let process = |it: &Server| (it.address.clone(), it.answer.started_ms);
@@ -94,7 +94,7 @@ impl Inspector {
             }
         }
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
-        // Read the stores first, so that the cluster then knows every token that they have seen.
+        // Query the stores first, so that their tokens are not newer than the cluster status.
         join_all(servers.iter_mut().map(|server| self.read_store(server))).await;
         let clocks_run = self.admin.config.runtime.sleep(CLOCK_INTERVAL_MIN);
         tokio::join!(self.test_members(&mut servers, true), clocks_run);

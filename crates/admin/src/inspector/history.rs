@@ -1,7 +1,8 @@
 //! Merges the histories of the servers.
 //!
-//! The leases come from the node that covers most of the requested period. The leaders come from
-//! all nodes, because one node cannot tell a cluster without a leader from its own broken link.
+//! Lease records come from the node that covers most of the requested period. Leader records come
+//! from all nodes, because one node cannot distinguish a leaderless cluster from its own broken
+//! link.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -33,7 +34,7 @@ const BEHIND_MS: u64 = 2_000;
 /// The resources and the time range of a history request.
 pub type HistoryQuery = HistoryRequest;
 
-/// What has happened to leases. All times are unix milliseconds by the clock of `source`.
+/// The lease history. All times are unix milliseconds by the clock of `source`.
 #[derive(Clone, Debug, Serialize)]
 #[expect(missing_docs, reason = "the message HistoryResponse explains the other fields")]
 pub struct History {
@@ -53,7 +54,7 @@ pub struct History {
     pub more_leases: bool,
     /// The stale tokens that the stores have refused, oldest first.
     pub refusals: Vec<pb::StaleRefusal>,
-    /// The time from which `refusals` is complete. `None` if no store answers.
+    /// The time from which `refusals` is complete. `None` if no store responds.
     pub refusals_since_ms: Option<u64>,
     /// The nodes that did not respond, whose records are therefore missing.
     pub silent_nodes: Vec<String>,
@@ -91,13 +92,13 @@ pub fn utc(time_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
 }
 
-/// A duration in milliseconds as `385ms`, or from two seconds on as `1m 13s`.
+/// Formats milliseconds as `385ms`, or as `1m 13s` for two seconds or more.
 pub fn rounded(ms: u64) -> String {
     format_duration(Duration::from_millis(if ms < 2_000 { ms } else { (ms + 500) / 1_000 * 1_000 }))
 }
 
 impl Inspector {
-    /// Reads the history. Needs the `inspect` permission, and one node that answers.
+    /// Reads the history. Needs the `inspect` permission, and one node that responds.
     pub async fn history(&self, query: HistoryQuery) -> Result<History, Error> {
         query.clone().checked()?;
         let mut servers = self.known.lock().clone();
@@ -123,7 +124,7 @@ impl Inspector {
             let denial = of_nodes().find(|error| error.is_denial()).cloned();
             let outage = self.summarise(&servers).findings.into_iter().next();
             let outage = outage.filter(|_| servers.iter().all(|server| server.node.is_none()));
-            let why = outage.map_or("no lease node answers".into(), |found| found.to_string());
+            let why = outage.map_or("no lease node responds".into(), |found| found.to_string());
             return Err(denial.unwrap_or(Error::NoAnswer(why)));
         };
         let whole = self.fetch_history(source, query.clone()).await?;
@@ -162,7 +163,7 @@ impl Inspector {
             .map(|claim| explain_claim(claim, &leaders, &whole.slow, &forced));
         let silent = errors().filter(|(server, _)| server.is_store);
         let silent = silent.map(|(it, why)| {
-            format!("The store {} does not say which writes it has refused: {why}.", it.name)
+            format!("The store {} did not report its refused writes: {why}.", it.name)
         });
         let unasked =
             self.stores.is_empty().then(|| "Pass --store to see refused writes.".to_owned());
@@ -247,8 +248,8 @@ fn overlap_ms(one: (u64, u64), other: (u64, u64)) -> u64 {
     one.1.min(other.1).saturating_sub(one.0.max(other.0))
 }
 
-/// Merges the spans of several nodes. The cluster had a leader if any node knew one. A later term
-/// ends the span of an earlier one, because a node that is cut off learns of it late.
+/// Merges the leader spans of several nodes. The cluster had a leader if any node knew one. A later
+/// term ends the span of an earlier one, because a partitioned node learns of the new term late.
 fn merge_leaders(nodes: &[Vec<pb::LeaderSpan>], now_ms: u64) -> Vec<pb::LeaderSpan> {
     let mut spans = nodes.concat();
     spans.retain(|span| !span.name.is_empty());
@@ -273,7 +274,7 @@ fn merge_leaders(nodes: &[Vec<pb::LeaderSpan>], now_ms: u64) -> Vec<pb::LeaderSp
     }
     let last_ms = merged.last().map(|span| span.to_ms).filter(|to_ms| *to_ms < now_ms);
     merged.extend(last_ms.map(|from_ms| none(from_ms, now_ms)));
-    // A period counts as leaderless only if some node remembers all of it.
+    // A period counts as leaderless only if one node's history covers all of it.
     let remembers = |node: &[pb::LeaderSpan], time: (u64, u64)| {
         let mut forgotten = node.iter().filter(|span| span.name.is_empty());
         node.first().is_some_and(|first| first.from_ms <= time.0)
@@ -302,7 +303,7 @@ fn describe_disruption(
     let slow = slow.iter().filter(|it| overlap_ms((it.from_ms, it.to_ms), last) > 0);
     let latency_ms = slow.map(|it| it.latency_ms).max().filter(|ms| *ms > claim.ttl_ms / 10);
     if leaders.iter().map(part_ms).sum::<u64>() + NOTICE_MS < last.1.saturating_sub(last.0) {
-        Some("may have been down; all nodes that answer have crashed since the grant".to_owned())
+        Some("may have been down; all reachable nodes have crashed since the grant".to_owned())
     } else if leaderless_ms > claim.ttl_ms / 3 {
         Some(format!("had no leader for {}", rounded(leaderless_ms)))
     } else {
@@ -330,10 +331,10 @@ fn explain_claim(
     let mut explanation = match (state, describe_disruption(&claim, leaders, slow)) {
         (ClaimState::Expired, trouble) => {
             let silence = match was_renewed {
-                true => format!("No renewal came after {}", &utc(claim.renewed_ms)[11..19]),
+                true => format!("No renewal arrived after {}", &utc(claim.renewed_ms)[11..19]),
                 false => "The holder never renewed it".to_owned(),
             };
-            let healthy = "was working, so the holder was paused, dead or cut off";
+            let healthy = "was working, so the holder was paused, dead or disconnected";
             format!("{silence} (ttl {ttl}). The cluster {}.", trouble.as_deref().unwrap_or(healthy))
         }
         // The history must cover the period. Otherwise a crash would flag every earlier lease.
@@ -343,7 +344,7 @@ fn explain_claim(
             format!("{lost} the cluster {trouble}.")
         }
         (ClaimState::Released, _) if silence_ms > claim.ttl_ms * 2 / 3 => {
-            format!("{lost} no renewal came for {}.", rounded(silence_ms))
+            format!("{lost} no renewal arrived for {}.", rounded(silence_ms))
         }
         (ClaimState::Forced, _) => match acts.next() {
             Some((operator, reason)) => format!("{operator} ended it: {reason}"),
@@ -401,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_ends_the_previous_span_and_gaps_are_leaderless() {
+    fn a_new_term_ends_the_previous_leadership_period_and_gaps_are_leaderless() {
         let others = [("b", 2, 30, 50), ("c", 3, 60, 70)];
         let merged = merged(&[&[("a", 1, 0, 90)], &[("a", 1, 40, 45)], &others]);
         let expected = [("a", 1, 0, 30), others[0], ("", 0, 50, 60), others[1], ("", 0, 70, 100)];
@@ -409,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_that_no_node_remembers_is_not_reported_as_leaderless() {
+    fn a_period_without_history_data_is_not_reported_as_leaderless() {
         let (before, after) = (("a", 1, 0, 20), ("a", 2, 80, 100));
         let crashed = [before, ("", 0, 21, 79), after];
         assert_eq!(merged(&[&crashed, &[after]]), spans(&[before, after]));
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_explains_an_expiry_only_if_it_began_before_the_holder_missed_its_renewal() {
+    fn an_expiry_is_attributed_to_an_outage_only_if_it_began_before_the_missed_renewal() {
         let claim = pb::ClaimRecord { end_ms: 90_000, ttl_ms: 30_000, ..Default::default() };
         for (from_ms, is_the_cause) in [(1_000, true), (12_000, true), (25_000, false)] {
             let to_ms = from_ms + 60_000;

@@ -1,8 +1,8 @@
 //! [`Inspector`]: queries every node and store, and merges the responses.
 //!
-//! `survey` collects the facts, and `clocks` compares the clocks. `findings` has the checks, which
-//! `health` summarises. `history` merges the records of leases. The inspector also works without a
-//! leader.
+//! `survey` collects server status, and `clocks` compares the clocks. `findings` has the checks,
+//! which `health` summarises. `history` merges the records of leases. The inspector also works
+//! without a leader.
 
 pub(crate) mod clocks;
 pub(crate) mod findings;
@@ -50,9 +50,7 @@ impl Inspector {
     fn to_result<T>(&self, answer: Result<Response<T>, Status>) -> Result<T, Error> {
         answer.map(Response::into_inner).map_err(|status| match status.code() {
             Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => status.into(),
-            Code::Unimplemented => {
-                Error::NoAnswer("not a port for clients, or an old version".into())
-            }
+            Code::Unimplemented => Error::NoAnswer("not a client port, or an old version".into()),
             _ => self.admin.explain(&status),
         })
     }

@@ -1,5 +1,5 @@
-//! Collects the facts for the checks: finds the servers, commits through each node, and tests each
-//! link.
+//! Collects the input for the health checks: finds the servers, commits through each node, and
+//! tests each link.
 //!
 //! Each survey opens new connections, because an existing connection would hide an expired
 //! certificate.
@@ -33,14 +33,14 @@ const ATTEMPTS: usize = 3;
 /// rows to compute it.
 const STATUS_REUSE: u32 = 50;
 
-/// What a survey has found out about one server.
+/// The data collected about one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     /// The name of a node, if it is known. Otherwise the address.
     pub(super) name: String,
     pub(super) address: String,
     pub(super) is_store: bool,
-    /// Whether another cluster answers at the address that a member advertises.
+    /// Whether another cluster responds at the address that a member advertises.
     pub(super) is_foreign: bool,
     /// The node's id. It is set even for a member that does not respond.
     pub(super) node_id: Option<u64>,
@@ -53,7 +53,7 @@ pub(super) struct Server {
     pub(super) channel: Option<Channel>,
     pub(super) node: Option<NodeReport>,
     pub(super) commit: Option<Result<Commit, Error>>,
-    /// The tests of a node's links, by the id of the called member.
+    /// The node's ping results, keyed by peer id.
     pub(super) pings: BTreeMap<u64, PingResponse>,
     /// A store's cached status, and its expiry.
     pub(super) store: Option<(Result<StoreStatus, Error>, Instant)>,
@@ -155,7 +155,8 @@ impl Inspector {
             );
             for server in join_all(calls).await {
                 let other = server.member().filter(|it| it.cluster_id != list.cluster_id);
-                let why = other.map(|it| format!("cluster {} answers there", it.cluster_id));
+                let why =
+                    other.map(|it| format!("this address belongs to cluster {}", it.cluster_id));
                 let failed =
                     why.map(|it| Server::failed(&server.address, false, Error::NoAnswer(it)));
                 all.push(failed.map_or(server, |failed| Server { is_foreign: true, ..failed }));
@@ -238,7 +239,7 @@ impl Inspector {
             // election.
             if report.leader.is_none() && report.round_trips_us.len() < report.voters().count() / 2
             {
-                return Err(Error::NoAnswer("it knows no leader".into()));
+                return Err(Error::NoAnswer("it has no known leader".into()));
             }
             let tested = self.admin.with_timeout(self.admin.test_node(&mut node)).await;
             tested.ok_or_else(|| timeout_error(&server.address))?
@@ -270,7 +271,7 @@ fn deduplicate_nodes(all: Vec<Server>, endpoints: &[String]) -> Vec<Server> {
         let host = format!("{name}:");
         let own =
             failed.iter().find(|it| it.address == client_address || it.address.starts_with(&host));
-        let taken = Error::NoAnswer("another node answers there".into());
+        let taken = Error::NoAnswer("this address belongs to another node".into());
         let own = own.cloned().unwrap_or_else(|| Server::failed(&client_address, false, taken));
         if nodes.iter().all(|node| node.node_id != Some(node_id)) {
             nodes.push(Server { name, node_id: Some(node_id), ..own });

@@ -44,8 +44,8 @@ pub(crate) struct Stream {
     pub(crate) incoming: Streaming<SessionResponse>,
 }
 
-/// Connects to the leader that the first reachable endpoint names. If the leader is unknown or
-/// unreachable, stays with that endpoint. The error is that of the last endpoint.
+/// Connects to the leader that the first reachable endpoint reports. If the leader is unknown or
+/// unreachable, stays with that endpoint. On failure, returns the last endpoint's error.
 pub(crate) async fn dial_leader(target: &Target) -> Result<Stream, String> {
     let mut why = "no endpoints".to_owned();
     for endpoint in &target.endpoints {
@@ -63,7 +63,8 @@ pub(crate) async fn dial_leader(target: &Target) -> Result<Stream, String> {
     Err(why)
 }
 
-/// Connects to a node and opens a stream. Also returns the leader's address if another node leads.
+/// Connects to a node and opens a stream. Also returns the leader's address if another node is the
+/// leader.
 async fn dial(target: &Target, address: &str) -> Result<(Stream, Option<String>), String> {
     let late = |_| "no welcome message in time".to_owned();
     let welcomed = tokio::time::timeout(DIAL_TIMEOUT, async {

@@ -2,8 +2,8 @@
 //! code alone. The library does more work for each claim, such as renewals and deadline checks.
 //!
 //! Many clients share a connection. Each connection carries one Session stream ([`session`]) or
-//! unary calls ([`unary`]). Only with [`http`] does each client need its own. Like the client
-//! library, the benchmark connects to the leader.
+//! unary calls ([`unary`]). Only [`http`] needs one connection per client. Like the client library,
+//! the benchmark connects to the leader.
 
 pub(crate) mod dial;
 mod http;

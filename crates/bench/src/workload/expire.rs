@@ -1,9 +1,9 @@
 //! `expire`: many leases expire at the same time.
 //!
-//! The clients acquire the leases, renew all of them once more, and then stop renewing. The row
-//! `late` shows the time from a lease's deadline until a watch reports its expiry. The deadline is
-//! the time when the last renewal was sent, plus the validity in its response. An expiry that is
-//! not reported in time is `UNFINISHED`.
+//! The clients acquire the leases, renew all of them once more, and then stop renewing. The `late`
+//! row shows the time from a lease's deadline until a watch reports its expiry. The deadline is the
+//! time when the last renewal was sent, plus the validity in its response. An expiry that is not
+//! reported in time is `UNFINISHED`.
 //!
 //! Another client acquires and releases resources meanwhile. Its latency is recorded as
 //! `acquire_before` until the first deadline, and then as `acquire_meanwhile`.
@@ -24,7 +24,7 @@ use crate::recorder::{OK, Recorder, Row, UNFINISHED};
 use crate::run::{Client, OwnResource, Run};
 use crate::time::Clock;
 
-/// Maximum number of renewals in flight: the limit of a node for one stream.
+/// Maximum number of renewals in flight: a node's per-stream limit.
 const RENEWALS_IN_FLIGHT_MAX: usize = 64;
 
 pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {

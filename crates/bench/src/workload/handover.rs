@@ -1,7 +1,7 @@
 //! `handover` and `queue`: many clients queue for the same few resources.
 //!
 //! Each client waits in the queue, gets the lease, releases it immediately, and joins the queue
-//! again. The row `wait` shows the time from a client's request to its grant. The row `handover`
+//! again. The `wait` row shows the time from a client's request to its grant. The `handover` row
 //! shows the time from when the holder sent its release until the next client knew of its grant. If
 //! a client joined the queue only after the release was sent, there was no handover, and only its
 //! `wait` is recorded.

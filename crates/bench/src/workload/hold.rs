@@ -1,10 +1,10 @@
 //! `hold`: the clients hold many leases, and renew them every third of the ttl, as normal holders
 //! do.
 //!
-//! The row `acquire` shows the latency of acquiring the leases. The row `renew` counts each renewed
-//! lease once, and its latency starts when the renewal was due. The row `lease` shows how many
-//! leases are still held at the end and how many are `lost`. The row `renew_before` counts the
-//! renewals while the clients still acquire.
+//! The `acquire` row shows the latency of acquiring the leases. The `renew` row counts each renewed
+//! lease once, and its latency starts when the renewal was due. The `lease` row shows how many
+//! leases are still held at the end and how many are `lost`. The `renew_before` row counts the
+//! renewals during the acquire phase.
 
 use std::sync::Arc;
 

@@ -32,8 +32,7 @@ pub fn run<'a>(
         Transport::Unary => "unary",
         Transport::Http => "http",
     };
-    // Boxed, because an `async fn` is compiled again, with all that it calls, in each crate that
-    // calls it.
+    // Boxed, because an `async fn` and its callees are recompiled in every calling crate.
     async move {
         let run = &Run::new(workload, transport, settings, target.clone())?;
         run.report(match workload {

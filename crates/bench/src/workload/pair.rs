@@ -1,7 +1,7 @@
 //! `pair`: each client acquires and releases resources that only it uses.
 //!
 //! The rows `acquire` and `release` show the latency of each request, from when it was sent. The
-//! row `pair` shows the latency of both together, from when the pair was due. A pair takes two
+//! `pair` row shows the latency of both together, from when the pair was due. A pair takes two
 //! commits, one after the other.
 
 use std::sync::Arc;

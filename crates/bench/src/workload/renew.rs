@@ -1,7 +1,7 @@
 //! `renew`: each client holds a share of the leases, and repeatedly renews all of them in one
 //! message.
 //!
-//! The row `renew` counts each *lease* once, with the latency of the message that renewed it. A
+//! The `renew` row counts each *lease* once, with the latency of the message that renewed it. A
 //! lease whose renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and
 //! releasing them afterwards is not measured.
 

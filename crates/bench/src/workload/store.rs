@@ -3,7 +3,7 @@
 //!
 //! Over `library` and `session`, the client library pipelines the writes on WriteStreams. Over
 //! `unary`, each is a call, as from a program without the library. The tokens are real, because
-//! each resource is acquired and released once before. The row `write` shows the latency of the
+//! each resource is acquired and released once before. The `write` row shows the latency of the
 //! writes.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ enum StoreLink {
 
 pub(crate) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let Some(address) = &run.target.store else {
-        let why = "the workload store needs a store; pass --store HOST:PORT".to_owned();
+        let why = "the `store` workload needs a store; pass --store HOST:PORT".to_owned();
         return Err(Error::Setting { flag: "--store", why });
     };
     let holders = acquire_all(run, &run.links().await?, &Arc::default()).await?;

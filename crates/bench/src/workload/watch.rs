@@ -1,7 +1,7 @@
 //! `watch`: one writer acquires and releases a resource, and many watches observe it.
 //!
 //! The number of clients is the number of watches. They are watches of the client library, which
-//! reconnect without missing an event. The row `event` shows the time from just before an acquire
+//! reconnect without missing an event. The `event` row shows the time from just before an acquire
 //! is sent until a watch reports the grant. Each watch counts separately. A grant that a watch does
 //! not report in time is `UNFINISHED`. The writer's own requests are recorded as `acquire` and
 //! `release`.

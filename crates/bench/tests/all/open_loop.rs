@@ -22,7 +22,7 @@ impl Clock for FakeClock {
     }
 }
 
-/// Start and end of the time in which the server answers nothing.
+/// The interval in which the server does not respond.
 type Stall = Option<(Duration, Duration)>;
 
 /// A client of a simulated server. Every operation takes the same time, except during a stall.
@@ -55,7 +55,7 @@ fn is_close(got: f64, wanted_ms: f64) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_loop_counts_from_the_instant_at_which_an_operation_was_due() {
+async fn open_loop_latency_is_measured_from_the_scheduled_start_time() {
     // An operation is due every 10 ms. The server stalls from 300 to 500 ms.
     let rows = run(Some(100.0), Some((300 * MS, 500 * MS)), 5 * MS).await;
     let [calls] = &rows[..] else { panic!("{rows:?}") };
@@ -77,7 +77,7 @@ async fn a_closed_loop_sees_a_stall_as_one_slow_response() {
 
 #[tokio::test(start_paused = true)]
 async fn missed_operations_are_recorded_with_their_waiting_time() {
-    // 300 operations a second are 1.5 times as many as one client can do.
+    // 300 operations per second is 1.5 times the capacity of one client.
     let rows = run(Some(300.0), None, 5 * MS).await;
     let (done, missed) = (&rows[0], &rows[1]);
     assert_eq!((done.outcome, missed.outcome), (OK, MISSED));
@@ -88,7 +88,7 @@ async fn missed_operations_are_recorded_with_their_waiting_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operation_that_never_ends_is_unfinished() {
+async fn a_hung_operation_is_counted_as_unfinished() {
     let clock = FakeClock(Instant::now());
     let load = Arc::new(Load::new("call", clock.clone(), None, Duration::ZERO..100 * MS));
     let clients = [10_000, 5].map(|ms| client(Arc::clone(&load), clock.clone(), None, ms * MS));

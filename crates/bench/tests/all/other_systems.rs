@@ -99,14 +99,14 @@ fn count(report: &Report, measure: &str, outcome: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn pairs_and_renewals_of_another_system_are_counted_under_its_name() {
+async fn results_for_another_system_are_reported_under_its_name() {
     let pairs = run(Workload::Pair, "pair").await;
     assert_eq!(pairs.setup.over, Some("memory"));
     run(Workload::Renew, "renew").await;
 }
 
 #[tokio::test]
-async fn a_client_renews_its_leases_while_a_slower_one_still_acquires() {
+async fn a_client_renews_its_leases_while_another_client_is_still_acquiring() {
     let quick = InMemoryLock::default();
     let links = [InMemoryLock { is_slow: true, ..quick.clone() }, quick];
     let settings =

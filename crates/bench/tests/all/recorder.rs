@@ -74,7 +74,7 @@ fn latencies_are_capped_at_an_hour() {
 }
 
 #[test]
-fn an_invalid_setting_error_names_the_flag() {
+fn an_invalid_setting_error_mentions_the_flag() {
     let settings = Settings {
         clients: 4,
         connections: 1,

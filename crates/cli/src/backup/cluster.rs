@@ -77,7 +77,7 @@ impl ClusterBackup {
         if path != Path::new("-") && path.is_dir() {
             let read = offline_backup(path).map_err(Failure::from_error)?;
             let nothing =
-                || Failure::usage(format!("{} belongs to no cluster yet", path.display()));
+                || Failure::usage(format!("{} does not belong to a cluster yet", path.display()));
             return read.map(Self::from).ok_or_else(nothing);
         }
         let bad =
@@ -102,8 +102,8 @@ impl ClusterBackup {
         let computed = checksum(backup);
         if noted.as_str() != Some(computed.as_str()) {
             return Err(bad(&format!(
-                "the backup is damaged: its checksum is {noted}, but its content has \
-                 \"{computed}\"; use another one"
+                "the backup is damaged: the stored checksum is {noted}, but the computed checksum \
+                 is \"{computed}\"; use another backup"
             )));
         }
         Self::deserialize(backup).map_err(|error| bad(&error.to_string()))

@@ -57,7 +57,7 @@ impl Input {
                 Err(RecvTimeoutError::Disconnected) => {}
                 Err(RecvTimeoutError::Timeout) => {
                     let pause = format_duration(self.pause_max);
-                    let why = format!("no data came for {pause}; retry, or raise --timeout");
+                    let why = format!("no data arrived for {pause}; retry, or raise --timeout");
                     return Err(io::Error::other(why));
                 }
             }

@@ -66,7 +66,8 @@ impl TargetArgs {
             }
             if let Err(error) = record.await {
                 say(&format!(
-                    "leasehold: the backup is complete, but its metric is not set: {error}"
+                    "leasehold: the backup is complete, but the backup metric could not be \
+                     updated: {error}"
                 ));
             }
             Ok(Exit::Done)
@@ -90,7 +91,7 @@ impl TargetArgs {
             path.push(format!("{}-{}.backup", kind.name, time.replace(['-', ':'], "")));
         } else if self.keep.is_some() || path.to_string_lossy().ends_with('/') {
             return Err(Failure::usage(format!(
-                "{} is not a directory; create it, or name a file without --keep",
+                "{} is not a directory; create it, or specify a file without --keep",
                 path.display()
             )));
         }
@@ -108,7 +109,7 @@ impl TargetArgs {
     }
 
     /// Deletes only files whose names differ from `new` in their digits. `new` itself always stays,
-    /// because the clock may have gone back.
+    /// because the clock may have been set back.
     fn delete_old(&self, kind: &BackupKind, new: &Path) -> io::Result<()> {
         let shape = |path: &Path| path.to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0");
         let mut old = Vec::new();
@@ -171,7 +172,7 @@ impl Output {
 
     pub(crate) async fn write(&mut self, part: Vec<u8>) -> Result<(), Failure> {
         let (pieces, pause) = (part.len().div_ceil(CHUNK_BYTES), format_duration(self.pause_max));
-        let stalled = || format!("it took no data for {pause}; retry, or raise --timeout");
+        let stalled = || format!("the write was blocked for {pause}; retry, or raise --timeout");
         self.parts.send(part).map_err(Failure::from_error)?;
         for _ in 0..pieces {
             let result = tokio::time::timeout(self.pause_max, self.written.recv()).await;

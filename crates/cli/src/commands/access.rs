@@ -75,7 +75,7 @@ pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
     let rules = Rules::read(&bytes).map_err(|error| at(with_causes(&error)))?;
     let principal = Principal::new(principal)?;
     let scope = match resource.is_empty() || resource.ends_with('/') {
-        // The `admin` permission applies to the whole server, so the resource does not matter.
+        // The `admin` permission is server-wide, so the resource is ignored.
         _ if *permission == Permission::Admin => Scope::Server,
         true => Scope::Prefix(resource),
         false => Scope::Resource(resource),

@@ -129,9 +129,9 @@ async fn print(common: &Common, line: LeaseLine, signals: &mut Signals) -> Resul
     let why = tokio::select! {
         biased;
         printed = printed => return printed.map_err(Failure::from_error)?,
-        signal = signals.next() => format!("{} came first", signals::name(signal)),
+        signal = signals.next() => format!("{} interrupted the write", signals::name(signal)),
         () = sleep(common.timeout) => {
-            format!("it was full for {}", format_duration(common.timeout))
+            format!("the write was blocked for {}", format_duration(common.timeout))
         }
     };
     Err(Failure::new(OTHER, "OUTPUT", format!("stdout: the token was not printed, because {why}")))

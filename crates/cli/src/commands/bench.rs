@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Without --endpoints, starts its own cluster of three nodes and a store on this machine, and
 /// deletes it afterwards. That cluster fsyncs every write, as in production. With --endpoints,
-/// sends the load to that cluster, uses new resources below bench/, and stops no node.
+/// sends the load to that cluster, uses new resources below bench/, and does not stop any node.
 ///
 /// Every operation is counted, and none is retried. Each outcome (ok, or the reason for the
 /// failure) has a row with its own percentiles.
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// the shortest time of one durable commit on this machine, which is one fdatasync and two round
 /// trips. An acquire-release pair takes two commits.
 ///
-/// Exits with 69 if the cluster does not answer, or if all operations of a workload fail.
+/// Exits with 69 if the cluster does not respond, or if all operations of a workload fail.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -134,7 +134,7 @@ fn plan(common: &Common, args: &BenchArgs) -> Result<Vec<(Workload, Settings)>, 
             ));
         }
         if is_given && workload == Workload::Store && common.store.is_empty() {
-            let why = "the workload store needs --store HOST:PORT or LEASEHOLD_STORE";
+            let why = "the `store` workload needs --store HOST:PORT or LEASEHOLD_STORE";
             return Err(Failure::usage(why));
         }
         for &over in &args.over {

@@ -18,7 +18,7 @@ use crate::output::{print_line, say};
 /// a certificate, delete its two files and run the command again. For a server or peer certificate,
 /// pass all hosts again.
 ///
-/// Keep ca.key and peer-ca.key away from the servers. If your organisation has a CA, use that.
+/// Do not copy ca.key or peer-ca.key to the servers. If your organisation has a CA, use that.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -42,8 +42,8 @@ pub(crate) struct ClaimArgs {
     /// Text that other clients can read, such as an address: one line of at most 1,024 bytes
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
-    /// Grant the resource to nobody for this long after the lease ends, unless its work is known to
-    /// have stopped. Protects systems that cannot check tokens. At most the cluster's
+    /// Block new grants of the resource for this long after the lease ends, unless its work is
+    /// known to have stopped. Protects systems that cannot check tokens. At most the cluster's
     /// lock_delay_max
     #[arg(long, default_value = "0s", value_name = "DURATION")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
@@ -85,7 +85,7 @@ impl KindArgs {
 
 fn slots(text: &str) -> Result<SlotCount, &'static str> {
     let count = text.parse().ok().and_then(|count| SlotCount::new(count).ok());
-    count.ok_or("a number from 1 to 1000000 is allowed")
+    count.ok_or("must be a number from 1 to 1000000")
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ pub(super) enum ClaimResult {
 }
 
 impl ClaimArgs {
-    /// Acquires the lease, and waits for it at most as long as `--wait` says.
+    /// Acquires the lease, waiting for up to `--wait`.
     pub(super) async fn claim(
         &self,
         client: &Client,
@@ -141,8 +141,8 @@ impl ClaimArgs {
         }
         if !enclosing.is_empty() && !self.wait.is_zero() {
             say(&format!(
-                "leasehold: waiting for {name}, although an enclosing `leasehold lock` \
-                 holds it; if that one waits for this command, neither may ever end"
+                "leasehold: waiting for {name}, although an enclosing `leasehold lock` holds it; \
+                 this can deadlock if the outer command waits for this one"
             ));
         }
         Ok(())
@@ -159,7 +159,7 @@ impl ClaimArgs {
         let mut has_notified = false;
         loop {
             let wait = left.min(SINGLE_WAIT_MAX);
-            // Disable the client library's notice, because `lock` schedules its own signals.
+            // Disable the client library's stop notice, because `lock` schedules its own signals.
             let asked = client.acquire(&self.name).wait(wait).notice(Duration::ZERO);
             let asked = asked.note(&self.note).lock_delay(self.lock_delay);
             let asked = asked.hold_at_least(hold_at_least);
@@ -203,7 +203,7 @@ impl ClaimArgs {
                     if kind != LeaseKind::Exclusive =>
                 {
                     let why = match (by.queue_length, kind.is_slot()) {
-                        (1.., _) => "earlier claims wait, and --wait joins their queue: ",
+                        (1.., _) => "earlier claims are queued (use --wait to join the queue): ",
                         (0, true) => "no slot is free: ",
                         (0, false) => "",
                     };
@@ -226,10 +226,10 @@ impl ClaimArgs {
         }
     }
 
-    /// If stderr is a terminal, prints after a second who holds the resource.
+    /// If stderr is a terminal, prints the current holder after one second.
     async fn show_holder(&self, client: &Client) {
         tokio::time::sleep(NOTICE_AFTER).await;
-        // If there is no response, the module `outage` reports the reason.
+        // If there is no response, the `outage` module reports the reason.
         if io::stderr().is_terminal()
             && let Ok(status) = client.get(&self.name).await
         {
@@ -244,7 +244,8 @@ impl ClaimArgs {
             };
             let (name, others) = (&self.name, status.queue_length.saturating_sub(1));
             say(&format!(
-                "leasehold: waiting for {name}: {why}, {others} others wait; Ctrl-C gives up"
+                "leasehold: waiting for {name}: {why}, {others} others waiting; press Ctrl-C to \
+                 cancel"
             ));
         }
     }

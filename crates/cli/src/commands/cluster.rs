@@ -23,9 +23,9 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
-/// A node on an empty data directory belongs to no cluster. It waits until it is initialised or
-/// added. Each command can be interrupted and run again: it completes the remaining steps, if any.
-/// A command exits with 0 only when the change is committed. After exit code 69 the outcome is
+/// A node on an empty data directory does not belong to a cluster. It waits until it is initialised
+/// or added. Each command can be interrupted and run again: it completes the remaining steps, if
+/// any. A command exits with 0 only when the change is committed. After exit code 69 the outcome is
 /// unknown: keep all disks, and retry.
 ///
 /// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings, and
@@ -57,8 +57,8 @@ enum ClusterCommand {
     /// directories
     ///
     /// Also binds the empty stores in --store to the new cluster, and waits up to --timeout for
-    /// them. A rerun binds them only if the cluster has issued no token and had no grace period. If
-    /// a store has seen a token, an earlier cluster has granted leases. A new cluster then needs
+    /// them. A rerun binds them only if the cluster has not issued a token or had a grace period.
+    /// If a store has seen a token, an earlier cluster has granted leases. A new cluster then needs
     /// --grace-period.
     Init {
         #[command(flatten)]
@@ -78,8 +78,8 @@ Examples:
     Backup {
         #[command(flatten)]
         target: TargetArgs,
-        /// Back up the local state of the most up-to-date member in --endpoints. This needs no
-        /// quorum, but the newest leases and settings can be missing
+        /// Back up the local state of the most up-to-date member in --endpoints. This does not need
+        /// a quorum, but the newest leases and settings can be missing
         #[arg(long)]
         local: bool,
     },
@@ -87,8 +87,8 @@ Examples:
     /// directories
     ///
     /// The new cluster has the settings of the lost one, and larger tokens. It has no leases,
-    /// because nobody knows which of them were released after the backup. So --grace-period must be
-    /// long enough for all of them to end.
+    /// because the backup does not show which leases were released later. So --grace-period must be
+    /// long enough for all old leases to expire.
     #[command(after_long_help = "\
 Examples:
   leasehold cluster restore cluster.backup a:7100 b:7100 c:7100 --grace-period 2m
@@ -114,7 +114,7 @@ Examples:
         #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
-    /// Remove a member, dead or alive. Refused if the others would have no majority
+    /// Remove a member, dead or alive. Refused if the remaining members would not have a quorum
     Remove {
         /// The member's name or address, as `leasehold status` shows them, or its id
         member: String,
@@ -177,11 +177,11 @@ fn address(text: &str) -> Result<String, BadField> {
     Address::new("address", bare.trim()).map(|address| address.to_string())
 }
 
-/// Options that make it safe for a new cluster to succeed an earlier one.
+/// Options that make it safe for a new cluster to replace an earlier one.
 #[derive(Debug, clap::Args)]
 struct RecoveryArgs {
-    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster:
-    /// their longest ttl plus lock-delay
+    /// Do not grant leases for this long, because clients may still hold leases of an earlier
+    /// cluster; use their longest ttl plus lock-delay
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace_period: Option<Duration>,
     /// Issue only tokens above this one. By default, the first token is derived from the wall
@@ -201,7 +201,7 @@ impl Show for ClusterMembers {
     fn text(&self) -> String {
         let name = |member: &Member| match member.is_voter {
             true => member.name.clone(),
-            false => format!("{} (does not vote yet)", member.name),
+            false => format!("{} (not a voter yet)", member.name),
         };
         let names: Vec<String> = self.members.iter().map(name).collect();
         format!("cluster {}: {}", self.cluster_id, names.join(", "))
@@ -243,7 +243,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             }
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
-            // One store that is down must not leave the others unbound.
+            // Bind the remaining stores even if one is down.
             let bound = stores.iter().map(|it| it.bind(common, &nodes.nodes, &members));
             join_all(bound).await.into_iter().collect::<Result<(), _>>()?;
         }
@@ -254,19 +254,22 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
             say(&format!(
-                "leasehold: the cluster grants nothing in its first {}; if a store belonged to the \
-                 lost cluster, run `leasehold data adopt {}`",
+                "leasehold: the cluster does not grant leases for the first {}; if a store \
+                 belonged to the lost cluster, run `leasehold data adopt {}`",
                 format_duration(options.grace_period),
                 members.cluster_id
             ));
         }
         ClusterCommand::Readdress { nodes } => {
             let members = common.admin().readdress(nodes).await?;
-            show_members(members, "the cluster has these addresses already")?;
+            show_members(members, "the cluster already has these addresses")?;
         }
         ClusterCommand::TransferLeader { member } => {
             let transfer = common.cluster_admin()?.transfer_leader(member.as_deref()).await?;
-            report_if_unchanged(transfer.changed, &format!("{} leads already", transfer.leader));
+            report_if_unchanged(
+                transfer.changed,
+                &format!("{} is already the leader", transfer.leader),
+            );
             output.show(&transfer)?;
         }
         ClusterCommand::Set { key, value } => {
@@ -274,22 +277,22 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let mut settings = admin.settings().await?;
             if let (Some(key), Some(value)) = (key, value) {
                 let after = admin.set(key, value).await?;
-                report_if_unchanged(after != settings, &format!("{key} is {value} already"));
+                report_if_unchanged(after != settings, &format!("{key} is already {value}"));
                 settings = after;
             }
             output.show(&Settings(settings))?;
         }
         ClusterCommand::Add { nodes } => {
             let members = common.cluster_admin()?.add_members(nodes).await?;
-            show_members(members, &format!("the cluster has {} already", nodes.join(", ")))?;
+            show_members(members, &format!("the cluster already has {}", nodes.join(", ")))?;
         }
         ClusterCommand::Remove { member } => {
             let members = common.cluster_admin()?.remove_member(member).await?;
-            show_members(members, &format!("{member} was removed already"))?;
+            show_members(members, &format!("{member} was already removed"))?;
         }
         ClusterCommand::Replace { member, node } => {
             let members = common.cluster_admin()?.replace_member(member, node.as_deref()).await?;
-            show_members(members, &format!("{member} was replaced already"))?;
+            show_members(members, &format!("{member} was already replaced"))?;
         }
     }
     Ok(Exit::Done)
@@ -393,15 +396,15 @@ async fn init(
     match (nodes.as_slice(), single) {
         ([node], false) => {
             return Err(Failure::usage(format!(
-                "{node} alone would be a cluster of its own, which grants leases independently of \
-                 the other nodes. Name all nodes in one command. If a cluster exists, use \
+                "{node} alone would form a separate cluster, which grants leases independently of \
+                 the other nodes. List all nodes in one command. If a cluster exists, use \
                  `leasehold cluster replace` for a member that lost its disk, or `leasehold \
                  cluster add` for a new one. Only if there are no other nodes, pass --single"
             )));
         }
         ([_, _, ..], true) => {
             let why =
-                format!("--single is for one node, but {} are given; leave it out", nodes.len());
+                format!("--single is for one node, but {} are given; omit --single", nodes.len());
             return Err(Failure::usage(why));
         }
         _ => {}
@@ -409,14 +412,14 @@ async fn init(
     let members = common.admin().init(nodes, options).await?;
     if *single && members.members.len() > 1 {
         return Err(Failure::usage(format!(
-            "{} is not single, but a member of {}; check the address",
+            "{} already belongs to a multi-node cluster, {}; check the address",
             nodes[0],
             members.text()
         )));
     }
     report_if_unchanged(
         members.changed,
-        &format!("cluster {} is initialised already", members.cluster_id),
+        &format!("cluster {} is already initialised", members.cluster_id),
     );
     Ok(members)
 }
@@ -436,7 +439,7 @@ fn restore_options(
     };
     if let Some(longer) = backup.leases_longer_than(grace_period).filter(|_| !holders_stopped) {
         return Err(Failure::usage(format!(
-            "--grace-period {} is too short, because these leases may still be held then: \
+            "--grace-period {} is too short, because these leases may still be held after it ends: \
              {longer}. Use --grace-period {}, or stop their holders and add --holders-stopped",
             format_duration(grace_period),
             format_duration(backup.longest_ttl())

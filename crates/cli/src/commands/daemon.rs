@@ -27,7 +27,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigArgs {
     /// The config file. Environment variables override its keys: LEASEHOLD__DATA_DIR is `data_dir`,
-    /// and LEASEHOLD__TLS__CA is `ca` in the section `tls`
+    /// and LEASEHOLD__TLS__CA is `ca` in the `tls` section
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -91,8 +91,8 @@ pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure>
     ] {
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             return Err(Failure::usage(format!(
-                "{option} is an option of clients, and would not protect this server; leave it \
-                 out, and use the config: `tls.ca`, `access`, or a store's `cluster_id`"
+                "{option} is a client option, and would not protect this server; omit it, and use \
+                 the config: `tls.ca`, `access`, or a store's `cluster_id`"
             )));
         }
     }
@@ -169,7 +169,7 @@ fn notify_systemd_ready() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path));
     if let Err(error) = sent {
-        tracing::warn!(%error, ?path, "cannot report the start to the socket in NOTIFY_SOCKET");
+        tracing::warn!(%error, ?path, "cannot send the readiness notification to NOTIFY_SOCKET");
     }
 }
 
@@ -178,7 +178,7 @@ fn notify_systemd_ready() {
 /// suspended.
 fn watch_stdin_eof() -> oneshot::Receiver<io::Result<u64>> {
     if let Err(error) = die_with_parent() {
-        tracing::warn!(%error, "cannot request SIGKILL for the death of the parent process");
+        tracing::warn!(%error, "cannot set SIGKILL as the parent-death signal");
     }
     let (report_end, end) = oneshot::channel();
     std::thread::spawn(move || report_end.send(io::copy(&mut io::stdin(), &mut io::sink())));

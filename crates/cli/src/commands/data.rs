@@ -76,7 +76,7 @@ enum DataCommand {
     Delete(DeleteArgs),
     /// Append to a value
     Append(ValueArgs),
-    /// Write nothing, but make the store refuse smaller tokens from now on
+    /// Make the store refuse smaller tokens from now on, without writing data
     Fence(FenceArgs),
     /// Back up all values of a running store
     ///
@@ -318,7 +318,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             common.output.show(&adoption)?;
             if adoption.refuses_holders {
                 say(
-                    "leasehold: the store refuses all present leases: holders must acquire again, \
+                    "leasehold: the store refuses all existing leases: holders must acquire again, \
                      and groups of shared leases must end",
                 );
             }
@@ -448,7 +448,10 @@ impl Show for RestoreSummary {
 
 impl Show for Adoption {
     fn text(&self) -> String {
-        format!("the store is bound to cluster {}, from token {} on", self.cluster_id, self.floor)
+        format!(
+            "the store is bound to cluster {}, starting at token {}",
+            self.cluster_id, self.floor
+        )
     }
 }
 
@@ -456,7 +459,7 @@ impl Show for PruneResult {
     fn text(&self) -> String {
         let Self { prefix, floor, deleted, kept, oldest_lease } = self;
         let held_back = oldest_lease.as_ref().map(|OldestLease { resource, holder }| {
-            format!(", held back by the lease of {holder:?} on {resource}")
+            format!(", limited by the lease of {holder:?} on {resource}")
         });
         let held_back = held_back.unwrap_or_default();
         format!(
@@ -469,7 +472,7 @@ impl Show for MarkReset {
     fn text(&self) -> String {
         let Self { resource, token, was_needed } = self;
         match was_needed {
-            true => format!("{resource}: the store accepts tokens from {token} on"),
+            true => format!("{resource}: the store accepts token {token} and higher"),
             false => {
                 format!("{resource}: the store accepts the newest token, so nothing was changed")
             }
@@ -537,8 +540,8 @@ impl Store<'_> {
 }
 
 /// The token from `--token`. Without it, the token of the surrounding `leasehold lock`, but only if
-/// that command locks this resource: if the store saw a larger token of another resource, it would
-/// refuse the real holder from then on.
+/// that command locks this resource. A larger token from another resource would lock out the real
+/// holder.
 fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure> {
     let outer = OuterLease::from_environment();
     let outer = outer.filter(|lease| given.is_none_or(|token| token == lease.token));

@@ -38,7 +38,7 @@ Ctrl-C stops the cluster.";
 ///
 /// Tokens have 16 digits, as in production. A new cluster begins above the tokens of earlier runs.
 ///
-/// LEASEHOLD_DATA_DIR names the directory with configs, logs and data. The file "pids" in it has a
+/// LEASEHOLD_DATA_DIR is the directory with configs, logs and data. The file "pids" in it has a
 /// line "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that
 /// dies, but does not restart it.
 #[derive(Debug, clap::Args)]
@@ -149,7 +149,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
         tokio::select! {
             outcome = &mut work => break outcome,
             (name, pid, status) = cluster.next_exit() => {
-                say(&format!("leasehold: {name} (pid {pid}) has ended: {status}"));
+                say(&format!("leasehold: {name} (pid {pid}) exited: {status}"));
             }
         }
     };
@@ -157,7 +157,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     outcome
 }
 
-/// Runs the command to its end, and forwards signals to it.
+/// Runs the command to completion, and forwards signals to it.
 async fn run_command(
     program: &OsString,
     arguments: &[OsString],

@@ -9,14 +9,14 @@ use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, align_columns, say};
 
-/// The time over which the rates of the clocks are compared.
+/// The interval over which clock rates are measured.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Check links, clocks, disks, certificates, configs and limits
 ///
 /// Runs the same checks as `status`, and has the same exit codes: 0 for healthy, 1 for degraded, 69
-/// for down. Unless the cluster is down, it takes ten seconds, to compare the rates of the clocks
-/// more precisely. Changes nothing, and any permission is sufficient.
+/// for down. Unless the cluster is down, it takes ten seconds, to compare clock rates more
+/// precisely. Changes nothing, and any permission is sufficient.
 ///
 /// Text: the measurements, then each finding with its remedy. JSON: one object with verdict, and
 /// the lists servers and findings.

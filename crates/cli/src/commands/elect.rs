@@ -17,7 +17,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The backoff is reset after a host has been the leader for this long.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// Take part in an election, and run a program while this host leads
+/// Take part in an election, and run a program while this host is the leader
 ///
 /// Candidates become leader in order of arrival. `leasehold observe` shows the leader with its
 /// --note.

@@ -55,8 +55,8 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
     let revision = answer.map_err(|error| match error.reason_and_exit_code().1 {
         LEASE_LOST if !args.work_stopped => Failure {
             message: format!(
-                "no live lease has token {token}; if it has left a lock-delay, --work-stopped ends \
-                 that"
+                "no live lease has token {token}; to end a remaining lock-delay, pass \
+                 --work-stopped"
             ),
             ..error.into()
         },

@@ -21,8 +21,8 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// eighth column has the owner's principal, unless the owner is anonymous. A terminal gets a table
 /// with a header instead.
 ///
-/// A holder of several slots, such as a worker with its shards, gets one line with their number.
-/// Another line names the slots without an owner. NAME#3 shows slot 3 alone.
+/// A holder of several slots, such as a worker with its shards, gets one line with the slot count.
+/// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
 /// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
@@ -281,7 +281,7 @@ impl ResourceDetails {
         for (holder, slots) in &map.holders {
             let leases = [&resource.lease].into_iter().chain(other_leases);
             let leases = Vec::from_iter(leases.filter(|it| it.holder.as_ref() == Some(holder)));
-            // A summary alone would hide a client that uses another client's holder name.
+            // A summary would not reveal a client that reuses another client's holder name.
             let is_mixed = leases.windows(2).any(|pair| pair[0].principal != pair[1].principal);
             let shown = if is_mixed || slots.len() == 1 { &leases[..] } else { &[] };
             lines.extend(shown.iter().map(|lease| resource.lease_line(lease)));
@@ -344,8 +344,8 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
         || *in_lock_delay > status.lock_delays.len() as u64;
     if is_cut && common.output == Format::Text {
         say(&format!(
-            "leasehold: these are only the first of {holders} leases, {in_lock_delay} lock-delays \
-             and {queue_length} waiting claims"
+            "leasehold: the output is truncated; the resource has {holders} leases, \
+             {in_lock_delay} lock-delays and {queue_length} waiting claims"
         ));
     }
     Ok(Exit::Done)

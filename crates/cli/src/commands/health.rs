@@ -8,7 +8,7 @@ use crate::exit::{Exit, Failure, UNAVAILABLE};
 /// Check whether one server is ready to serve requests
 ///
 /// Checks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node is
-/// ready if a no-op entry can be committed through it. A slow server passes if it answers within
+/// ready if a no-op entry can be committed through it. A slow server passes if it responds within
 /// --timeout. This is a readiness check, not a liveness check: a restart does not help a node that
 /// has lost its majority. Exits with 0 if the server is ready, with 69 if not, and with 1 if it
 /// does not belong to --cluster-id.

@@ -15,14 +15,14 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Show who held a resource, and why each lease ended
 ///
-/// Shows the last leases, each with its holder, its grant, its last renewal and its end. Also shows
-/// the periods without a leader, and the late writes that the store in --store has refused. Needs
-/// the `inspect` permission and one node that answers, but no leader. The last lines say how far
-/// back the history reaches. All times are in UTC. A time with ~ is an estimate, which may be later
-/// than the real time.
+/// Shows the last leases, each with its holder and the times of its grant, last renewal and end.
+/// Also shows the periods without a leader, and the late writes that the store in --store has
+/// refused. Needs the `inspect` permission and one node that responds, but no leader. The last
+/// lines say how far back the history reaches. All times are in UTC. A time with ~ is an estimate,
+/// which may be later than the real time.
 ///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
-/// Exits with 1 if the history cannot say who held the resource at the time in --at.
+/// Exits with 1 if the history does not show who held the resource at the time in --at.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -50,8 +50,8 @@ pub(crate) struct HistoryArgs {
     limit: u32,
 }
 
-/// The first and the last millisecond of the minute or the second that `text` names. A time without
-/// a date means its most recent occurrence.
+/// Parses `text` as a minute or a second, and returns its first and last millisecond. A time
+/// without a date means its most recent occurrence.
 fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
     let parse = || {
         if let Ok(age) = humantime::parse_duration(text.trim_end_matches("ago")) {
@@ -82,7 +82,9 @@ fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
     };
     match parse() {
         None => Err("use 03:12, '2026-12-28 04:12:30+01:00' or '10m ago'".to_owned()),
-        Some((first, _)) if first > now_ms => Err(format!("it is only {} now", utc(now_ms))),
+        Some((first, _)) if first > now_ms => {
+            Err(format!("this time is in the future; the current time is {}", utc(now_ms)))
+        }
         Some(moment) => Ok(moment),
     }
 }
@@ -116,17 +118,17 @@ impl Report {
         leases.filter(move |it| it.since_ms <= last && (it.end_ms >= first || it.state == "held"))
     }
 
-    /// Whether the history can say that nobody held the resource at that time.
+    /// Whether the history is complete enough to show that the resource was free at that time.
     fn covers(&self, (first, last): (u64, u64)) -> bool {
-        // A lease that ended in a gap can have begun at any time before it.
+        // A lease that ended during a history gap may have started at any earlier time.
         let mut gaps =
             self.history.gaps.iter().filter(|it| it.leases_missing || it.from_ms <= last);
         let is_whole = self.history.since_ms <= last && !self.history.more_resources;
         is_whole && !gaps.any(|gap| gap.to_ms >= first)
     }
 
-    /// Whether the node was down at this time. The node backdates such events from the next one
-    /// that it saw, so a leaderless period in between makes them appear later.
+    /// Whether the node was down at this time. The node estimates such timestamps from the next
+    /// event that it observed, so a leaderless period in between makes them appear later.
     fn is_estimate(&self, time_ms: u64) -> bool {
         let mut downtimes = self.history.gaps.iter().filter(|gap| !gap.leases_missing);
         downtimes.any(|gap| (gap.from_ms..gap.to_ms).contains(&time_ms))
@@ -146,7 +148,7 @@ impl Report {
             format!("{}{} (token {})", it.holder, self.resource_suffix(&it.resource), it.token)
         });
         let is_cut = self.history.more_leases && self.history.since_ms >= at.0;
-        let others = is_cut.then(|| "and others that --limit leaves out".to_owned());
+        let others = is_cut.then(|| "and others omitted because of --limit".to_owned());
         Some(names.chain(others).collect::<Vec<_>>().join(", "))
     }
 
@@ -169,7 +171,7 @@ impl Report {
         });
         let renewed = if renewed_ms > since_ms { &renewed } else { "-" };
         let row = match state.as_str() {
-            "waiting" => format!("-\t{holder}\t-\t-\t-\twaits since {since}"),
+            "waiting" => format!("-\t{holder}\t-\t-\t-\twaiting since {since}"),
             "lock_delay" => format!("{token}\t{holder}\t-\t-\t-\tlock-delay until {end}"),
             "held" => format!("{token}\t{holder}\t{since}\t{renewed}\t-\theld"),
             _ => format!("{token}\t{holder}\t{since}\t{renewed}\t{end}\t{state}"),
@@ -224,7 +226,7 @@ impl Show for Report {
             (true, None) => {
                 "The history has no lease with exactly this name. Try --prefix.\n".into()
             }
-            (true, Some(_)) => "The history has no lease with this name until then.\n".into(),
+            (true, Some(_)) => "The history has no lease with this name up to that time.\n".into(),
             (false, _) => String::new(),
         });
         let first = claims
@@ -248,11 +250,11 @@ impl Show for Report {
             ));
         }
         if !self.history.has_leader {
-            lines.push("No node knows a leader now, so the live claims may be out of date.".into());
+            lines.push("No node has a known leader, so the live claims may be out of date.".into());
         }
         for gap in gaps.iter().filter(|it| it.leases_missing || is_shown(it.from_ms, it.to_ms)) {
             let what = if gap.leases_missing {
-                "lacks the leases that ended"
+                "has no record of the leases that ended"
             } else {
                 "was down or paused, so it only estimates the times (~)"
             };
@@ -263,10 +265,12 @@ impl Show for Report {
             ));
         }
         if self.history.more_resources {
-            lines.push("Only 100 resources show their live claims. Use a longer prefix.".into());
+            lines.push("Live claims are shown for only 100 resources. Use a longer prefix.".into());
         }
         let silent = self.history.silent_nodes.iter();
-        lines.extend(silent.map(|name| format!("{name} has not answered, and may know more.")));
+        lines.extend(
+            silent.map(|name| format!("{name} did not respond, so the history may be incomplete.")),
+        );
         lines.extend(self.history.notes.iter().cloned());
         let refusals = self
             .history
@@ -290,7 +294,7 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
     let is_prefix = *prefix || name.ends_with('/');
     common.client()?;
     if let Some(whole) = resource_of_slot(name) {
-        return Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")));
+        return Err(Failure::usage(format!("{name} is a slot; specify its resource, {whole}")));
     }
     let (prefix, to_ms) = (name.clone(), at.map_or(0, |(_, last)| last));
     let query = HistoryQuery { prefix, exact: !is_prefix, from_ms: 0, to_ms, limit: *limit };
@@ -304,8 +308,8 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
     let (time, remedy) = (utc(first), "for a full archive, keep the output of `leasehold watch`");
     Err(Failure::other(match report.is_estimate(first) {
         true => format!(
-            "the times around {time} are estimates, which may be late; without --at, you see \
-             the order of the holders; {remedy}"
+            "the times around {time} are estimates, which may be late; omit --at to see the order \
+             of the holders; {remedy}"
         ),
         false => format!("the history may lack the lease that was held at {time}; {remedy}"),
     }))

@@ -1,5 +1,5 @@
-//! Names an existing lease for `renew`, `release` and `set-note`: by its token, or by its request
-//! id.
+//! Identifies an existing lease for `renew`, `release` and `set-note`: by its token, or by its
+//! request id.
 
 use leasehold_client::Client;
 use leasehold_types::{ClaimAnswer, FencingToken, HIDDEN_NAME, Refusal, RequestId};

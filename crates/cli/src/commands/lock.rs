@@ -54,13 +54,13 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 /// before the lease ends, so that none runs concurrently with the next holder. If another process
 /// releases the lease, they get KILL immediately. In both cases `lock` exits with 76.
 ///
-/// Without --kill-after, the time between TERM and KILL grows with the ttl: 5.5s by default, and
-/// at most 8s. It is 1s for the processes that CMD leaves. No KILL follows a TERM that `lock` only
-/// forwards.
+/// Without --kill-after, the time between TERM and KILL grows with the ttl: 5.5s by default, and at
+/// most 8s. It is 1s for the processes that CMD leaves behind. A forwarded TERM is not followed by
+/// KILL.
 ///
-/// If a process cannot be stopped, as under sudo, `lock` says so and renews the lease until the
-/// process ends. Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On
-/// macOS, `lock` sees and stops only CMD's process group.
+/// If a process cannot be stopped, as under sudo, `lock` prints a warning and renews the lease
+/// until the process ends. Work that CMD hands to a service, such as Docker or sshd, is not a
+/// descendant. On macOS, `lock` sees and stops only CMD's process group.
 ///
 /// CMD is stopped in time even if either `lock` or its watchdog process is killed or suspended. It
 /// is not stopped if both are killed or suspended, or if the whole machine is suspended. Then only
@@ -94,8 +94,8 @@ pub(crate) struct LockArgs {
     job: JobArgs,
     #[command(flatten)]
     kind: KindArgs,
-    /// Let nobody acquire the resource until this long after the grant, unless CMD fails; at most
-    /// the cluster's lock_delay_max
+    /// Keep the resource unavailable until this long after the grant, unless CMD fails; at most the
+    /// cluster's lock_delay_max
     #[arg(long, default_value = "0s", value_name = "DURATION", conflicts_with = "shared")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
     hold_at_least: Duration,
@@ -121,7 +121,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
     if !hold_at_least.is_zero() && !job.claim.wait.is_zero() {
         return Err(Failure::usage(
             "--hold-at-least cannot be used with --wait, because each waiting host would run the \
-             job again; leave out --wait, or use `leasehold once`",
+             job again; omit --wait, or use `leasehold once`",
         ));
     }
     let terms = ClaimOptions { hold_at_least, ..kind.claim_options() };
@@ -131,7 +131,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
         ClaimResult::Interrupted(exit) => return Ok(exit),
     };
     let outcome = job.supervise(&lease, &mut signals).await;
-    // Only a job that has failed by itself frees the resource, so that a later host can retry.
+    // Free the resource early only if the job itself failed, so that another host can retry.
     let stays_closed = !hold_at_least.is_zero()
         && match outcome {
             Ok(Outcome::Ended {
@@ -164,8 +164,8 @@ impl JobArgs {
         let [kill_after, needed, allowed, ttl] =
             [kill_after, needed, ttl / TTL_PER_KILL_AFTER, ttl].map(format_duration);
         Err(Failure::usage(format!(
-            "--kill-after {kill_after} does not fit into a ttl of {ttl}, because the command must \
-             be dead before the lease ends; use --ttl {} or more, or at most --kill-after {}",
+            "--kill-after {kill_after} is too long for a ttl of {ttl}, because the command must be \
+             dead before the lease ends; use --ttl {} or more, or at most --kill-after {}",
             needed.replace(' ', ""),
             allowed.replace(' ', ""),
         )))
@@ -237,7 +237,7 @@ pub(super) async fn conclude(
             let message = format!("the lease on {name} is lost; the command was stopped");
             if !matches!(lease.state(), LeaseState::Held { .. }) {
                 drop(lease);
-                // An error is ignored, because the lease ends by itself.
+                // An error is ignored, because the lease expires anyway.
                 let _ = await_release(client.flush(), LATE_RELEASE).await;
                 return Err(Failure::lease_lost(message));
             }

@@ -103,8 +103,7 @@ enum Command {
 }
 
 impl Cli {
-    /// Parses the arguments of this process. Prints the help or an error and exits if they ask for
-    /// help or are wrong.
+    /// Parses the command line. Exits after printing help or a usage error.
     pub(crate) fn from_arguments() -> Self {
         // The groups are built only for the help, so that they do not slow down other commands.
         Self::try_parse().unwrap_or_else(|error| match error.kind() {
@@ -133,7 +132,8 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
     let needs_no_files = match command {
         Command::Server(_) | Command::Store(_) | Command::Dev(_) | Command::Demo(_) => true,
         Command::Actor(_) | Command::Certs(_) | Command::Access(_) => true,
-        // The helpers of `lock` connect to nothing, and the files may be gone after a long wait.
+        // The helpers of `lock` do not open connections, and the TLS files may be gone after a long
+        // wait.
         Command::Watchdog(_) | Command::Gate(_) => true,
         Command::Bench(_) => common.endpoints.is_empty(),
         _ => false,
@@ -208,17 +208,20 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_may_be_written_with_spaces() {
+    fn the_endpoint_list_may_contain_spaces() {
         let cli = Cli::parse_from(["leasehold", "--endpoints", "a:1, b:2 ,c:3", "status"]);
         assert_eq!(cli.common.endpoints, ["a:1", "b:2", "c:3"]);
     }
 
     #[test]
-    fn an_out_of_range_timeout_error_names_the_flag() {
+    fn an_out_of_range_timeout_error_mentions_the_flag() {
         for timeout in ["0s", "61m"] {
             let parsed = Cli::try_parse_from(["leasehold", "--timeout", timeout, "status"]);
             let error = parsed.expect_err("out of bounds").to_string();
-            assert!(error.contains("--timeout") && error.contains("1ms to 1h"), "{error}");
+            assert!(
+                error.contains("--timeout") && error.contains("must be between 1ms and 1h"),
+                "{error}"
+            );
         }
     }
 
@@ -230,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_that_is_shown_is_in_one_group_and_has_an_example() {
+    fn every_visible_command_has_one_help_group_and_an_example() {
         let first_screen = help_of("leasehold");
         for command in Cli::command().get_subcommands() {
             let name = command.get_name();

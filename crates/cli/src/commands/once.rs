@@ -72,10 +72,8 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
             return Err(JobError::NotCompleted);
         }
         if *was_killed {
-            say(
-                "leasehold: the command has left processes behind, and they were stopped; if they \
-                 belong to the job, let it wait for them",
-            );
+            say("leasehold: the command left background processes, which were stopped; if they \
+                 belong to the job, make the command wait for them");
         }
         Ok(())
     };
@@ -86,7 +84,8 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         let _ = await_release(lease.release(), common.timeout).await;
         if let Err(JobError::Store(error)) = done {
             return Err(with_context(
-                "the command was not run, because the store did not say whether it is done",
+                "the command was not run, because the store did not report whether the job is \
+                 already done",
                 error,
             ));
         }
@@ -95,8 +94,8 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     };
     match (conclude(common, &client, lease, outcome, false).await?, done) {
         (_, Err(JobError::Store(error))) => Err(with_context(
-            "the command succeeded, but may run again, because the store has not confirmed its \
-             record",
+            "the command succeeded, but may run again, because the store did not confirm the \
+             completion record",
             error,
         )),
         (Exit::Command(0), Err(JobError::NotCompleted)) => Err(Failure::other(

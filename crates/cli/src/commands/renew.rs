@@ -42,7 +42,7 @@ impl Show for Renewal {
 pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failure> {
     let (name, key) = (&args.lease.name, args.lease.key()?);
     if let Some(whole) = resource_of_slot(name) {
-        return Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")));
+        return Err(Failure::usage(format!("{name} is a slot; specify its resource, {whole}")));
     }
     let client = common.client()?;
     // A renewal request has no field for the resource, so check here that the token belongs to it.
@@ -63,7 +63,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     let claim = key.renew(&client, name).await??;
     let Standing::Held { token } = claim.standing else {
         return Err(Failure::other(format!(
-            "this claim does not hold {name}: it still waits in the queue"
+            "this claim does not hold {name}: it is still waiting in the queue"
         )));
     };
     let renewal = Renewal {

@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 
 /// Run one node of the lease cluster
 ///
-/// SIGTERM or SIGINT stop the node. Before it exits, it hands over its leadership and answers the
+/// SIGTERM or SIGINT stop the node. Before it exits, it transfers leadership and completes the
 /// requests that it has accepted. SIGHUP stops it only in the foreground of a terminal. The file
 /// config/leasehold.toml explains every key of the config.
 #[derive(Debug, clap::Args)]

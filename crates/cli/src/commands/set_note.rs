@@ -23,7 +23,7 @@ pub(crate) struct SetNoteArgs {
     name: String,
     /// The new note: one line of at most 1,024 bytes; "" removes the note
     note: String,
-    /// The lease's request id [default: that of the surrounding `leasehold lock`]
+    /// The lease's request id [default: the id from the enclosing `leasehold lock`]
     #[arg(long, value_name = "ID")]
     request_id: Option<RequestId>,
 }

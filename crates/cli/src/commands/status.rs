@@ -80,7 +80,7 @@ fn text(Health { verdict, cluster_id, servers, findings, .. }: &Health) -> Strin
     lines.join("\n")
 }
 
-/// One line for each remedy, because one cause often hits all nodes.
+/// Groups warnings by remedy, because one cause often affects all nodes.
 fn warnings(findings: &[Finding]) -> impl Iterator<Item = String> {
     findings.iter().filter_map(|finding| {
         let mut alike = findings.iter().filter(|other| other.remedy == finding.remedy);

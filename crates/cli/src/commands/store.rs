@@ -9,9 +9,9 @@ use leasehold_types::with_causes;
 
 /// Run the store
 ///
-/// SIGTERM or SIGINT stop the store. Before it exits, it answers the requests that it has accepted.
-/// SIGHUP stops it only in the foreground of a terminal. The file config/store.toml explains every
-/// key of the config.
+/// SIGTERM or SIGINT stop the store. Before it exits, it completes the requests that it has
+/// accepted. SIGHUP stops it only in the foreground of a terminal. The file config/store.toml
+/// explains every key of the config.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -52,8 +52,8 @@ pub(crate) async fn run(common: &Common, args: &UiArgs) -> Result<Exit, Failure>
     let is_shared = !args.listen.ip().to_canonical().is_loopback();
     if is_shared && (cert.is_some() || bearer_file.is_some()) {
         return Err(Failure::usage(format!(
-            "other machines reach {}, so the web UI must have no credentials of its own; leave out \
-             --cert, --key and --bearer-file and their variables, or listen on 127.0.0.1",
+            "{} is reachable from other machines, so the web UI must have no credentials of its \
+             own; omit --cert, --key and --bearer-file and their variables, or listen on 127.0.0.1",
             args.listen
         )));
     }

@@ -20,7 +20,7 @@ use crate::exit::Failure;
 
 /// How long the certificates of `leasehold certs` are valid.
 pub(crate) const YEAR: Duration = Duration::days(365);
-/// How long a CA is valid. It signs certificates in later years, too.
+/// How long a CA is valid. It must outlive the certificates that it signs.
 pub(crate) const DECADE: Duration = Duration::days(3_650);
 /// Certificates are backdated by this much, to tolerate clock skew.
 const TOLERANCE: Duration = Duration::hours(1);
@@ -29,7 +29,7 @@ const TOLERANCE: Duration = Duration::hours(1);
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// Creates the missing certificates in `directory`, and returns the new files. Never changes a file
-/// that exists, and leaves no new one if it fails.
+/// that exists, and does not leave new files behind on failure.
 ///
 /// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the
 /// members. Each has a file `.pem` and a private key `.key`. Without `hosts`, the existing
@@ -79,7 +79,7 @@ impl Plan<'_> {
         self.directory.join(file).exists()
     }
 
-    /// Whether a certificate exists with its key. Refuses one without the other.
+    /// Whether a certificate and its key exist. Fails if only one of them does.
     fn has_pair(&self, name: &str) -> Result<bool, Failure> {
         let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
         let (found, missing) = match (self.has_file(&pem), self.has_file(&key)) {
@@ -185,7 +185,7 @@ fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
     for host in leaf.hosts {
         if certificate.verify_is_valid_for_subject_name(&server_name(host)?).is_err() {
             return Err(Failure::usage(format!(
-                "{} exists, and does not name {host}; to replace it, delete server.* and peer.* \
+                "{} exists, but is not valid for {host}; to replace it, delete server.* and peer.* \
                  in its directory, and run this command with all hosts",
                 file.display()
             )));

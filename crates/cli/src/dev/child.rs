@@ -56,7 +56,7 @@ impl Child {
     }
 }
 
-/// The id of a child. `None` after it has been reaped, because another process may have it then.
+/// The child's pid. `None` after it has been reaped, because the pid may be reused.
 pub(crate) fn pid_of(child: &tokio::process::Child) -> Option<Pid> {
     Pid::from_raw(child.id()?.cast_signed())
 }

@@ -63,8 +63,9 @@ pub(crate) fn temporary_directory() -> Result<TempDir, Failure> {
 
 impl Cluster {
     /// Starts the cluster in `directory`, or a new one in a temporary directory, and waits until a
-    /// leader serves and the store answers. With `tls`, all connections are encrypted, including
-    /// those of this process. A failure has the last log lines of the daemon that did not start.
+    /// leader serves and the store responds. With `tls`, all connections are encrypted, including
+    /// those of this process. The error includes the last log lines of the daemon that did not
+    /// start.
     pub(crate) async fn start(
         directory: Option<&Path>,
         nodes: Option<u16>,
@@ -191,7 +192,7 @@ impl Cluster {
     }
 
     /// Initialises the cluster and binds the store, unless an earlier run did. Then waits until the
-    /// cluster answers.
+    /// cluster responds.
     async fn wait_until_ready(&mut self, init: &InitOptions) -> Result<(), Failure> {
         let (endpoints, (client, store)) = (self.endpoints(), self.clients()?);
         let config = ClientConfig { endpoints: Vec::new(), ..self.client_config(START_TIMEOUT) };
@@ -245,7 +246,7 @@ fn start_daemon(directory: &Path, command: &str, name: &str) -> io::Result<Child
     let (stdout, config) = (log.try_clone()?, config_file(directory, name));
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
-        // These variables are meant for another server, and could name its data directory.
+        // These variables are meant for another server, and could point to its data directory.
         let names = std::env::vars_os().map(|(name, _)| name);
         for name in names.filter(|name| leasehold_host::is_leasehold_variable(name)) {
             daemon.env_remove(name);

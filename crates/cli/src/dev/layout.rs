@@ -52,8 +52,8 @@ impl Layout {
         let found = layout.members.len();
         match nodes {
             Some(nodes) if usize::from(nodes) != found => Err(Failure::usage(format!(
-                "--nodes {nodes}: the cluster in {file} has {found} nodes; leave out --nodes, or \
-                 choose another --data-dir"
+                "--nodes {nodes}: the cluster in {file} has {found} nodes; omit --nodes, or choose \
+                 another --data-dir"
             ))),
             _ => Ok(layout),
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_run_finds_the_cluster_of_the_first() {
+    fn a_second_run_reuses_the_existing_cluster() {
         let directory = tempfile::tempdir().expect("a directory");
         let first = start(directory.path(), Some(3)).expect("new");
         let second = start(directory.path(), None).expect("there already");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_does_not_change_its_size() {
+    fn an_existing_dev_cluster_cannot_be_resized() {
         let directory = tempfile::tempdir().expect("a directory");
         start(directory.path(), Some(1)).expect("new");
         let refused = start(directory.path(), Some(3)).expect_err("it has one node");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_of_the_user_is_not_replaced() {
+    fn a_user_written_config_is_not_overwritten() {
         let directory = tempfile::tempdir().expect("a directory");
         let own = config_file(directory.path(), "store");
         fs::write(&own, "mine").expect("there is room");

@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use tokio::net::TcpSocket;
 
-/// The range in which free ports are searched. It is below the range of ephemeral ports, so that no
-/// outgoing connection takes a port of a cluster that is stopped.
+/// The range in which free ports are searched. It is below the range of ephemeral ports, so that
+/// outgoing connections cannot take a stopped cluster's ports.
 const PORTS: std::ops::Range<u32> = 18_000..32_000;
 
 /// Reserved ports. Dropping this frees them.
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "only Linux can reserve a port")]
-    fn a_reserved_port_is_open_to_its_daemon_and_closed_to_another_cluster() {
+    fn a_reserved_port_can_be_used_by_its_daemon_but_not_by_another_cluster() {
         let mut ports = Ports::default();
         let address = ports.reserve().unwrap().parse().unwrap();
         assert_eq!(reserve(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);

@@ -7,7 +7,7 @@ use leasehold_client::LeaseGuard;
 use leasehold_types::{LeaseKind, RequestId, resource_of_slot};
 
 /// The variable that lists the lease of each enclosing `lock`, as `SESSION:REQUEST_ID:RESOURCE`.
-/// Tabs separate the items, because no resource has one in its name.
+/// Tabs separate the items, because resource names cannot contain tabs.
 const ENCLOSING: &str = "LEASEHOLD_ENCLOSING";
 
 /// Sets or removes every lease variable, so that none is inherited from an outer `lock`.
@@ -30,7 +30,7 @@ pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
 /// The lease of an enclosing `lock`. It may have ended.
 pub(crate) struct EnclosingLease {
     pub(crate) request: RequestId,
-    /// Whether this process is in the session of that `lock`, which then outlasts it.
+    /// Whether this process is in the same session as that `lock`, and so cannot outlive it.
     pub(crate) outlasts_us: bool,
 }
 

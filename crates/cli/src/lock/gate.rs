@@ -58,9 +58,7 @@ impl Gate {
 
 pub(crate) fn run(args: &GateArgs) -> Result<Exit, Failure> {
     die_with_parent().map_err(|error| {
-        Failure::other(format!(
-            "cannot arrange that the command is killed when its watchdog dies: {error}"
-        ))
+        Failure::other(format!("cannot set the command's parent-death signal: {error}"))
     })?;
     if Pid::as_raw(getppid()) != args.parent {
         return Err(Failure::other("the watchdog process has died"));

@@ -63,9 +63,8 @@ pub(crate) fn is_normal_exit(status: u8) -> bool {
     status <= 128
 }
 
-/// A [`Moment`] in a message: a time after a clock reading of the sender. The time does not
-/// count from the arrival of the message, because the message may wait in the socket while a
-/// process is suspended.
+/// A serialized [`Moment`]: the sender's clock reading plus a duration. It is not relative to the
+/// arrival time, because the message may wait in the socket while a process is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WireMoment {
     monotonic: Duration,

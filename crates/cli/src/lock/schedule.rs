@@ -4,15 +4,15 @@
 //! the deadline, the cluster may grant the resource to another client, so all processes of the
 //! command must be dead by then. TERM is sent a quarter of the ttl before the deadline (at most 10
 //! s), and KILL a tenth of the ttl before it (at most 2 s). A killed process needs only
-//! milliseconds to end; the remainder is a reserve for a busy machine.
+//! milliseconds to end; the remainder is a safety margin for a busy machine.
 //!
 //! The client library renews every third of the ttl. If a renewal fails, the client still has more
-//! than a third of the ttl to find a new leader before TERM is sent. `--kill-after` moves TERM, and
-//! never KILL.
+//! than a third of the ttl to find a new leader before TERM is sent. `--kill-after` changes only
+//! when TERM is sent.
 //!
-//! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has
-//! to end, but it gets its full time to clean up. If the lease is already lost, KILL is sent
-//! immediately, because another client may hold the resource.
+//! Termination cannot be cancelled once it has begun. If a renewal succeeds after TERM, the command
+//! still has to end, but it gets its full time to clean up. If the lease is already lost, KILL is
+//! sent immediately, because another client may hold the resource.
 
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ impl Schedule {
         }
     }
 
-    /// Begins to stop the command. A stop that has already begun keeps its cause.
+    /// Begins to stop the command. Repeated calls keep the first cause.
     pub(crate) fn stop(&mut self, cause: Cause, now: &Reading) -> Option<Signal> {
         match self.phase {
             Phase::Guarding | Phase::Stopping { .. } if cause == Cause::LeaseLost => {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn without_renewals_everything_is_dead_before_the_deadline() {
+    fn without_renewals_the_command_is_killed_before_the_deadline() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn with_renewals_nothing_happens() {
+    fn no_signal_is_sent_while_renewals_succeed() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         for round in 0..20 {
             let now = round * 1_000;
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_deadline_changes_nothing() {
+    fn an_update_with_an_earlier_deadline_is_ignored() {
         let mut schedule = Schedule::new(USUAL, deadline(1_000));
         schedule.extend(deadline(0), &at(1_500));
         assert_eq!(
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_after_term_does_not_cancel_the_kill() {
+    fn a_renewal_after_sigterm_does_not_cancel_sigkill() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(signals(&mut schedule, 0, 3_001), [(3_000, Signal::TERM)]);
         schedule.extend(deadline(3_000), &at(3_100));
@@ -267,14 +267,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_lease_kills_immediately() {
+    fn a_lost_lease_triggers_sigkill_immediately() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Signal::KILL));
         assert!(schedule.has_killed());
     }
 
     #[test]
-    fn no_kill_delay_reaches_past_the_deadline() {
+    fn sigkill_is_never_delayed_past_the_deadline() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited] {
             let mut schedule = Schedule::new(USUAL, deadline(0));
             assert_eq!(schedule.stop(cause, &at(2_999)), Some(Signal::TERM), "{cause:?}");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn time_suspended_counts() {
+    fn time_in_suspend_counts_towards_the_deadline() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         let resumed = Reading { boot: Duration::from_millis(3_700), ..at(100) };
         assert_eq!(schedule.tick(&resumed), Some(Signal::TERM));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_that_has_begun_keeps_its_cause() {
+    fn the_first_stop_reason_is_not_overwritten() {
         let mut schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::SupervisorGone, &at(1)), None);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_tick_is_never_after_a_due_signal() {
+    fn the_watchdog_wakes_in_time_for_the_next_signal() {
         let schedule = Schedule::new(USUAL, deadline(0));
         assert_eq!(schedule.next_tick_in(&at(0)), POLL_INTERVAL);
         assert_eq!(schedule.next_tick_in(&at(2_990)), Duration::from_millis(10));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn kill_after_lets_term_come_earlier_and_kill_no_later() {
+    fn the_kill_after_option_sends_sigterm_earlier_and_does_not_delay_sigkill() {
         let mut schedule = Schedule::new(PATIENT, deadline(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn kill_after_applies_to_every_stop_but_that_of_a_lost_lease() {
+    fn the_kill_after_option_applies_unless_the_lease_is_lost() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited, Cause::MaxRun] {
             let mut schedule = Schedule::new(PATIENT, deadline(0));
             assert_eq!(schedule.stop(cause, &at(100)), Some(Signal::TERM), "{cause:?}");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn kill_follows_the_first_forwarded_term_only_with_kill_after() {
+    fn a_forwarded_sigterm_escalates_to_sigkill_only_if_kill_after_is_set() {
         for (timing, expected) in [(USUAL, vec![]), (PATIENT, vec![(1_400, Signal::KILL)])] {
             let mut schedule = Schedule::new(timing, deadline(0));
             schedule.on_sigterm_forwarded(&at(100));

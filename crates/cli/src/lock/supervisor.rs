@@ -1,9 +1,9 @@
 //! The part of `leasehold lock` that holds the lease, while its watchdog process runs the command.
 //!
 //! After each renewal, the supervisor sends the watchdog the new *deadline*: the instant until
-//! which the lease is guaranteed to be held. It also forwards signals, and orders a stop when the
-//! lease is lost. The watchdog controls the command's processes. The supervisor kills them only if
-//! the watchdog has died or is late.
+//! which the lease is guaranteed to be held. It also forwards signals, and tells the watchdog to
+//! stop the command when the lease is lost. The watchdog controls the command's processes. The
+//! supervisor kills them only if the watchdog has died or is late.
 
 use std::ffi::OsString;
 use std::io;
@@ -193,7 +193,7 @@ impl Supervisor {
     }
 
     async fn run(&mut self, lease: &LeaseGuard, signals: &mut Signals) -> Outcome {
-        // Renewals extend the deadline every third of the ttl. Check often, so that the watchdog
+        // Renewals extend the deadline every third of the ttl. Poll often, so that the watchdog
         // soon gets the new deadline.
         let poll_interval = (lease.ttl() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         let mut changes = lease.changes();
@@ -308,8 +308,7 @@ impl Supervisor {
     /// client library renews the lease meanwhile.
     async fn kill_tree(&mut self, lease: &LeaseGuard) {
         if self.watchdog.signal(Signal::KILL) {
-            // When the watchdog exits, this process adopts the command, and can kill it without a
-            // search.
+            // When the watchdog exits, this process adopts the command, and can kill it directly.
             let _ = tokio::time::timeout(self.tree.poll_interval(), self.sigchld.recv()).await;
         }
         let mut reported_while_held = None;
@@ -352,7 +351,7 @@ fn suspend_this_job(terminal: &Terminal) {
 fn report_survivors(lease: &LeaseGuard, survivors: &str) {
     let name = lease.resource();
     let next = match lease.check() {
-        Ok(_) => format!("the lease on {name} is renewed until it ends"),
+        Ok(_) => format!("the lease on {name} is renewed until the process exits"),
         Err(_) => format!("the lease on {name} is lost, so kill the process by hand now"),
     };
     say(&format!("leasehold: {survivors}; {next}"));
@@ -364,13 +363,11 @@ fn report_lease_state(resource: &str, state: LeaseState) {
         LeaseState::Uncertain { remaining } => {
             let left = format_duration(remaining);
             say(&format!(
-                "leasehold: renewals of {resource} get no answer; the lease is valid for another \
+                "leasehold: renewals of {resource} get no response; the lease is valid for another \
                  {left}"
             ));
         }
-        LeaseState::Held { .. } => {
-            say(&format!("leasehold: renewals of {resource} are answered again"))
-        }
+        LeaseState::Held { .. } => say(&format!("leasehold: renewals of {resource} succeed again")),
         LeaseState::Stopping { .. } | LeaseState::Lost { .. } => {}
     }
 }

@@ -1,4 +1,4 @@
-//! The tree of processes of a command: the command and all its descendants.
+//! The process tree of a command: the command and all its descendants.
 //!
 //! On Linux, a process that loses its parent becomes a child of the watchdog, or of the supervisor
 //! if the watchdog has died. So no process can leave the tree. On macOS, the tree is only the
@@ -19,7 +19,7 @@ const KILL_TAKES_MAX: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
 /// Polling interval after KILL has failed, because the wait can then take hours.
 const POLL_SURVIVORS: Duration = Duration::from_millis(100);
-/// How many processes a report names.
+/// The maximum number of processes listed in a report.
 const NAMED_MAX: usize = 5;
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl Tree {
         Self { group, descendants, first_kill: None, reported: None }
     }
 
-    /// The process group of the command. Its id is that of the command's first process.
+    /// The process group of the command. Its id is the pid of the command's first process.
     pub(super) fn group(&self) -> Pid {
         self.group
     }
@@ -68,7 +68,7 @@ impl Tree {
         };
         let names: String = recipients.iter().take(NAMED_MAX).flat_map(|it| [", ", it]).collect();
         (self.reported.replace(signal) != Some(signal))
-            .then(|| format!("cannot stop a part of the command{names}: {why}"))
+            .then(|| format!("cannot stop some of the command's processes{names}: {why}"))
     }
 
     /// Like [`stop`](Self::stop), for the command's first process alone. It must not be reaped yet.
@@ -89,6 +89,6 @@ impl Tree {
 /// Reaps all children that have ended. Returns them, and the children that were suspended since the
 /// last call.
 pub(super) fn reap() -> Vec<(Pid, WaitStatus)> {
-    // A wait that does not block fails only if there is no child.
+    // A non-blocking `wait` fails only if there are no children.
     std::iter::from_fn(|| wait(WaitOptions::NOHANG | WaitOptions::UNTRACED).ok()?).collect()
 }

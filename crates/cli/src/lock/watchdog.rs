@@ -1,5 +1,5 @@
 //! The process between `leasehold lock` and its command. It starts the command, sends signals to
-//! its tree of processes, and reaps them.
+//! its process tree, and reaps them.
 //!
 //! The watchdog exists because `lock` cannot stop the command while `lock` itself is suspended or
 //! after it was killed. After each renewal, `lock` sends it the new *deadline*: the instant until
@@ -11,8 +11,8 @@
 //! processes named `leasehold`. `lock` forwards them to the command.
 //!
 //! If `lock` and the watchdog are both killed, the kernel on Linux also kills the command, but not
-//! the children of the command. If both are suspended, the command runs on. Then only the fenced
-//! store prevents late writes.
+//! the children of the command. If both are suspended, the command keeps running. Then only the
+//! fenced store prevents late writes.
 
 use std::ffi::OsString;
 use std::io;
@@ -41,8 +41,8 @@ use crate::os::{Descendants, Scope, adopt_orphans, signal_group};
 use crate::process::{runtime, shell_status};
 use crate::signals;
 
-/// Time between the end of the command and TERM for the processes that it has left. In this time a
-/// daemon that was just started can call `setsid`, and a process that got the same signal as the
+/// Time between the end of the command and TERM for the processes that it left behind. In this time
+/// a daemon that was just started can call `setsid`, and a process that got the same signal as the
 /// command can end.
 const LEFTOVERS_SETTLE: Duration = Duration::from_millis(100);
 
@@ -95,7 +95,7 @@ impl StopOptions {
 
 fn max_run(text: &str) -> Result<Duration, String> {
     let limit = Some(duration(text)?).filter(|limit| !limit.is_zero());
-    limit.ok_or_else(|| "must be more than 0; for no limit, leave the option out".to_owned())
+    limit.ok_or_else(|| "must be more than 0; for no limit, omit the option".to_owned())
 }
 
 pub(crate) fn run(args: &WatchdogArgs) -> Result<Exit, Failure> {
@@ -205,8 +205,8 @@ impl Watchdog {
     }
 
     /// INT and TERM also go to other process groups, because a shell waits for its current step
-    /// before it handles a signal. The other signals go only to the command's group, because
-    /// programs give them meanings of their own, such as "reload".
+    /// before it handles a signal. The other signals go only to the command's group, because they
+    /// have program-specific meanings, such as "reload".
     async fn forward(&mut self, signal: Signal) {
         self.was_interrupted |= signals::is_termination(signal);
         if signal == Signal::TERM {

@@ -123,16 +123,16 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
-    /// If renewals fail, the holder gets [notice](LeaseGuard::notice) this long before the lease
-    /// becomes invalid. At most a third of the ttl. Default: a tenth of the ttl.
+    /// If renewals fail, the holder gets a [stop notice](LeaseGuard::notice) this long before the
+    /// lease becomes invalid. At most a third of the ttl. Default: a tenth of the ttl.
     pub fn notice(mut self, notice: Duration) -> Self {
         self.notice = Some(notice);
         self
     }
 
     /// Limits how long hung work can keep the lease: 1 ms or more, counted from when the acquire
-    /// returns. After this time, the client gives [notice](LeaseGuard::notice) and stops renewing,
-    /// so the lease ends within its ttl. Default: no limit.
+    /// returns. After this time, the client gives a [stop notice](LeaseGuard::notice) and stops
+    /// renewing, so the lease ends within its ttl. Default: no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
         self
@@ -160,17 +160,17 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
-    /// Keeps the resource or slot closed for this long after the lease has ended: 0 to 24 h. This
-    /// gives late writes time to reach storage that cannot check tokens. Only
+    /// Keeps the resource or slot unavailable for this long after the lease has ended: 0 to 24 h.
+    /// This gives late writes time to reach storage that cannot check tokens. Only
     /// [`LeaseGuard::release`] ends a lease without its lock-delay.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
         self.lock_delay = lock_delay;
         self
     }
 
-    /// Lengthens the lock-delay, so that the resource or slot stays closed until this long after
-    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. Applies
-    /// even after a release. Cannot be combined with [`wait`](Self::wait) or
+    /// Lengthens the lock-delay, so that the resource or slot stays unavailable until this long
+    /// after the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it.
+    /// Applies even after a release. Cannot be combined with [`wait`](Self::wait) or
     /// [`shared`](Self::shared).
     pub fn hold_at_least(mut self, time: Duration) -> Self {
         self.hold_at_least = time;
@@ -197,7 +197,7 @@ impl<T> AcquireBuilder<T> {
             return bad("notice", notice, &format!("at most a third of the ttl of {ttl:?}"));
         }
         if let Some(max_hold) = self.max_hold.filter(|time| *time < Duration::from_millis(1)) {
-            return bad("max_hold", max_hold, "1 ms or more; for no limit, leave it out");
+            return bad("max_hold", max_hold, "1 ms or more; for no limit, omit it");
         }
         let admits_all = !self.wait.is_zero() || self.kind == Ok(LeaseKind::Shared);
         if admits_all && !self.hold_at_least.is_zero() {
@@ -324,7 +324,7 @@ impl<T> AcquireBuilder<T> {
 }
 
 impl AcquireBuilder {
-    /// Checks the name and the options, apart from the wait. Sends no request.
+    /// Checks the name and the options, apart from the wait. Does not send a request.
     pub(crate) fn validate(&self) -> Result<(), BadField> {
         let request = self.request(&self.target, self.ttl_or_default(), Duration::ZERO)?;
         leasehold_api::claimable_name(&self.target, request.terms.kind).map(drop)

@@ -1,8 +1,8 @@
 //! Matches responses to attempts, and records when each attempt was sent. An attempt is one message
 //! that carries a request. Each retry is a new attempt.
 //!
-//! A response is matched by the number of its attempt, and only once. So a duplicate response, a
-//! pushed event, or a response to a forgotten attempt matches nothing and cannot extend a lease.
+//! A response is matched by its attempt number, and only once. So a duplicate response, a pushed
+//! event, or a response to a forgotten attempt matches nothing and cannot extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_is_matched_by_number_and_only_once() {
+    fn a_response_is_matched_by_attempt_number_only_once() {
         let mut attempts = Attempts::default();
         let first = attempts.open(sent(1), SECOND, "first");
         let second = attempts.open(sent(2), SECOND, "second");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_of_a_lost_stream_are_forgotten_and_their_numbers_are_not_reused() {
+    fn a_broken_stream_discards_its_attempts_and_their_numbers_are_not_reused() {
         let mut attempts = Attempts::default();
         let old = attempts.open(sent(1), SECOND, "old");
         let numbers = attempts.change_stream();

@@ -120,8 +120,8 @@ impl Claims {
         self.update_claim(key, now, |claim, step| claim.give_up(step))
     }
 
-    /// Releases a lease, because the application has said that its work has stopped. Returns false
-    /// if there is no such claim.
+    /// Releases a lease, because the application has confirmed that its work has stopped. Returns
+    /// false if there is no such claim.
     pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.advance_to(&now);
         self.update_claim(key, now, |claim, step| claim.finish(step))
@@ -165,7 +165,7 @@ impl Claims {
                 self.unreachable = Some(Fault::Unreachable { why });
             }
             Problem::Fault(fault) => self.unreachable = Some(fault),
-            other => tracing::debug!(problem = %other, "an unexpected answer to a new stream"),
+            other => tracing::debug!(problem = %other, "an unexpected response on a new stream"),
         }
     }
 
@@ -185,7 +185,7 @@ impl Claims {
     }
 
     /// Handles the move to another stream. Unanswered messages are resent there, but late responses
-    /// on the old stream still count. Returns the numbers of the old stream's attempts.
+    /// on the old stream are still accepted. Returns the numbers of the old stream's attempts.
     pub fn on_stream_switched(&mut self, now: Reading) -> Range<u64> {
         self.end_stream(false, now)
     }
@@ -219,8 +219,8 @@ impl Claims {
         }
     }
 
-    /// Describes how long the oldest of these attempts has waited for `address`. `None` unless it
-    /// has timed out.
+    /// Describes how long the oldest of these attempts has waited for `address`. Returns `None` if
+    /// it has not timed out.
     pub fn describe_slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
         let (_, oldest) = self.attempts.pending_in(numbers).next()?;
         let waited = self.at - oldest.sent_at;
@@ -310,8 +310,8 @@ impl Claims {
     /// [`Self::tick`] first. Read the clock for `now` just before this call, because the validity
     /// of leases counts from that reading.
     ///
-    /// Renewals come first, in as few messages as possible. Then come releases, so that other
-    /// clients need not wait, and then new claims.
+    /// Renewals come first, in as few messages as possible. Releases come next, because other
+    /// clients may be waiting. New claims come last.
     pub fn take_messages(&mut self, now: Reading, room: usize) -> Vec<(u64, Command)> {
         self.advance_to(&now);
         let due = self.due_messages();
@@ -405,8 +405,8 @@ impl Claims {
         command.map(|command| (number, command))
     }
 
-    /// Registers an attempt. The timeout of a renewal is shorter if the lease is not valid for much
-    /// longer, so that there is time to try another node.
+    /// Registers an attempt. The timeout of a renewal is shorter if the lease is about to expire,
+    /// so that there is time to try another node.
     fn open(
         &mut self,
         to_send: MessageKind,
@@ -512,7 +512,7 @@ fn split_per_claim(
     count: usize,
 ) -> (Vec<Item>, Option<Duration>) {
     let mismatch = || {
-        let why = "the answer does not fit the request: wrong type or count of results";
+        let why = "the response does not match the request: wrong type or count of results";
         let answer = Problem::from(outcome_unknown(why));
         (0..count).map(|_| Item::Problem(answer.clone())).collect()
     };

@@ -75,8 +75,8 @@ impl Client {
         Self::new(ClientConfig::from_env()?)
     }
 
-    /// Whether this client or a clone has a valid lease on `resource`. Sends no request. Leases are
-    /// not reentrant, so a second acquire would wait for the first one.
+    /// Whether this client or a clone has a valid lease on `resource`. Does not send a request.
+    /// Leases are not reentrant, so a second acquire would wait for the first lease to end.
     pub async fn holds(&self, resource: &str) -> bool {
         let (reply, answer) = oneshot::channel();
         self.session().end(EndRequest::Holds(resource.to_owned(), reply));
@@ -110,7 +110,10 @@ impl Client {
         let CheckedConfig { runtime, request_timeout, .. } = self.config();
         match runtime.timeout(*request_timeout, answer).await {
             Some(answer) => answer.map_err(|_| shutdown_error()),
-            None => Err(outcome_unknown("the end of a claim was not answered in time").into()),
+            None => Err(outcome_unknown(
+                "the release or cancellation of a claim was not confirmed in time",
+            )
+            .into()),
         }
     }
 

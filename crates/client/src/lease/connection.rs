@@ -86,8 +86,8 @@ impl Connection {
         tokio::select! {
             biased;
             message = incoming.next() => Some(read(message)),
-            // The permit only shows that there is room, and is dropped immediately. The room stays
-            // free, because no other task sends.
+            // The permit is dropped immediately. The capacity stays available, because no other
+            // task sends.
             _ = outgoing.reserve() => None,
         }
     }

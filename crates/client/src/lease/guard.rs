@@ -47,7 +47,7 @@ impl LeaseGuard {
         }
     }
 
-    /// Gives notice and stops renewing after `max_hold` from now.
+    /// Gives a stop notice and stops renewing after `max_hold` from now.
     pub(crate) fn set_max_hold(&self, max_hold: Option<Duration>) {
         let Some(max_hold) = max_hold else { return };
         let end = Moment::new(self.client.config().clock.read(), max_hold);
@@ -55,7 +55,7 @@ impl LeaseGuard {
         self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
     }
 
-    /// Gives notice now, but keeps renewing.
+    /// Gives a stop notice now, but keeps renewing.
     pub(crate) fn give_notice(&self) {
         self.lease.view.give_notice();
     }
@@ -74,7 +74,7 @@ impl LeaseGuard {
         self.lease.kind
     }
 
-    /// The number of the slot, from 0. `None` for other kinds of leases.
+    /// The slot number, from 0. `None` for other kinds of leases.
     pub fn slot(&self) -> Option<u32> {
         self.lease.slot
     }
@@ -157,8 +157,8 @@ impl LeaseGuard {
         self.lease.check()
     }
 
-    /// Whether the holder has [notice](Self::notice), or has lost the lease. Reads the clock on
-    /// each call. Call it before each step of a long job.
+    /// Whether the holder has received a [stop notice](Self::notice), or has lost the lease. Reads
+    /// the clock on each call. Call it before each step of a long job.
     pub fn should_stop(&self) -> bool {
         self.state().should_stop()
     }
@@ -169,7 +169,7 @@ impl LeaseGuard {
     /// should move, or is lost. Cancel safe.
     ///
     /// [`check`](Self::check) and fenced writes work until the lease is lost, so that the work can
-    /// save its state. Notice is final, even if a renewal then succeeds.
+    /// save its state. A stop notice is final, even if a renewal then succeeds.
     ///
     /// # Examples
     /// ```no_run
@@ -202,7 +202,7 @@ impl LeaseGuard {
     }
 
     /// A watch channel that receives the [`state`](Self::state) each time it changes to another
-    /// variant. The time left in it is from the moment of that change.
+    /// variant. The `remaining` field is measured at the time of that change.
     pub fn changes(&self) -> watch::Receiver<LeaseState> {
         self.lease.view.changes()
     }

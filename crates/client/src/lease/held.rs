@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_loss_is_detected_after_a_suspension_without_the_background_task() {
+    async fn expiry_during_suspend_is_detected_without_the_background_task() {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), HOUR, HOUR);
         let view = Arc::new(SharedView::new(clock.clone(), validity, Duration::ZERO));

@@ -67,7 +67,7 @@ impl Reply {
     }
 }
 
-/// A grant that a node has pushed. It says nothing about how long the lease is valid.
+/// A grant that a node has pushed. It does not include the lease's validity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "fuzz", expect(missing_docs, reason = "the fields are those of a lease"))]
 pub struct PushedGrant {

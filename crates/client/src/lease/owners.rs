@@ -20,7 +20,7 @@ use crate::lease::view::SharedView;
 /// Receives the result of a release.
 pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;
 
-/// The owners of all claims that are not over.
+/// The owners of all claims that have not ended.
 #[derive(Debug)]
 pub(crate) struct Owners {
     clock: Arc<dyn Clock>,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_between_a_release_and_its_message_does_not_give_up_the_claim() {
+    fn a_renewal_response_does_not_abandon_a_claim_with_a_pending_release() {
         let (clock, mut owners, guard) = granted();
         guard.view.mark_lost(LostReason::Released);
         assert!(owners.report(KEY, ClaimEvent::Proven(Validity::proven(clock.read(), TTL, TTL))));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_given_up_if_its_guard_saw_it_expire_before_the_renewal() {
+    fn a_late_renewal_abandons_the_claim_if_the_guard_has_already_reported_expiry() {
         let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock() = later;

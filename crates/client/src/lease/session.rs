@@ -1,15 +1,15 @@
 //! The background task of a client, which owns all its claims and the stream to the cluster.
 //!
-//! [`Session::next_event`] waits, and each of its branches is cancel safe. [`Session::on_event`]
-//! decides, and never waits. The logic of claims is in [`Claims`].
+//! [`Session::next_event`] does all the waiting, and each of its branches is cancel safe.
+//! [`Session::on_event`] handles events without blocking. The logic of claims is in [`Claims`].
 //!
 //! Each step first reports leases that are no longer valid to the application, and only then sends
 //! messages. Otherwise a Release could let another client get the resource while the application
 //! still uses it.
 //!
-//! A timeout closes no stream, because the node may only be slow. The session dials another node,
-//! and uses its stream until the new one is open. Even then it listens on the old stream for late
-//! responses.
+//! A timeout does not close the stream, because the node may only be slow. The session dials
+//! another node, and keeps using the current stream until the new one is open. Even then it listens
+//! on the old stream for late responses.
 
 use std::future::{Future, ready};
 use std::ops::Range;
@@ -49,7 +49,7 @@ const EVENT_BATCH_MAX: usize = 256;
 /// The assumed time for which the cluster remembers ended request ids, until a node reports the
 /// actual time.
 const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
-/// How long to sleep without claims, when nothing depends on the time.
+/// How long the task sleeps when it has no claims.
 const IDLE: Duration = Duration::from_secs(3_600);
 /// The client switches nodes after this many consecutive faults.
 const FAULTS_IN_A_ROW_MAX: u32 = 3;
@@ -147,7 +147,7 @@ struct Session {
     redial: Backoff,
     /// Pause before the next connection attempt, if there is no stream.
     redial_pause: Duration,
-    /// The leader's address, if the connected node does not lead.
+    /// The leader's address, if the connected node is not the leader.
     leader_elsewhere: Option<Address>,
     faults_in_a_row: u32,
 }
@@ -314,7 +314,7 @@ impl Session {
         let now = self.config.clock.read();
         self.claims.tick(now);
         if self.claims.is_stream_suspect() {
-            self.leave(&outcome_unknown("the node does not answer"), now);
+            self.leave(&outcome_unknown("the node does not respond"), now);
         }
         self.close_streams_to_old_cluster(now);
         self.report(now);
@@ -332,7 +332,7 @@ impl Session {
             let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
             self.endpoints.set_configured(addresses);
             let address = self.endpoints.pick(self.at(&now));
-            // The first session needs the cluster id of every endpoint, so survey them while
+            // The first session needs the cluster id of every endpoint, so query them while
             // dialling.
             if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
                 self.survey_in_background();
@@ -358,7 +358,7 @@ impl Session {
                     _ => connection.send(attempt, command),
                 }
             }
-            // Survey the endpoints again to detect when the cluster id conflict is resolved.
+            // Query the endpoints again to detect when the cluster id conflict is resolved.
             if is_stopped {
                 self.survey_in_background();
             }

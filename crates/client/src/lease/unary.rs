@@ -64,7 +64,7 @@ pub struct ResourceStatus {
     pub other_leases: Vec<LeaseStatus>,
     /// The first claims in the queue, at most 100. Empty in a [`Listing`].
     pub queue: Vec<WaitingStatus>,
-    /// Number of lock-delays that close the resource or one of its slots.
+    /// Number of lock-delays that block the resource or one of its slots.
     pub in_lock_delay: u64,
     /// The time until the first of these lock-delays ends.
     pub lock_delay_ends_in: Option<Duration>,
@@ -94,7 +94,7 @@ pub struct WaitingStatus {
     pub claim: ClaimAnswer,
     /// The principal that owns the claim.
     pub principal: PrincipalName,
-    /// The lease time since the claim joined the queue.
+    /// How long the claim has been queued, in lease time.
     pub waited_for: Duration,
 }
 
@@ -105,7 +105,7 @@ pub struct Listing {
     /// The resources, in byte order of their names.
     pub resources: Vec<ResourceStatus>,
     /// The revision of the cluster's state when the first page was read. A watch from this revision
-    /// misses no event.
+    /// does not miss any event.
     pub revision: Revision,
     /// The cluster's next token at that revision. The listing covers every lease with a smaller
     /// token, unless the lease ended before the last page was read.
@@ -298,7 +298,7 @@ impl Client {
         }
     }
 
-    /// The id of the cluster that this client uses. Waits until one of its nodes answers.
+    /// The id of the cluster that this client uses. Waits until one of its nodes responds.
     ///
     /// # Errors
     /// * [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the

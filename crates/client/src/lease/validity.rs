@@ -78,8 +78,8 @@ pub enum LeaseState {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
     },
-    /// The lease is still valid, but its holder has notice. Save the state of the work, and release
-    /// the lease. Only `Lost` can follow.
+    /// The lease is still valid, but its holder has received a stop notice. Save the state of the
+    /// work, and release the lease. Only `Lost` can follow.
     Stopping {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
@@ -97,7 +97,7 @@ impl LeaseState {
         !matches!(self, Self::Lost { .. })
     }
 
-    /// Whether the holder has notice, or has lost the lease.
+    /// Whether the holder has received a stop notice, or has lost the lease.
     pub const fn should_stop(&self) -> bool {
         matches!(self, Self::Stopping { .. } | Self::Lost { .. })
     }

@@ -3,10 +3,10 @@
 //!
 //! Each read compares the validity with the clock. The first read after the validity has run out
 //! marks the lease as permanently lost. So no reader sees `Lost` and later `Held`, and no timer has
-//! to fire in time. Notice is final in the same way.
+//! to fire in time. A stop notice is final in the same way.
 //!
-//! One lock protects the view together with the state that was last announced. It is held only for
-//! a short computation.
+//! One lock protects the view together with the last published state. It is held only for a short
+//! computation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) struct SharedView {
 #[derive(Debug)]
 struct View {
     validity: Validity,
-    /// How long before expiry the holder gets notice.
+    /// How long before expiry the holder gets a stop notice.
     notice: Duration,
     /// When `max_hold` expires.
     hold_ends: Option<Moment>,
@@ -71,7 +71,7 @@ impl SharedView {
     /// ran out first.
     pub(crate) fn update_validity(&self, validity: Validity) -> bool {
         let mut view = self.view.lock();
-        // A late renewal must not undo a loss or a notice, even if nobody has read the state.
+        // A late renewal must not undo a loss or a stop notice, even if nobody has read the state.
         if self.refresh_state(&mut view).may_act() {
             view.validity = validity;
         }
@@ -93,7 +93,7 @@ impl SharedView {
         self.refresh_state(&mut view);
     }
 
-    /// Gives notice at this moment at the latest.
+    /// Sets the latest time for the stop notice.
     pub(crate) fn hold_until(&self, end: Moment) {
         self.view.lock().hold_ends = Some(end);
     }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_after_expiry_makes_the_loss_final() {
+    fn a_lease_stays_lost_once_it_was_seen_as_expired() {
         let (clock, view) = shared_view();
         clock.advance(TTL);
         assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::BoundPassed });
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_does_not_undo_notice_even_if_the_state_was_never_read() {
+    fn a_renewal_does_not_clear_a_stop_notice_even_if_the_state_was_never_read() {
         let (clock, view) = shared_view();
         clock.advance(TTL * 89 / 100);
         assert!(!view.state().should_stop());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_of_kind_is_announced_once() {
+    fn each_state_transition_is_notified_once() {
         let (clock, view) = shared_view();
         let mut changes = view.changes();
         view.state();

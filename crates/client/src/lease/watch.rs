@@ -2,8 +2,8 @@
 //!
 //! The client remembers the revision of the last event that it delivered. If the connection breaks,
 //! the client asks any node for the events after that revision. A message can contain several
-//! events, and has a revision of its own. The client remembers the message's revision only after it
-//! has delivered all these events, so that none is lost.
+//! events, and has its own revision. The client remembers the message's revision only after it has
+//! delivered all these events, so that none is lost.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::lease::client::Client;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::identity::Purpose;
 
-/// A node that sends nothing for this long is stuck, because it reports its progress every 5 s.
+/// A node that sends nothing for this long is considered hung, because nodes report progress every
+/// 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 
 /// A change of a claim.
@@ -38,7 +39,7 @@ pub struct WatchEvent {
     pub claim: u64,
     /// The kind of claim: exclusive, shared or slot.
     pub lease_kind: LeaseKind,
-    /// The number of the slot, if the claim holds or held one.
+    /// The slot number, if the claim holds or held one.
     pub slot: Option<u32>,
     /// The note, if the claim was granted or its note was set.
     pub note: Note,

@@ -77,7 +77,8 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
 /// [`BadField`] for an invalid message, which no Leasehold server sends.
 pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadField> {
     use pb::session_response::Message;
-    let nothing = || BadField::new("message", "nothing", "an answer, a welcome or an event");
+    let nothing =
+        || BadField::new("message", "nothing", "a response, a welcome message or an event");
     let answer = match response.message.ok_or_else(nothing)? {
         Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(*raw)?)),
         Message::Pushed(event) => {
@@ -106,7 +107,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
         Message::Released(raw) => Reply::Released { was_held: raw.was_held },
         Message::Cancelled(raw) => Reply::Cancelled { was_live: raw.was_live },
         Message::NoteSet(_) => {
-            return Err(BadField::new("message", "note_set", "an answer to a request"));
+            return Err(BadField::new("message", "note_set", "a response to a request"));
         }
         Message::Failed(raw) => {
             let failure = Failure::from(*raw);

@@ -19,8 +19,8 @@ impl Client {
     /// Requests leases on all `resources`. The wait limit applies to all of them together. If one
     /// is not granted, the others are released.
     ///
-    /// The leases are not granted atomically: the client holds the first ones while it waits for
-    /// the next.
+    /// The leases are not granted atomically: the client holds the earlier leases while it waits
+    /// for the next lease.
     ///
     /// # Errors
     /// Awaiting the builder fails with [`Error::BadField`] if `resources` is empty, or with the
@@ -54,12 +54,12 @@ impl LeaseSet {
         self.iter().try_for_each(|lease| lease.check().map(drop))
     }
 
-    /// Whether one of the leases has notice, or is lost.
+    /// Whether one of the leases has received a stop notice, or is lost.
     pub fn should_stop(&self) -> bool {
         self.iter().any(LeaseGuard::should_stop)
     }
 
-    /// Waits until one of the leases has [notice](LeaseGuard::notice). Cancel safe.
+    /// Waits until one of the leases has received a [stop notice](LeaseGuard::notice). Cancel safe.
     pub async fn notice(&self) {
         select_all(self.iter().map(|lease| Box::pin(lease.notice()))).await;
     }
@@ -146,8 +146,8 @@ impl AcquireBuilder<BTreeSet<String>> {
             let releases = join_all(leases.0.iter().map(|lease| lease.send_end(true)));
             config.runtime.timeout(config.request_timeout, releases).await;
             claimed?;
-            // A lease got notice while the client waited for another. Start over to preserve the
-            // lock order.
+            // A lease got a stop notice while the client waited for another. Start over to preserve
+            // the lock order.
             if let Some(lease) = stopping.filter(|_| config.runtime.now() - began >= self.wait) {
                 return Err(self.wait_over(lease.resource()).await);
             }

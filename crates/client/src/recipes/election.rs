@@ -67,7 +67,8 @@ impl Client {
 /// outages.
 ///
 /// Candidates become leader in FIFO order. After each 24 h a candidate joins the end of the queue
-/// again, because no claim waits longer. Cancel safe: dropping the future withdraws the candidate.
+/// again, because that is the maximum wait of a claim. Cancel safe: dropping the future withdraws
+/// the candidate.
 ///
 /// # Errors
 /// See [`Client::campaign`].
@@ -76,7 +77,7 @@ impl Client {
 pub struct Campaign(AcquireBuilder);
 
 impl Campaign {
-    /// The text that observers get while this client leads, such as its address.
+    /// The text that observers get while this client is the leader, such as its address.
     pub fn note(self, note: &str) -> Self {
         Self(self.0.note(note))
     }
@@ -117,13 +118,13 @@ impl IntoFuture for Campaign {
 }
 
 /// The lease of a leader. It can be lost, so call [`should_stop`](LeaseGuard::should_stop) before
-/// each step. Dropping it lets the next candidate lead.
+/// each step. Dropping it lets the next candidate become the leader.
 #[derive(Debug)]
 #[must_use = "dropping the leadership ends it"]
 pub struct Leadership(LeaseGuard);
 
 impl Leadership {
-    /// Lets the next candidate lead. See [`LeaseGuard::release`].
+    /// Lets the next candidate become the leader. See [`LeaseGuard::release`].
     ///
     /// # Errors
     /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
@@ -145,7 +146,7 @@ impl Deref for Leadership {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// The token of its lease. A later leader has a larger one.
+    /// The leader's fencing token. It increases with each new leader.
     pub token: FencingToken,
     /// The leader's human-readable name.
     pub holder: Holder,

@@ -1,9 +1,9 @@
 //! Sends a batch of writes on a WriteStream, and finds out the outcome of each.
 //!
-//! Each attempt sends all writes whose outcome is unknown, in the order of their sequences, without
-//! waiting for responses. The store keeps the order of a stream, and ignores a sequence that is not
-//! above the high-water mark. So however the streams of several attempts interleave, even at
-//! several stores of one database, each write is applied at most once, and never after a later one.
+//! Each attempt sends all writes whose outcome is unknown, in sequence order, without waiting for
+//! responses. The store keeps the order of a stream, and ignores a sequence that is not above the
+//! high-water mark. So each write is applied at most once, and never after a later write. This
+//! holds even if attempts interleave, or reach different stores that share a database.
 //!
 //! The store remembers only the last response for each resource. So if the responses to several
 //! applied writes are lost, a retry gets the last response again, and the earlier writes are
@@ -50,7 +50,8 @@ pub(super) async fn write_batch(
         retrier.call(None, |link| attempt(&writes, stream_to(link), runtime), should_retry).await;
     let outcome = |write: Write| match (write.is_settled(), write.answer) {
         (false, Some(Err(refusal))) => {
-            let why = format!("an earlier attempt got no answer; the retry was refused: {refusal}");
+            let why =
+                format!("an earlier attempt got no response; the retry was refused: {refusal}");
             Err(outcome_unknown(why).into())
         }
         (_, Some(answer)) => answer,
@@ -59,7 +60,8 @@ pub(super) async fn write_batch(
     writes.into_inner().into_iter().map(outcome).collect()
 }
 
-/// Sends all unsettled writes once. If several fail, prefers a fault with an unknown outcome.
+/// Sends each write with an unknown outcome once. If several fail, an unknown-outcome fault takes
+/// priority.
 async fn attempt(
     writes: &Mutex<Vec<Write>>,
     stream: Arc<WriteStream>,

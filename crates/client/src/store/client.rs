@@ -100,8 +100,8 @@ impl StoreClient {
     }
 
     /// The database id to send with each request, or 0 if there is only one store. Two databases
-    /// would have two high-water marks, and an old token that one refuses could be accepted by the
-    /// other. So the first request asks all stores that can be reached.
+    /// would have two high-water marks, so one of them could accept a stale token. The first
+    /// request therefore checks all reachable stores.
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
         let Inner { retrier, database_id } = &*self.inner;
         match database_id.get() {
@@ -166,8 +166,8 @@ impl StoreClient {
         write_batch(self.retrier(), requests, should_retry).await
     }
 
-    /// Reads one key. This needs no lease. If `token` is given, the store first raises the
-    /// resource's mark to it, or refuses the read if the token is stale.
+    /// Reads one key. This does not need a lease. If `token` is given, the store first raises the
+    /// resource's high-water mark to it, or refuses the read if the token is stale.
     ///
     /// # Errors
     /// * [`Error::BadField`] if `resource` or `key` is invalid.

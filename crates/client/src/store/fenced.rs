@@ -3,9 +3,9 @@
 //!
 //! The store accepts a write only if its (token, sequence) is above the resource's high-water mark.
 //! This module assigns the sequence numbers. Each lease has one writer task per store. The task
-//! numbers all writes that are waiting, and sends them as one pipelined batch. It numbers the next
-//! batch only when it has settled or given up this one. So a retry is never overtaken by a later
-//! write of the same lease, unless both were in the same batch.
+//! numbers all writes that are waiting, and sends them as one pipelined batch. The next batch
+//! starts only after the current batch has completed or been abandoned. So a retry is never
+//! overtaken by a later write of the same lease, unless both were in the same batch.
 //!
 //! The writer also checks the lease before each batch, but only to fail early: the process can be
 //! paused right after the check.
@@ -38,8 +38,8 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
 ///
-/// Keys are scoped to [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows
-/// only reads.
+/// Keys are scoped to [`LeaseGuard::fenced_as`], so each slot has its own keys. A shared lease
+/// allows only reads.
 #[derive(Clone, Debug)]
 pub struct FencedStore {
     store: StoreClient,
@@ -60,7 +60,8 @@ impl StoreClient {
     }
 
     /// Like [`fenced`](Self::fenced), with a token from another process, as under `leasehold lock`.
-    /// Only the store can refuse the token, once it has seen a larger one.
+    /// The client cannot check that lease, but the store refuses the token after it has seen a
+    /// larger one.
     ///
     /// The writes have no sequence number, because several processes can have the token. So an
     /// unanswered write is not retried, and can still be applied after a later one.
@@ -146,7 +147,7 @@ impl FencedStore {
     }
 
     /// Runs `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
-    /// `run` names one run of the job, for example by its date. The record is the key `once/`
+    /// `run` identifies one run of the job, for example by its date. The record is the key `once/`
     /// followed by `run`.
     ///
     /// Work that fails is not recorded. If this process dies between the work and the record, the
@@ -185,8 +186,9 @@ impl FencedStore {
         self.own.as_ref().map_or(Ok(self.token()), |(lease, _)| lease.check().map_err(Error::Lost))
     }
 
-    /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
-    /// earlier holder can change the value after the read, which makes read-modify-write safe.
+    /// Reads one key. The store first raises the resource's high-water mark to the token of this
+    /// lease. So no earlier holder can change the value after the read, which makes
+    /// read-modify-write safe.
     ///
     /// # Errors
     /// [`Error::Lost`] if the lease is lost. Otherwise as for [`StoreClient::get`]: a stale token
@@ -206,7 +208,7 @@ impl FencedStore {
         Ok(self.store_with_proof().get(&self.grant.fenced_as, key, Some(token)).await?.entry)
     }
 
-    /// Reads all keys that start with `prefix`. The store first raises the mark, as in
+    /// Reads all keys that start with `prefix`. The store first raises the high-water mark, as in
     /// [`get`](Self::get).
     ///
     /// # Errors

@@ -50,7 +50,7 @@ pub struct Mark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteResult {
-    /// The mark of the resource after the write.
+    /// The high-water mark of the resource after the write.
     pub mark: Mark,
     /// The resource's revision after the write, which is also the new version of every key that it
     /// changed.
@@ -77,7 +77,8 @@ pub struct Entry {
 pub struct ReadResult {
     /// The entry. `None` if the key does not exist.
     pub entry: Option<Entry>,
-    /// The mark of the resource after the read. A read with a token raises the mark to that token.
+    /// The high-water mark of the resource after the read. A read with a token raises the mark to
+    /// that token.
     pub mark: Mark,
 }
 
@@ -96,7 +97,7 @@ pub struct StoreStatus {
     pub highest_prefix_floor: u64,
     /// The number of writes accepted so far, on all resources.
     pub revision: u64,
-    /// Number of resources that have a mark.
+    /// Number of resources that have a high-water mark.
     pub resources: u64,
     /// Number of stored keys.
     pub keys: u64,
@@ -108,10 +109,10 @@ pub struct StoreStatus {
     pub access_digest: String,
     /// Whether the store accepts connections without TLS.
     pub accepts_plain_text: bool,
-    /// How many marks were reset since the store was created.
+    /// How many high-water marks were reset since the store was created.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub mark_resets: u64,
-    /// Identifies the database. Stores with the same one can be used together.
+    /// Identifies the database. Stores with the same id can be used together.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub database_id: u64,
 }

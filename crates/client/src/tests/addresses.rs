@@ -30,7 +30,7 @@ struct MultiAddressHost {
 }
 
 impl MultiAddressHost {
-    /// Each new connection is silent for `delay`.
+    /// Each new connection stalls for `delay`.
     async fn start(addresses: &[&[&str]], delay: Duration) -> Arc<Self> {
         let (mut pinned, to_first) = (Vec::new(), Arc::<AtomicUsize>::default());
         for servers in addresses {
@@ -87,7 +87,7 @@ impl Connector for MultiAddressHost {
 }
 
 #[tokio::test]
-async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_a_balancer() {
+async fn the_client_skips_failed_nodes_behind_a_dns_name_or_load_balancer() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hangs = listener.local_addr().unwrap().to_string();
     let (cluster, clock) = FakeCluster::start(2).await;
@@ -106,7 +106,7 @@ async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_
 }
 
 #[tokio::test]
-async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
+async fn a_connection_that_completes_after_the_connect_timeout_is_still_used() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let name = MultiAddressHost::start(&[&[&cluster.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
     drop(within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap());
@@ -114,7 +114,7 @@ async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
 }
 
 #[tokio::test]
-async fn two_clusters_behind_one_name_are_an_error_even_if_they_are_slow() {
+async fn two_clusters_behind_one_dns_name_are_detected_even_if_they_are_slow() {
     let (mine, clock) = FakeCluster::start(1).await;
     let other = FakeCluster::start_with_id("another", 1, &clock).await;
     let name = MultiAddressHost::start(
@@ -130,7 +130,7 @@ async fn two_clusters_behind_one_name_are_an_error_even_if_they_are_slow() {
 }
 
 #[tokio::test]
-async fn two_databases_behind_one_name_are_an_error_even_if_they_are_slow() {
+async fn two_databases_behind_one_dns_name_are_detected_even_if_they_are_slow() {
     let ((first, one), (second, other)) = (FakeStore::start().await, FakeStore::start().await);
     first.set_database_id(7);
     second.set_database_id(8);

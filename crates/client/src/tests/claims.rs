@@ -174,7 +174,7 @@ fn unknown() -> Fault {
 }
 
 #[test]
-fn story_1_a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
+fn a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
     let mut harness = Harness::acquiring(0);
     let (_, first) = harness.one_at(0);
     let (second_at, (second, again)) = harness.next_message();
@@ -187,7 +187,7 @@ fn story_1_a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
 }
 
 #[test]
-fn validity_from_a_late_response_counts_from_its_own_attempt() {
+fn a_late_response_counts_validity_from_the_send_time_of_its_attempt() {
     let mut harness = Harness::acquiring(0);
     let (first, command) = harness.one_at(0);
     harness.at(1_000);
@@ -257,7 +257,7 @@ fn a_lease_is_renewed_by_its_id_after_a_third_of_its_ttl() {
 }
 
 #[test]
-fn nothing_is_renewed_before_its_acquire_was_answered() {
+fn a_claim_is_not_renewed_before_the_acquire_response_arrives() {
     let mut harness = Harness::acquiring(60_000);
     for ms in (0..9_000).step_by(10) {
         let messages = harness.at(ms);
@@ -266,7 +266,7 @@ fn nothing_is_renewed_before_its_acquire_was_answered() {
 }
 
 #[test]
-fn renewals_that_are_due_nearly_together_go_in_one_message() {
+fn renewals_due_at_about_the_same_time_are_batched() {
     let mut harness = Harness::new();
     for key in 1..=20 {
         harness.ask(ClaimKey(key), 0);
@@ -305,7 +305,7 @@ fn a_pushed_grant_is_used_immediately_only_if_enough_validity_is_left() {
 }
 
 #[test]
-fn a_push_without_the_whole_grant_causes_a_renewal() {
+fn an_incomplete_pushed_grant_triggers_a_renewal() {
     let mut harness = Harness::acquiring(60_000);
     let (attempt, command) = harness.one_at(0);
     assert_eq!(harness.answer(attempt, acquired(&command, WAITING, TTL)), []);
@@ -319,7 +319,7 @@ fn a_push_without_the_whole_grant_causes_a_renewal() {
 }
 
 #[test]
-fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
+fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
     let mut harness = Harness::acquiring(60_000);
     let (attempt, command) = harness.one_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
@@ -330,7 +330,7 @@ fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
 }
 
 #[test]
-fn a_push_that_overtakes_the_response_to_a_renewal_causes_another_one() {
+fn a_push_during_a_pending_renewal_triggers_another_renewal() {
     let mut harness = Harness::acquiring(60_000);
     let (attempt, command) = harness.one_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
@@ -342,7 +342,7 @@ fn a_push_that_overtakes_the_response_to_a_renewal_causes_another_one() {
 }
 
 #[test]
-fn a_grant_that_has_expired_on_arrival_is_renewed_first() {
+fn a_grant_that_arrives_expired_is_renewed_before_use() {
     let mut harness = Harness::acquiring(60_000);
     let (attempt, command) = harness.one_at(0);
     harness.claims.on_stream_lost(harness.now);
@@ -440,7 +440,7 @@ fn a_refused_renewal_ends_the_lease() {
 }
 
 #[test]
-fn an_older_response_that_says_waiting_does_not_undo_a_grant() {
+fn a_stale_waiting_response_does_not_undo_a_grant() {
     let mut harness = Harness::acquiring(60_000);
     let (first, command) = harness.one_at(0);
     let (second, _) = harness.one_at(1_000);
@@ -460,7 +460,7 @@ fn a_refusal_of_the_only_attempt_is_reported_immediately() {
 }
 
 #[test]
-fn story_5_a_refusal_waits_for_a_cancel_if_another_attempt_is_in_flight() {
+fn a_refusal_is_reported_only_after_other_in_flight_attempts_are_cancelled() {
     let mut harness = Harness::acquiring(0);
     let (_, first) = harness.one_at(0);
     let (second, _) = harness.one_at(1_000);
@@ -483,7 +483,7 @@ fn an_attempt_that_was_definitely_not_applied_needs_no_cancel() {
 }
 
 #[test]
-fn an_attempt_of_unknown_outcome_needs_a_cancel() {
+fn an_attempt_with_an_unknown_outcome_is_cancelled() {
     let mut harness = Harness::acquiring(0);
     let (first, _) = harness.one_at(0);
     assert_eq!(harness.answer(first, failed(unknown())), []);
@@ -493,7 +493,7 @@ fn an_attempt_of_unknown_outcome_needs_a_cancel() {
 }
 
 #[test]
-fn a_refusal_from_before_the_grant_does_not_undo_it() {
+fn a_stale_refusal_does_not_undo_a_grant() {
     let mut harness = Harness::acquiring(0);
     let (first, command) = harness.one_at(0);
     let (second, _) = harness.one_at(1_000);
@@ -503,7 +503,7 @@ fn a_refusal_from_before_the_grant_does_not_undo_it() {
 }
 
 #[test]
-fn a_request_id_is_replaced_after_half_of_request_memory() {
+fn a_request_id_is_replaced_after_half_of_its_retention_period() {
     let mut harness = Harness::acquiring(120_000);
     let (_, first) = harness.one_at(0);
     let mut cancelled_at = None;
@@ -531,7 +531,7 @@ fn a_request_id_is_replaced_after_half_of_request_memory() {
 }
 
 #[test]
-fn a_retry_carries_the_remaining_wait() {
+fn a_retry_sends_the_remaining_wait_time() {
     let mut harness = Harness::acquiring(5_000);
     let wait = |command: &Command| match command {
         Command::Acquire(ask) => ask.wait.as_ms(),
@@ -562,7 +562,7 @@ fn a_claim_that_expired_in_the_queue_retries_under_a_new_id() {
 }
 
 #[test]
-fn an_expired_wait_is_a_refusal() {
+fn exceeding_the_wait_limit_is_reported_as_a_refusal() {
     let mut harness = Harness::acquiring(2_000);
     let (attempt, command) = harness.one_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
@@ -577,7 +577,7 @@ fn an_expired_wait_is_a_refusal() {
 }
 
 #[test]
-fn a_timeout_is_a_fault_and_never_a_refusal() {
+fn a_request_timeout_is_reported_as_a_fault_not_a_refusal() {
     let mut harness = Harness::acquiring(0);
     harness.at(0);
     let mut failed_at = None;
@@ -607,7 +607,7 @@ fn a_timeout_is_a_fault_and_never_a_refusal() {
 }
 
 #[test]
-fn an_acquire_that_was_never_sent_ends_without_a_message() {
+fn an_unsent_acquire_ends_without_contacting_the_server() {
     let mut harness = Harness::acquiring(0);
     harness.claims.give_up(KEY, harness.now);
     assert_eq!(harness.changes(), [ClaimEvent::Over(Ok(false))]);
@@ -647,7 +647,7 @@ fn a_release_is_retried_until_the_lease_must_have_expired() {
 }
 
 #[test]
-fn a_release_that_is_answered_with_a_fault_is_retried() {
+fn a_release_is_retried_after_a_fault() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(0));
     let (release, _) = harness.one_at(0);
@@ -673,7 +673,7 @@ fn a_lease_is_released_by_request_id_if_the_principal_has_changed() {
 }
 
 #[test]
-fn a_release_that_finds_no_lease_is_a_loss_unless_another_attempt_may_have_ended_it() {
+fn releasing_a_missing_lease_reports_a_loss_unless_an_earlier_attempt_may_have_applied() {
     for (fault, cause, may_be_ours) in [
         (Fault::ShuttingDown, None, false),
         (unknown(), Some(EndReason::Released), true),
@@ -700,7 +700,7 @@ fn a_release_that_finds_no_lease_is_a_loss_unless_another_attempt_may_have_ended
 }
 
 #[test]
-fn a_release_that_finds_nothing_to_release_is_done() {
+fn releasing_an_already_ended_claim_is_not_retried() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(20));
     harness.changes();
@@ -710,7 +710,7 @@ fn a_release_that_finds_nothing_to_release_is_done() {
 }
 
 #[test]
-fn a_lease_that_is_left_is_neither_renewed_nor_released() {
+fn leave_ends_a_claim_locally_without_sending_a_request() {
     let mut harness = Harness::holding();
     harness.claims.leave(KEY, at(20));
     assert_eq!(harness.changes(), [ClaimEvent::Over(Ok(false))]);
@@ -718,7 +718,7 @@ fn a_lease_that_is_left_is_neither_renewed_nor_released() {
 }
 
 #[test]
-fn requests_of_a_lost_stream_are_resent_immediately_on_the_next() {
+fn pending_requests_are_resent_immediately_after_a_reconnect() {
     let mut harness = Harness::holding();
     let (sent_at, (lost, command)) = harness.next_message();
     harness.claims.on_stream_lost(harness.now);
@@ -770,7 +770,7 @@ fn only_a_definite_response_resets_the_timeout() {
 }
 
 #[test]
-fn a_claim_that_was_accepted_on_an_old_stream_is_still_presented_to_the_new_one() {
+fn a_claim_accepted_on_the_old_stream_is_renewed_on_the_new_stream() {
     let mut harness = Harness::acquiring(60_000);
     let (attempt, command) = harness.one_at(0);
     harness.claims.on_stream_switched(harness.now);
@@ -789,7 +789,7 @@ fn a_late_fault_does_not_make_a_renewed_lease_uncertain() {
 }
 
 #[test]
-fn a_silent_stream_is_suspect_after_one_timeout_and_an_active_one_after_two() {
+fn a_stream_is_suspected_after_one_timeout_or_after_two_if_it_still_receives() {
     let mut harness = Harness::acquiring(60_000);
     harness.at(0);
     assert!(!harness.claims.is_stream_suspect());
@@ -811,8 +811,7 @@ fn the_renewal_timeout_is_at_most_a_third_of_the_remaining_validity() {
     let mut harness = Harness::acquiring(0);
     let (attempt, command) = harness.one_at(0);
     harness.now = at(5_000);
-    // The slow response raises the estimated timeout to 5 s, but the lease is valid for only 4 s
-    // more.
+    // The slow response raises the estimated timeout to 5 s, but the lease expires in 4 s.
     harness.answer(attempt, acquired(&command, held(5), TTL));
     let (sent_at, _) = harness.next_message();
     let (again_at, _) = harness.next_message();

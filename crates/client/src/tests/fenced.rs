@@ -33,7 +33,7 @@ async fn fixture() -> Fixture {
 }
 
 #[tokio::test]
-async fn writes_carry_token_cluster_and_a_sequence_that_counts_from_one() {
+async fn writes_include_the_token_the_cluster_id_and_a_sequence_starting_at_one() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     let written = within(fenced.put("k", "a")).await.unwrap();
@@ -48,7 +48,7 @@ async fn writes_carry_token_cluster_and_a_sequence_that_counts_from_one() {
 }
 
 #[tokio::test]
-async fn a_write_of_unknown_outcome_is_retried_under_the_same_number_and_applied_once() {
+async fn a_write_with_an_unknown_outcome_is_retried_with_the_same_sequence_and_applied_once() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     store.inject_faults([WriteFault::AppliedAnswerLost, WriteFault::AppliedAnswerLost]);
@@ -70,7 +70,7 @@ async fn a_write_with_a_grant_is_retried_only_if_it_was_definitely_not_applied()
 }
 
 #[tokio::test]
-async fn the_work_can_save_its_state_between_notice_and_the_end() {
+async fn a_holder_can_write_between_the_stop_notice_and_lease_expiry() {
     let Fixture { client, guard, clock, _cluster, .. } = fixture().await;
     clock.advance(TTL * 95 / 100);
     within(guard.notice()).await;
@@ -80,7 +80,7 @@ async fn the_work_can_save_its_state_between_notice_and_the_end() {
 }
 
 #[tokio::test]
-async fn a_write_that_is_never_answered_is_retried_too() {
+async fn a_write_is_retried_after_a_timeout() {
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::AppliedThenSilence]);
     client.fenced(&guard).append("k", "a").await.unwrap();
@@ -88,7 +88,7 @@ async fn a_write_that_is_never_answered_is_retried_too() {
 }
 
 #[tokio::test]
-async fn writes_of_all_handles_of_one_lease_share_one_order() {
+async fn all_handles_of_a_lease_share_one_write_sequence() {
     let Fixture { store, client, address, guard, .. } = fixture().await;
     let again = StoreClient::new(&address).unwrap();
     let handles = [client.fenced(&guard), client.fenced(&guard), again.fenced(&guard)];
@@ -118,7 +118,7 @@ async fn concurrent_writes_are_sent_without_waiting_for_responses() {
 }
 
 #[tokio::test]
-async fn writes_whose_responses_are_lost_with_their_stream_are_not_reported_as_refused() {
+async fn writes_in_flight_on_a_broken_stream_are_not_reported_as_refused() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     store.inject_faults([WriteFault::AnsweredWithNext, WriteFault::AppliedThenStreamBreaks]);
@@ -129,7 +129,7 @@ async fn writes_whose_responses_are_lost_with_their_stream_are_not_reported_as_r
 }
 
 #[tokio::test]
-async fn a_replaced_bearer_token_is_presented_on_a_new_stream() {
+async fn a_rotated_bearer_token_is_sent_on_a_new_stream() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     within(fenced.append("k", "a")).await.unwrap();
@@ -142,7 +142,7 @@ async fn a_replaced_bearer_token_is_presented_on_a_new_stream() {
 }
 
 #[tokio::test]
-async fn story_8_a_dropped_write_is_settled_before_the_next_one_gets_a_number() {
+async fn a_cancelled_write_is_resolved_before_the_next_write_gets_a_sequence_number() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     store.inject_faults([WriteFault::AppliedThenSilence]);
@@ -176,7 +176,7 @@ async fn a_stale_token_error_includes_the_high_water_mark() {
 }
 
 #[tokio::test]
-async fn a_write_that_is_found_stale_after_an_attempt_without_a_response_stays_unknown() {
+async fn a_stale_token_error_after_a_lost_response_reports_an_unknown_outcome() {
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::AppliedAnswerLostThenOvertaken]);
     match within(client.fenced(&guard).append("k", "a")).await {
@@ -187,7 +187,7 @@ async fn a_write_that_is_found_stale_after_an_attempt_without_a_response_stays_u
 }
 
 #[tokio::test]
-async fn a_write_that_is_found_stale_after_attempts_that_were_definitely_not_applied_is_refused() {
+async fn a_stale_token_error_is_a_refusal_if_no_earlier_attempt_could_have_applied() {
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     store.raise_mark(7);
@@ -260,7 +260,7 @@ async fn reported_write_outcomes_are_correct_under_random_faults() {
 }
 
 #[tokio::test]
-async fn after_the_lease_is_lost_nothing_is_sent() {
+async fn writes_are_not_sent_after_the_lease_is_lost() {
     let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
@@ -272,7 +272,7 @@ async fn after_the_lease_is_lost_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_dropped_guard_ends_writing_immediately() {
+async fn dropping_the_guard_stops_writes_immediately() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     drop(guard);
@@ -292,7 +292,7 @@ async fn a_write_that_was_not_applied_reports_the_lost_lease() {
 }
 
 #[tokio::test]
-async fn a_write_of_unknown_outcome_when_the_lease_was_lost_stays_unknown() {
+async fn an_unknown_write_outcome_stays_unknown_after_the_lease_is_lost() {
     let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     store.inject_faults([WriteFault::NotAppliedOutcomeUnknown; 1_000]);
@@ -318,7 +318,7 @@ async fn an_invalid_write_does_not_consume_a_sequence_number() {
 }
 
 #[tokio::test]
-async fn a_read_under_a_lease_raises_the_mark_first() {
+async fn a_fenced_read_raises_the_high_water_mark_first() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     within(fenced.get("k")).await.unwrap();
@@ -343,7 +343,7 @@ async fn a_write_without_a_sequence_is_retried_only_if_it_was_not_applied() {
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_reached_is_a_fault_within_the_time_allowed() {
+async fn a_call_to_an_unreachable_store_fails_within_the_timeout() {
     let config = StoreConfig {
         endpoints: vec!["127.0.0.1:1".into()],
         request_timeout: ms(200),
@@ -376,7 +376,7 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
 }
 
 #[test]
-fn every_bad_field_of_a_store_configuration_is_named() {
+fn store_config_errors_identify_the_invalid_field() {
     let field = |config| StoreClient::with_config(config).unwrap_err().field.into_owned();
     let good = || StoreConfig { endpoints: vec!["a:1".into()], ..StoreConfig::default() };
     assert_eq!(field(StoreConfig { endpoints: vec!["a".into()], ..good() }), "endpoints[0]");

@@ -77,7 +77,7 @@ impl Machine {
         let scaled = |us: u64| u64::try_from(u128::from(us) * parts / 1_000_000).unwrap();
         let awake = scaled(real_us - self.suspended_us);
         Reading {
-            // A time service makes this clock 2 % slower. So the client must count time by `raw`.
+            // NTP slews this clock by -2 %, so the client must use `raw`.
             monotonic: Duration::from_micros(awake - awake / 50),
             raw: Duration::from_micros(awake),
             boot: Duration::from_micros(awake - awake / 50 + scaled(self.suspended_us)),

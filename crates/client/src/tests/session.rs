@@ -58,7 +58,7 @@ async fn a_lease_is_acquired_renewed_and_released() {
 }
 
 #[tokio::test]
-async fn dropping_a_guard_releases() {
+async fn dropping_a_guard_releases_the_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     drop(within(client.acquire("r").ttl(TTL)).await.unwrap());
@@ -67,7 +67,7 @@ async fn dropping_a_guard_releases() {
 }
 
 #[tokio::test]
-async fn closing_ends_every_claim_and_only_leases_keep_their_lock_delay() {
+async fn close_ends_all_claims_and_applies_the_lock_delay_only_to_held_leases() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -85,7 +85,7 @@ async fn closing_ends_every_claim_and_only_leases_keep_their_lock_delay() {
 }
 
 #[tokio::test]
-async fn a_flush_waits_for_a_release_and_ends_no_lease() {
+async fn flush_waits_for_pending_releases_and_keeps_held_leases() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let kept = within(client.acquire("kept").ttl(TTL)).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_flush_waits_for_a_release_and_ends_no_lease() {
 }
 
 #[tokio::test]
-async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stopped() {
+async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let stopping = ["release", "release the set", "by token with", "by id with", "unused"];
@@ -164,7 +164,7 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
 }
 
 #[tokio::test]
-async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered() {
+async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let campaign = client(cluster.endpoints(), &clock).campaign("r");
     let leader = within(campaign.ttl(TTL).holder("ann").note("a").lock_delay(ms(7))).await.unwrap();
@@ -213,7 +213,7 @@ async fn dropping_a_pending_acquire_cancels_it() {
 }
 
 #[tokio::test]
-async fn story_1_a_retry_after_a_lost_response_keeps_the_id_and_the_original_deadline() {
+async fn a_retry_after_a_lost_response_keeps_the_request_id_and_the_original_deadline() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     cluster.inject_fault(1, |faults| faults.answers_to_lose = 1);
@@ -230,7 +230,7 @@ async fn story_1_a_retry_after_a_lost_response_keeps_the_id_and_the_original_dea
 }
 
 #[tokio::test]
-async fn story_4_a_claim_keeps_its_request_id_when_retried_on_another_node() {
+async fn a_claim_keeps_its_request_id_when_retried_on_another_node() {
     let (cluster, clock) = FakeCluster::start(2).await;
     cluster.advertise_leader("leader.invalid:1");
     let client = client(cluster.endpoints(), &clock);
@@ -252,7 +252,7 @@ async fn story_4_a_claim_keeps_its_request_id_when_retried_on_another_node() {
 }
 
 #[tokio::test]
-async fn story_5_a_delayed_attempt_is_not_granted_after_a_refusal() {
+async fn a_delayed_attempt_is_not_granted_after_a_refusal() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     cluster.inject_fault(1, |faults| faults.acquires_to_hold_back = 1);
@@ -274,7 +274,7 @@ async fn story_5_a_delayed_attempt_is_not_granted_after_a_refusal() {
 }
 
 #[tokio::test]
-async fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
+async fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.inject_fault(1, |faults| faults.no_pushes = true);
     cluster.apply(&rival_acquire("r", 9, 0));
@@ -287,7 +287,7 @@ async fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
 }
 
 #[tokio::test]
-async fn a_grant_that_is_pushed_without_its_proof_is_renewed_before_it_is_a_lease() {
+async fn a_pushed_grant_without_a_proof_is_renewed_before_acquire_returns() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
@@ -353,7 +353,7 @@ async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwar
 }
 
 #[tokio::test]
-async fn suspension_is_noticed_at_the_next_check_without_any_timer() {
+async fn the_next_lease_check_detects_a_suspend_without_a_timer() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -363,7 +363,7 @@ async fn suspension_is_noticed_at_the_next_check_without_any_timer() {
 }
 
 #[tokio::test]
-async fn lost_resolves_when_the_lease_expires() {
+async fn the_lost_future_resolves_when_the_lease_expires() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -389,7 +389,7 @@ async fn a_lease_ended_by_another_client_is_lost_with_that_reason() {
 }
 
 #[tokio::test]
-async fn all_renewals_that_are_due_go_in_one_message() {
+async fn all_due_renewals_are_batched_in_one_message() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let mut guards = Vec::new();
@@ -402,7 +402,7 @@ async fn all_renewals_that_are_due_go_in_one_message() {
 }
 
 #[tokio::test]
-async fn a_client_goes_to_the_leader_and_follows_it() {
+async fn the_client_connects_to_the_leader_and_follows_leader_changes() {
     let (cluster, clock) = FakeCluster::start(3).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -422,7 +422,7 @@ async fn a_client_goes_to_the_leader_and_follows_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_forward_names_the_leader_and_the_client_goes_there() {
+async fn a_session_follows_a_redirect_to_the_leader() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(vec![cluster.endpoint(2)], &clock);
     cluster.inject_fault(2, |faults| faults.does_not_forward = true);
@@ -444,7 +444,7 @@ async fn a_follower_forwards_if_the_leader_is_unreachable() {
 }
 
 #[tokio::test]
-async fn the_client_abandons_a_silent_node_before_the_lease_is_lost() {
+async fn the_client_leaves_an_unresponsive_node_before_the_lease_is_lost() {
     let (cluster, clock) = FakeCluster::start(2).await;
     // This address is invalid, so the client does not move to the leader.
     cluster.advertise_leader("nowhere");
@@ -461,7 +461,7 @@ async fn the_client_abandons_a_silent_node_before_the_lease_is_lost() {
 }
 
 #[tokio::test]
-async fn a_late_response_on_a_stream_that_was_left_counts_from_its_own_attempt() {
+async fn a_late_response_on_an_old_stream_counts_validity_from_its_request() {
     let (cluster, clock) = FakeCluster::start(2).await;
     cluster.advertise_leader("nowhere");
     let client = client(cluster.endpoints(), &clock);
@@ -473,7 +473,7 @@ async fn a_late_response_on_a_stream_that_was_left_counts_from_its_own_attempt()
     let sent = clock.read();
     let has_moved = || some_if(cluster.log().last().unwrap().node != slow);
     until_as_time_passes("a renewal elsewhere", &clock, ms(2), has_moved).await;
-    // The slow node answers nothing but the first renewal.
+    // The slow node responds only to the first renewal.
     cluster.inject_fault(slow, |faults| (faults.slow, faults.mute) = (false, true));
     until("the validity is extended", || some_if(guard.bound() != bound)).await;
     assert_eq!(guard.bound(), crate::internal::proven_until(sent, TTL));
@@ -552,7 +552,7 @@ async fn duplicate_responses_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_held_refusal_includes_the_holder() {
+async fn the_refusal_for_a_held_resource_includes_the_holder() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&rival_acquire("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
@@ -574,14 +574,17 @@ async fn an_unresponsive_cluster_causes_a_fault_and_not_a_refusal() {
     until_as_time_passes("the timeout ends", &clock, STEP, || some_if(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
         Error::Fault(Fault::OutcomeUnknown { why }) => {
-            assert!(why.contains(&format!("{} has not answered for", cluster.endpoint(1))), "{why}")
+            assert!(
+                why.contains(&format!("{} has not responded for", cluster.endpoint(1))),
+                "{why}"
+            )
         }
         other => panic!("{other}"),
     }
 }
 
 #[tokio::test]
-async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
+async fn a_campaign_continues_if_its_maximum_wait_expires_during_an_outage() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.inject_fault(1, |faults| faults.answers_to_lose = u32::MAX);
     let client = client(cluster.endpoints(), &clock);
@@ -597,7 +600,7 @@ async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
 }
 
 #[tokio::test]
-async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
+async fn a_cluster_id_mismatch_blocks_new_claims_but_not_renewals() {
     let (mine, clock) = FakeCluster::start(1).await;
     let other = FakeCluster::start_with_id("another", 1, &clock).await;
     other.inject_fault(1, |faults| faults.down = true);
@@ -610,7 +613,8 @@ async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
     mine.inject_fault(1, |faults| faults.down = false);
 
     let stopped = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
-    // Lets time pass only while the lease is fresh, so that a slow machine cannot make it expire.
+    // Advances the clock only after a recent renewal, so that a slow machine cannot expire the
+    // lease.
     until("the new claim has failed", || {
         if matches!(guard.state(), LeaseState::Held { .. }) {
             clock.advance(STEP);
@@ -632,7 +636,7 @@ async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
 }
 
 #[tokio::test]
-async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
+async fn the_client_does_not_switch_clusters_while_an_endpoint_is_unresponsive() {
     let (lost, clock) = FakeCluster::start(1).await;
     let new = FakeCluster::start_with_id("reinitialised", 1, &clock).await;
     new.inject_fault(1, |faults| faults.down = true);
@@ -664,7 +668,7 @@ async fn a_guard_outlives_its_client() {
 }
 
 #[tokio::test]
-async fn a_lease_that_is_left_is_neither_released_nor_renewed() {
+async fn leave_stops_renewals_without_releasing_the_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let bound = within(client.acquire("r").ttl(TTL)).await.unwrap().leave();
@@ -689,7 +693,7 @@ async fn waiters_of_two_clients_are_served_in_turn() {
 }
 
 #[tokio::test]
-async fn a_bad_field_is_named_and_nothing_is_sent() {
+async fn an_invalid_field_is_reported_before_any_request_is_sent() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let field = |error| match error {

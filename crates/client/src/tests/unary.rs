@@ -32,7 +32,7 @@ fn token(token: u64) -> FencingToken {
 }
 
 #[tokio::test]
-async fn a_renewal_is_answered_item_by_item() {
+async fn a_batch_renewal_returns_one_result_per_item() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&acquire_with_id(ID));
     let unknown = RequestId::from_bytes([2; 16]);
@@ -42,14 +42,14 @@ async fn a_renewal_is_answered_item_by_item() {
 }
 
 #[tokio::test]
-async fn an_empty_renewal_names_the_field() {
+async fn an_empty_renewal_fails_with_an_invalid_field_error() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let bad = client(cluster.endpoints(), &clock).renew(&[], &[]).await.unwrap_err();
     assert!(matches!(bad, Error::BadField(_)), "{bad}");
 }
 
 #[tokio::test]
-async fn a_release_and_a_cancel_say_what_they_ended() {
+async fn release_and_cancel_report_what_they_ended() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     cluster.apply(&acquire_with_id(ID));
@@ -73,7 +73,7 @@ async fn a_call_is_retried_after_a_lost_response() {
 }
 
 #[tokio::test]
-async fn a_late_response_counts_after_its_attempt_has_timed_out() {
+async fn a_response_is_accepted_after_its_attempt_has_timed_out() {
     let (cluster, clock) = FakeCluster::start(2).await;
     cluster.apply(&acquire_with_id(ID));
     cluster.inject_fault(1, |faults| faults.slow = true);
@@ -86,7 +86,7 @@ async fn a_late_response_counts_after_its_attempt_has_timed_out() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_forward_names_the_leader() {
+async fn a_unary_call_follows_a_redirect_to_the_leader() {
     let (cluster, clock) = FakeCluster::start(2).await;
     cluster.inject_fault(2, |faults| faults.does_not_forward = true);
     let client = client(vec![cluster.endpoint(2)], &clock);
@@ -105,7 +105,7 @@ async fn a_redirect_to_a_dead_leader_is_not_followed_forever() {
 }
 
 #[tokio::test]
-async fn a_cluster_without_a_leader_is_a_fault_that_was_definitely_not_applied() {
+async fn a_call_to_a_leaderless_cluster_fails_as_not_applied() {
     let (cluster, _) = FakeCluster::start(1).await;
     cluster.lead(0);
     let config = ClientConfig {
@@ -121,7 +121,7 @@ async fn a_cluster_without_a_leader_is_a_fault_that_was_definitely_not_applied()
 }
 
 #[tokio::test]
-async fn a_fault_that_may_have_been_applied_outweighs_a_later_one_that_was_not() {
+async fn an_unknown_outcome_stays_unknown_if_the_retry_is_not_applied() {
     let (cluster, _) = FakeCluster::start(2).await;
     cluster.inject_fault(1, |faults| faults.mute = true);
     let config = ClientConfig {
@@ -137,7 +137,7 @@ async fn a_fault_that_may_have_been_applied_outweighs_a_later_one_that_was_not()
 }
 
 #[tokio::test]
-async fn a_list_has_all_pages_and_the_revision_of_the_first() {
+async fn list_fetches_all_pages_and_returns_the_first_page_revision() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let listing = client(cluster.endpoints(), &clock).list("").await.unwrap();
     let names: Vec<_> = listing.resources.iter().map(|state| state.resource.as_str()).collect();
@@ -152,7 +152,7 @@ async fn getting_a_free_resource_is_not_an_error() {
 }
 
 #[test]
-fn every_bad_field_of_a_configuration_is_named() {
+fn client_config_errors_identify_the_invalid_field() {
     let field = |config| Client::new(config).unwrap_err().field.into_owned();
     let of = |endpoint: &str| ClientConfig {
         endpoints: vec!["a:1".into(), endpoint.into()],

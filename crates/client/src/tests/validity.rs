@@ -1,5 +1,4 @@
-//! Tests invariant C1: the time in which a client relies on its lease lies inside the time in which
-//! the cluster reserves it.
+//! Tests invariant C1: a client trusts its lease only while the cluster keeps it.
 
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ fn a_validity_within_the_rounding_margin_is_already_expired() {
 }
 
 #[test]
-fn the_longest_valid_for_that_fits_a_message_does_not_overflow() {
+fn the_maximum_validity_in_a_response_does_not_overflow() {
     let bound = proven_until(at(0), Duration::MAX);
     assert!(bound.remaining(&at(0)) > ms(u64::from(u32::MAX)));
 }
@@ -106,14 +105,14 @@ fn a_response_with_the_same_deadline_changes_nothing() {
 }
 
 #[test]
-fn suspended_time_counts() {
+fn time_in_suspend_reduces_the_remaining_validity() {
     let bound = proven_until(at(0), ms(30_000));
     let woken = Reading { monotonic: ms(10), raw: ms(10), boot: ms(60_010) };
     assert!(bound.has_come(&woken));
 }
 
-/// The clocks of a client after `real_ns`. The oscillator has a rate error of `rate_ppm`. A time
-/// service slews `monotonic` by `slew_ppm`. The machine was suspended for `suspended_ns`.
+/// The clocks of a client after `real_ns`. The oscillator has a rate error of `rate_ppm`. NTP slews
+/// `monotonic` by `slew_ppm`. The machine was suspended for `suspended_ns`.
 fn holder_clock(real_ns: u64, rate_ppm: i64, slew_ppm: i64, suspended_ns: u64) -> Reading {
     let awake = real_ns - suspended_ns.min(real_ns);
     let scaled = |ns: u64, ppm: i64| {
@@ -176,7 +175,7 @@ proptest! {
     /// While the client trusts its lease, the cluster has not ended it. This holds for all delays,
     /// clock rates, slewing and suspensions.
     #[test]
-    fn the_holders_trusted_interval_lies_inside_the_clusters(
+    fn client_side_validity_never_exceeds_server_side_validity(
         sent_ns in 0_u64..5_000_000_000,
         on_the_way_ns in 0_u64..3_000_000_000,
         left_ms in 0_u64..100_000,
@@ -215,7 +214,7 @@ proptest! {
     }
 
     #[test]
-    fn a_moment_is_reached_exactly_at_its_time(after in 0_u64..10_000, now in 0_u64..20_000) {
+    fn a_deadline_is_reached_exactly_on_time(after in 0_u64..10_000, now in 0_u64..20_000) {
         let moment = Moment::new(at(0), ms(after));
         prop_assert_eq!(moment.has_come(&at(now)), now >= after);
     }

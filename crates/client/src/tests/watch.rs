@@ -43,7 +43,7 @@ async fn a_watch_resumes_from_its_start_revision_after_a_disconnect() {
 }
 
 #[tokio::test]
-async fn story_7_a_watch_cut_between_two_events_of_one_batch_misses_neither_and_repeats_none() {
+async fn a_watch_interrupted_mid_batch_resumes_without_gaps_or_duplicates() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.next_watch(vec![message(&[], 10), message(&[11, 12], 12), message(&[13], 20)]);
     // The next node also sends events that the client already has.
@@ -60,7 +60,7 @@ async fn story_7_a_watch_cut_between_two_events_of_one_batch_misses_neither_and_
 }
 
 #[tokio::test]
-async fn a_dropped_next_loses_no_event() {
+async fn watch_next_is_cancel_safe() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.next_watch(vec![message(&[], 10), message(&[11, 12], 12)]);
     cluster.next_watch(vec![message(&[], 12), message(&[13], 13)]);
@@ -77,7 +77,7 @@ async fn a_dropped_next_loses_no_event() {
 }
 
 #[tokio::test]
-async fn events_that_are_no_longer_kept_end_the_watch_with_a_clear_error() {
+async fn a_compacted_revision_ends_the_watch_with_a_clear_error() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let refusal = WatchRefusal::NotRetained { asked: 10, oldest: 15 };
     cluster.next_watch(vec![message(&[], 10)]);
@@ -88,7 +88,7 @@ async fn events_that_are_no_longer_kept_end_the_watch_with_a_clear_error() {
 }
 
 #[tokio::test]
-async fn a_watch_that_cannot_start_says_why() {
+async fn a_watch_that_cannot_start_reports_the_cause() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let refusal = WatchRefusal::InFuture { asked: 99, current: 10 };
     cluster.next_watch(vec![Err(Problem::from(refusal).into())]);
@@ -123,7 +123,7 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
         (Granted, "r", Slot, 2, "a slot"),
         (Granted, "r", Exclusive, 4, "a"),
     ];
-    // These are the events of candidates that wait.
+    // Events of queued candidates.
     script.extend([Queued, NoteSet, Released, Expired].map(|kind| (kind, "r", Exclusive, 0, "")));
     script.extend(
         [(NoteSet, 4, "b"), (Expired, 4, ""), (Granted, 5, "b"), (Released, 5, "")]

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_double_up_to_the_maximum_with_up_to_half_jitter() {
+    fn backoff_doubles_up_to_the_maximum_with_at_most_50_percent_jitter() {
         let mut least = Backoff::up_to(LONGEST);
         let pauses = [10, 20, 40, 50, 50].map(Duration::from_millis);
         assert_eq!(pauses.map(|_| least.pause(&FixedRandom([0; 16]))), pauses);

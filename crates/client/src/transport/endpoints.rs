@@ -18,8 +18,8 @@ use leasehold_types::{Address, Fault};
 /// then, another node forwards the requests. A leader behind a firewall is retried indefinitely,
 /// which costs little.
 const AVOIDED_FOR: Duration = Duration::from_secs(3);
-/// Minimum time between two leader redirects. Without this limit, two nodes that name each other as
-/// leader would make the client switch between them all the time.
+/// Minimum time between two leader redirects. Without this limit, two nodes that report each other
+/// as leader would make the client switch between them all the time.
 const MOVE_GAP: Duration = Duration::from_millis(250);
 /// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so
 /// the list fills up only if their addresses change often.
@@ -75,7 +75,7 @@ impl Endpoints {
 
     /// The address to dial when there is no stream.
     pub(crate) fn pick(&mut self, at: Duration) -> Address {
-        // This forgets the leader, so that it is tried only once.
+        // Clear the leader hint, so that it is tried only once.
         if let Some(leader) = self.leader.take().filter(|leader| self.may_try(leader, at)) {
             return leader;
         }
@@ -105,7 +105,7 @@ impl Endpoints {
         moves
     }
 
-    /// Records an open stream to this address, and whether its node leads.
+    /// Records an open stream to this address, and whether its node is the leader.
     pub(crate) fn on_connected(&mut self, address: &Address, leads: bool) {
         self.avoided.remove(address);
         self.leader = leads.then(|| address.clone());
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_that_point_at_each_other_do_not_make_a_client_spin() {
+    fn a_redirect_cycle_does_not_cause_a_busy_loop() {
         let mut endpoints = endpoints();
         let (a, b) = (address("a:1"), address("b:1"));
         assert!(endpoints.accept_redirect(&b, &a, SECOND));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_cannot_be_dialled_is_left_alone_for_a_while() {
+    fn an_unreachable_leader_is_skipped_temporarily() {
         let mut endpoints = endpoints();
         let (a, inside) = (address("a:1"), address("lease1:7100"));
         endpoints.failed(&inside, SECOND);

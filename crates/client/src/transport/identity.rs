@@ -3,16 +3,17 @@
 //!
 //! * The cluster's id comes from the configuration, or else from the configured endpoints.
 //!   Advertised addresses never change the id.
-//! * A new client does not choose a small cluster while most endpoints are silent, because it may
-//!   be a single node that was initialised by mistake.
-//! * Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
+//! * A new client does not choose a small cluster while most endpoints are unresponsive, because
+//!   that cluster may be a single node that was initialised by mistake.
+//! * Endpoints that report different cluster ids are a conflict. A conflict blocks new claims, but
+//!   not renewals or releases.
 //! * The client switches to a new cluster, as after a restore, only if it holds no lease, no id is
-//!   configured, and every endpoint belongs to the new cluster. A silent endpoint could still
-//!   belong to the old one.
+//!   configured, and every endpoint belongs to the new cluster. An unresponsive endpoint could
+//!   still belong to the old one.
 //!
-//! To apply these rules, the client asks all endpoints for their cluster: a *survey*. It does so
-//! before its first request, and again while there is a conflict. Each address of a name counts as
-//! an endpoint.
+//! To apply these rules, the client asks all endpoints for their cluster id. This is called a
+//! *survey*. It does so before its first request, and again while there is a conflict. Each address
+//! of a DNS name counts as an endpoint.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -46,7 +47,7 @@ pub(crate) enum Purpose {
     Read,
 }
 
-/// What a survey knows about one address.
+/// The survey result for one address.
 #[derive(Clone)]
 enum SurveyResult {
     NoResponse,
@@ -83,7 +84,7 @@ struct State {
     /// Whether a survey has found the client's cluster and no other.
     is_confirmed: bool,
     seen: ClusterIds,
-    /// Why the last survey could not confirm the only cluster that answered.
+    /// Why the last survey could not confirm the only cluster that responded.
     doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
     /// The last conflict that was logged.
@@ -142,8 +143,8 @@ impl Identity {
         }
     }
 
-    /// Records that this cluster has answered at this address. Returns false if the address is not
-    /// an endpoint.
+    /// Records the cluster id that an address reported. Returns false if the address is not an
+    /// endpoint.
     pub(crate) fn record_cluster_id(&self, address: &Address, cluster_id: &ClusterId) -> bool {
         let is_endpoint =
             self.config.endpoints.iter().any(|one| one.has_same_host_and_port(address));
@@ -157,7 +158,7 @@ impl Identity {
     /// cluster `found` and listed this many members.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`], or [`Fault::Unreachable`] if too few endpoints answer.
+    /// [`Fault::OtherCluster`], or [`Fault::Unreachable`] if too few endpoints respond.
     pub(crate) async fn admit(
         &self,
         address: &Address,
@@ -186,18 +187,18 @@ impl Identity {
         if state.is_confirmed && state.logged.replace(fault.clone()).as_ref() != Some(&fault) {
             let check = if is_endpoint { "the endpoints" } else { "the nodes' `client_address`" };
             tracing::error!(
-                "cluster {found} answers at {address}, and the client stays with {expected}; \
+                "{address} belongs to cluster {found}, but the client keeps using {expected}; \
                  check {check}"
             );
         }
         Err(fault)
     }
 
-    /// The cluster id to send with a unary call. `None` if no endpoint has answered yet.
+    /// The cluster id to send with a unary call. `None` if no endpoint has responded yet.
     ///
     /// # Errors
     /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if
-    /// too few answer. A call about a claim fails only if the client cannot even choose a cluster.
+    /// too few respond. A call about a claim fails only if the client cannot even choose a cluster.
     pub(crate) async fn cluster_id_for_call(
         &self,
         purpose: Purpose,
@@ -245,7 +246,7 @@ impl Identity {
                 && old != new
             {
                 tracing::warn!(
-                    %old, %new, "all endpoints belong to a new cluster, and the client follows it"
+                    %old, %new, "all endpoints belong to a new cluster, so the client switches to it"
                 );
             }
             state.own = most_common.cloned();
@@ -326,7 +327,7 @@ impl Identity {
                     .insert(address.clone(), id.clone());
             }
         }
-        // A removed node grants nothing, so it causes no conflict. Use its cluster id only as a
+        // A removed node cannot grant leases, so it is not a conflict. Use its cluster id only as a
         // fallback.
         if seen.is_empty() && !self.is_confirmed() {
             seen = removed;
@@ -335,8 +336,8 @@ impl Identity {
         let is_too_small = !self.is_pinned() && silent * 2 > all && members * 2 < all;
         let doubt = most_common(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
             why: format!(
-                "{silent} of {all} endpoints do not answer, and cluster {id} is too small to be \
-                 theirs; if it is the right cluster, name only its nodes, or set \
+                "{silent} of {all} endpoints do not respond, and cluster {id} has too few members \
+                 to include them; if it is the right cluster, list only its nodes, or set \
                  LEASEHOLD_CLUSTER_ID"
             ),
         });

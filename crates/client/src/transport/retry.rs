@@ -1,9 +1,9 @@
 //! The retry loop of this library. It retries a call until there is a definite response or the
-//! deadline passes, and follows the leader. Only claims retry elsewhere, in their state machine,
-//! which does no IO.
+//! deadline passes, and follows the leader. Claims do not use it, because their state machine has
+//! its own retries.
 //!
-//! Retries are safe, because every request is idempotent: a claim has a request id, a release names
-//! its token, a write has a sequence number, and a read changes nothing.
+//! Retries are safe, because every request is idempotent: a claim has a request id, a release has a
+//! token, a write has a sequence number, and a read changes nothing.
 //!
 //! Attempts are hedged: a timeout starts another attempt without cancelling the first, because the
 //! node may just be slow. The first definite response wins.
@@ -37,7 +37,7 @@ const OPEN_ATTEMPTS_MAX: usize = 4;
 pub(crate) struct Retrier {
     pub(crate) config: CheckedConfig,
     channels: Channels,
-    /// Index of the endpoint that answered last: a hint, so relaxed ordering is enough.
+    /// Index of the endpoint that responded last: a hint, so relaxed ordering is enough.
     preferred: AtomicUsize,
     /// Computes timeouts from the round trips of all calls. The lock is never held across an await.
     timeouts: Mutex<Timeouts>,
@@ -182,7 +182,7 @@ impl Retrier {
     }
 
     /// Calls every address once. Returns the responses that come within a second, or within the
-    /// measured timeout if that is longer. The next call begins with an address that has answered.
+    /// measured timeout if that is longer. The next call begins with an address that has responded.
     pub(crate) async fn broadcast<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         ask: impl Fn(Link) -> Fut,
@@ -261,7 +261,7 @@ mod tests {
     use crate::ClientConfig;
 
     #[tokio::test(start_paused = true)]
-    async fn a_last_attempt_without_time_for_its_response_does_not_make_the_outcome_unknown() {
+    async fn a_retry_too_close_to_the_deadline_does_not_make_the_outcome_unknown() {
         for (timeout_ms, round_trip_ms) in [(300, 20), (2_000, 1), (2_000, 150), (10_000, 700)] {
             let request_timeout = Duration::from_millis(timeout_ms);
             let endpoints = vec!["127.0.0.1:1".into()];
@@ -271,7 +271,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(round_trip_ms)).await;
                 Err::<(), _>(Fault::NoLeader { leader_address: None }.into())
             };
-            // The pauses are random, so each call has its last attempt at another time.
+            // Repeat the test, because jitter changes the timing of the last attempt.
             for _ in 0..100 {
                 let began = Instant::now();
                 let error = retrier.call(None, no_leader, |_| true).await.unwrap_err();

@@ -3,8 +3,8 @@
 //! This is the estimator of RFC 6298: `timeout = smoothed + 4 * variation`, from a smoothed round
 //! trip and its variation. Each unanswered attempt doubles the timeout, until a new round trip is
 //! measured (Karn and Partridge, SIGCOMM 1987). Retries are measured too, because each one has its
-//! own number, which the response contains. Faults are not measured, because they come quickly even
-//! from a slow cluster.
+//! own number, which the response contains. Faults are not measured, because they are returned
+//! quickly even from a slow cluster.
 //!
 //! The shortest timeout is 200 ms, enough for an fsync and a commit. The RFC's minimum of 1 s is
 //! for the coarse timers of TCP.
@@ -39,8 +39,7 @@ struct Estimate {
 
 impl Timeouts {
     /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured.
-    /// It takes at most a third of the time that is `left`, so that the client can still try other
-    /// nodes.
+    /// It is capped at a third of `left`, so that the client can still try other nodes.
     pub fn next_timeout(&self, left: Duration) -> Duration {
         let base =
             self.measured.map_or(FIRST, |it| it.smoothed + GRANULARITY.max(it.variation * 4));
@@ -72,8 +71,8 @@ impl Timeouts {
 
     /// Describes a slow node with the measured values, for errors and the log.
     pub fn describe(&self, address: &Address, waited: Duration) -> String {
-        let last = self.measured.map(|it| format!(", and the last answer took {:.1?}", it.last));
-        format!("{address} has not answered for {waited:.1?}{}", last.unwrap_or_default())
+        let last = self.measured.map(|it| format!(", and the last response took {:.1?}", it.last));
+        format!("{address} has not responded for {waited:.1?}{}", last.unwrap_or_default())
     }
 }
 
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_timeout_is_a_second_and_then_follows_what_is_measured() {
+    fn the_timeout_starts_at_one_second_and_adapts_to_the_measured_rtt() {
         let mut timeouts = Timeouts::default();
         assert_eq!(timeouts.current(), ms(1_000));
         timeouts.record_round_trip(ms(400), ms(0));
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_has_weight_one_quarter_in_the_variation_and_one_eighth_in_the_mean() {
+    fn rtt_smoothing_uses_the_rfc_6298_weights() {
         let mut timeouts = Timeouts::default();
         timeouts.record_round_trip(ms(400), ms(0));
         timeouts.record_round_trip(ms(600), ms(0));
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn doubling_ends_at_the_ceiling_and_extremes_do_not_overflow() {
+    fn timeout_doubling_is_capped_and_does_not_overflow() {
         let mut timeouts = Timeouts::default();
         (0..100).for_each(|_| timeouts.record_timeout(timeouts.current()));
         assert_eq!(timeouts.current(), LONGEST);
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_has_a_longer_timeout_than_its_round_trip() {
+    fn the_timeout_exceeds_the_rtt_on_a_slow_link() {
         let mut timeouts = Timeouts::default();
         for round_trip in [900, 1_100, 950, 1_300, 1_000] {
             timeouts.record_round_trip(ms(round_trip), ms(0));

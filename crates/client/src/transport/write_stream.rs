@@ -22,7 +22,7 @@ pub(crate) type WriteOutcome = Result<pb::WriteResponse, Error>;
 /// A stream of pipelined writes. Dropping it cancels the RPC.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
-    /// Unbounded, because each writer waits for its responses, and retires a stream that is silent.
+    /// Unbounded, because each writer waits for its responses, and retires an unresponsive stream.
     outgoing: mpsc::UnboundedSender<pb::WriteStreamRequest>,
     state: Arc<Mutex<State>>,
     _keeps_open: oneshot::Sender<Infallible>,
@@ -117,7 +117,7 @@ impl State {
         let mut answer = match result {
             Some(Answer::Written(written)) => Ok(written),
             Some(Answer::Failed(failure)) => Err(Failure::from(failure).problem().into()),
-            None => Err(outcome_unknown("the answer to a write is empty").into()),
+            None => Err(outcome_unknown("the response to a write is empty").into()),
         };
         match &answer {
             Ok(_) | Err(Error::Store(_)) => self.is_authenticated = true,

@@ -14,9 +14,9 @@ use crate::version::DataVersion;
 /// One log entry: many commands that are applied at the same lease time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The version in which the entry is written, and by whose rules it is applied.
+    /// The data version, which determines how the entry is encoded and applied.
     pub version: DataVersion,
-    /// The stamp: the leader's lease time after the last command had arrived.
+    /// The timestamp: the leader's lease time after the last command had arrived.
     pub at: LeaseTime,
     /// The commands, in the order in which they arrived.
     pub commands: Vec<Command>,

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_encoding_only() {
+    fn overlong_varints_are_refused() {
         for overlong in [&[0x80, 0][..], &[0xff, 0x80, 0], &[0xff; 10], &[0x80; 11]] {
             assert!(matches!(read(overlong), Err(DecodeError::BadValue { .. })), "{overlong:?}");
         }
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_input_is_refused() {
+    fn a_length_prefix_larger_than_the_remaining_input_is_refused() {
         let mut reader =
             Reader { rest: &[0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3], version: DataVersion::NEWEST };
         assert_eq!(reader.length("list", 1), Err(DecodeError::Truncated { what: "list" }));

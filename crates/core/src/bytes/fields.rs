@@ -115,12 +115,12 @@ pub(crate) fn read_slot(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeEr
     }
 }
 
-/// The first byte of encoded terms says how many of their parts follow.
+/// The first byte of encoded claim options: the number of optional sections that follow.
 fn part_count(terms: &ClaimOptions) -> u8 {
     u8::from(!terms.is_default()) + u8::from(!terms.hold_at_least.is_none())
 }
 
-/// Default terms take one byte.
+/// Default options are encoded as one byte.
 impl Field for ClaimOptions {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {

@@ -11,8 +11,8 @@ use crate::bytes::codec::{DecodeError, Reader, Writer};
 
 /// A type that can be written to a document and read back.
 pub(crate) trait Field: Sized {
-    /// Length of the shortest encoding, in bytes. With it the reader refuses a list length that is
-    /// too large for the remaining input, before it allocates memory.
+    /// Length of the shortest encoding, in bytes. The reader uses it to validate a list length
+    /// before allocating memory.
     const BYTES_MIN: usize = 1;
     fn write(&self, writer: &mut Writer);
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;

@@ -150,7 +150,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
         last = Some(claim.age);
         claims.insert(claim, &PrincipalName::default());
     }
-    // One name follows for each principal with claims, in the order of their numbers.
+    // Read the name of each principal that has claims, ordered by caller number.
     let mut named: Vec<_> = claims.by_caller.iter_mut().filter(|it| it.0.is_principal()).collect();
     named.sort_unstable_by_key(|(caller, _)| **caller);
     for (_, usage) in named {

@@ -1,9 +1,8 @@
 //! A hash index over a slab, by a field that is unique. The table stores only handles, and reads
 //! the field from the item with that handle.
 //!
-//! Tables that also store the field would take 59 more bytes for each of a million leases (request
-//! id and token together). They would save no cache miss, because the claim is read next
-//! in any case.
+//! Storing the keys (request id and token) in the tables would cost 59 more bytes per lease at a
+//! million leases. It would not avoid a cache miss, because the claim is read next anyway.
 
 use core::hash::{BuildHasher, Hash};
 use core::marker::PhantomData;

@@ -13,7 +13,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use leasehold_types::ResourceName;
 
-/// Maximum number of buffered changes. One more flushes them all to the tree.
+/// Maximum number of buffered changes. When it is exceeded, the buffer is flushed to the tree.
 const PENDING_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
@@ -103,7 +103,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_behave_like_a_sorted_set(
+        fn the_name_index_behaves_like_a_sorted_set(
             changes in prop::collection::vec(0..400_u32, 0..4_000),
             start in 0..400_u32,
         ) {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_lived_name_never_reaches_the_tree() {
+    fn a_name_removed_before_the_flush_is_never_inserted_into_the_sorted_index() {
         let mut names = Names::default();
         let name = |number: usize| ResourceName::new(&format!("{number}")).expect("a name");
         for number in 0..10_000 {

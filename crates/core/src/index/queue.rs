@@ -1,6 +1,6 @@
 //! The FIFO queue of one resource.
 //!
-//! The answer to a renewal contains the claim's position in the queue, and a claim can leave from
+//! The response to a renewal contains the claim's position in the queue, and a claim can leave from
 //! any position. A queue may have a hundred thousand waiters, so neither operation may scan it. The
 //! waiters are stored in an array (`row`) in order of age, and a removed waiter leaves a gap. A
 //! Fenwick tree ("A new data structure for cumulative frequency tables", 1994) counts the waiters
@@ -106,7 +106,7 @@ impl Queue {
         count
     }
 
-    /// Number of gaps at the start of the row, found by descending the tree.
+    /// Number of gaps at the start of `row`, found by descending the tree.
     fn leading_gaps(&self) -> usize {
         let (mut end, mut step) = (0, self.row.len().checked_ilog2().map_or(0, |log| 1 << log));
         while step > 0 {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_compacted_only_when_it_is_mostly_gaps() {
+    fn a_queue_is_compacted_only_when_more_than_half_of_its_entries_are_removed() {
         let mut queue = full(1_000);
         (0..500).for_each(|age| assert!(queue.remove(Revision(age))));
         assert_eq!((queue.row.len(), queue.len()), (1_000, 500));

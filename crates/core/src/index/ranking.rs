@@ -1,5 +1,5 @@
-//! A sorted set for finding the largest item. The item that changed last stays outside the tree,
-//! because it usually changes next, too.
+//! A sorted set for finding the largest item. The most recently updated item is cached outside the
+//! tree, because it is likely to be updated again.
 
 use alloc::collections::BTreeSet;
 

@@ -37,7 +37,7 @@ impl Handle {
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T> {
     chunks: Vec<Chunk<T>>,
-    /// The numbers of the chunks that are not full. The last one gets the next item.
+    /// The indexes of the chunks with free cells. New items go into the last chunk of this list.
     with_room: Vec<u32>,
     len: usize,
 }

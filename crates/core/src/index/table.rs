@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_grows_and_shrinks_in_small_steps_and_loses_nothing() {
+    fn a_table_resizes_incrementally_and_keeps_all_entries() {
         let (mut table, hasher) = (Table::default(), DefaultHashBuilder::default());
         let moves = Cell::new(0);
         let hash_of = |number: &u32| {

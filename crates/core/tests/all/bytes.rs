@@ -172,7 +172,7 @@ fn an_oversized_list_length_is_refused_before_allocating() {
     }
 }
 
-/// One outcome for each kind of answer and refusal.
+/// One outcome for each kind of response and refusal.
 fn every_outcome() -> Vec<Outcome> {
     let (lock, holder) = (resource_name("lock"), Holder::new("ann").expect("a holder"));
     let claim = |standing| ClaimAnswer {
@@ -380,7 +380,7 @@ proptest! {
 }
 
 #[test]
-fn an_unbounded_wait_fails_to_decode() {
+fn a_wait_limit_above_the_maximum_fails_to_decode() {
     let mut bytes = encode_commands(DataVersion::OLDEST, &[acquire("ann")]);
     assert_eq!(
         bytes.split_off(bytes.len() - 7),
@@ -394,7 +394,7 @@ fn an_unbounded_wait_fails_to_decode() {
 }
 
 #[test]
-fn an_inconsistent_snapshot_is_refused_with_the_broken_invariant() {
+fn restoring_an_inconsistent_snapshot_fails_and_reports_the_broken_invariant() {
     let mut state = LeaseState::new(settings());
     state.apply(
         LeaseTime(1_000),
@@ -437,7 +437,7 @@ fn an_inconsistent_snapshot_is_refused_with_the_broken_invariant() {
 }
 
 #[test]
-fn an_exhausted_token_counter_fails_closed_at_any_revision() {
+fn commands_are_refused_when_tokens_are_exhausted_even_at_revision_zero() {
     let fresh = LeaseState::new(settings()).snapshot();
     // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims
     // or ended ids.

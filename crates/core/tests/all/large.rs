@@ -1,7 +1,6 @@
-//! Invariants, snapshots and backups of states that are larger than every chunk, per-entry limit
-//! and threshold of an index.
+//! Tests invariants, snapshots and backups on states that exceed all internal size thresholds.
 //!
-//! The model tests compare every answer, but their states have only a few claims.
+//! The model tests compare every response, but their states have only a few claims.
 
 use std::collections::BTreeSet;
 

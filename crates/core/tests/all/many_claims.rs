@@ -67,7 +67,7 @@ fn a_release_wakes_one_of_ten_thousand_waiters() {
 }
 
 #[test]
-fn a_truncated_slot_map_reports_no_held_slot_as_free() {
+fn a_truncated_slot_map_never_reports_a_held_slot_as_free() {
     let mut state = state_with_large_limits();
     apply_all(&mut state, 0, (0..5).map(|n| with_kind(slot_of(7), acquire(&format!("w{n}")))));
     state.apply(LeaseTime(0), &[release("lock", 2)]);

@@ -32,8 +32,7 @@ enum Action {
     Pulse,
 }
 
-/// The terms of a claim. `kind` selects one that is usual for the resource, or sometimes another
-/// one.
+/// The options of a claim. `kind` usually selects the resource's typical lease kind.
 #[derive(Clone, Debug)]
 struct TermsChoice {
     kind: u8,
@@ -69,7 +68,7 @@ enum Pick {
     Any(Index),
 }
 
-/// The stamp of a batch, relative to the current lease time.
+/// The timestamp of a batch, relative to the current lease time.
 #[derive(Clone, Debug)]
 enum Stamp {
     After(u16),
@@ -398,7 +397,7 @@ impl Scenario {
         }
     }
 
-    /// A change of one setting. It starts from the current settings or from old ones.
+    /// Builds a change of one setting, based on either the current or outdated settings.
     fn configure(&self, which: u8, value: u64, is_old: bool) -> Command {
         let from = if is_old { self.start.settings() } else { self.original.settings() };
         let mut to = from.clone();
@@ -541,7 +540,7 @@ fn run_scenarios(cases: u32, start: impl Fn(u64) -> Scenario) -> Totals {
 }
 
 #[test]
-fn the_state_machine_does_what_the_naive_model_does() {
+fn the_state_machine_matches_the_reference_model() {
     let totals =
         run_scenarios(1_100, |number| Scenario::new([1, 2, 5, 1_024][number as usize % 4]));
     let Totals { commands, effective, exhausted, left, .. } = totals;
@@ -562,7 +561,7 @@ fn counters_do_not_wrap_at_common_integer_limits() {
 }
 
 #[test]
-fn counters_near_overflow_fail_closed() {
+fn commands_are_refused_before_a_counter_overflows() {
     let totals = run_scenarios(60, |number| Scenario::above(u64::MAX - 150 - 5 * number));
     assert!(totals.grants > 0 && totals.exhausted >= 10, "{} exhausted", totals.exhausted);
 }

@@ -24,7 +24,7 @@ fn run_until(operation: u64, seed: u64) -> (FakeDisk, StreamModel) {
 }
 
 #[test]
-fn a_power_cut_at_any_write_or_sync_loses_nothing_acknowledged() {
+fn acknowledged_records_survive_a_power_cut_at_any_write_or_fsync() {
     let (mut torn, mut in_flight_kept) = (0, 0);
     for operation in 1..=operations(&script()) {
         for seed in 0..60 {
@@ -85,7 +85,7 @@ fn recover_with_power_cuts(disk: &FakeDisk, model: &StreamModel) -> u64 {
 }
 
 #[test]
-fn the_last_summary_is_never_removed() {
+fn segment_removal_after_a_power_cut_keeps_the_newest_nonempty_segment() {
     let mut empty_segments = 0;
     for operation in 1..=operations(&script()) {
         let (disk, _) = run_until(operation, operation);
@@ -120,7 +120,7 @@ fn recovered_records_survive_the_next_power_cut() {
 }
 
 #[test]
-fn a_failed_write_or_sync_at_any_moment_loses_nothing_acknowledged() {
+fn acknowledged_records_survive_any_failed_write_or_fsync() {
     let whole = FakeDisk::new(0);
     assert!(StreamModel::default().run(&whole, &script()));
     for n in 1..=whole.writes() {
@@ -170,7 +170,7 @@ fn write_without_sync(disk: &FakeDisk, stream: &mut RecordStream, records: &[Vec
 }
 
 #[test]
-fn a_planned_power_cut_hits_only_a_large_enough_write() {
+fn the_fake_disk_injects_a_power_cut_only_when_a_write_reaches_the_given_size() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     disk.lose_power_in_write_of(600);
@@ -182,7 +182,7 @@ fn a_planned_power_cut_hits_only_a_large_enough_write() {
 }
 
 #[test]
-fn a_group_that_lost_its_second_record_and_kept_the_later_ones_is_torn() {
+fn a_last_record_group_with_a_missing_middle_record_is_dropped_as_a_torn_write() {
     let records: Vec<Vec<u8>> = (0..5).map(|n| vec![b'a' + n; 968]).collect();
     // Each record takes 1 KiB, two sectors.
     let disk = torn_group(&records, |offset| offset / 1_024 != 1);
@@ -220,7 +220,7 @@ fn block(fill: u8) -> Vec<u8> {
 }
 
 #[test]
-fn records_of_a_torn_group_never_complete_a_later_group() {
+fn recovery_never_combines_records_from_two_torn_writes() {
     for acknowledged in [0, 1] {
         let disk = FakeDisk::new(1);
         let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
@@ -240,7 +240,7 @@ fn records_of_a_torn_group_never_complete_a_later_group() {
 }
 
 #[test]
-fn records_of_a_torn_group_stay_invalid_if_zeroing_fails() {
+fn records_from_a_torn_write_stay_invalid_if_zeroing_fails() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     write_without_sync(&disk, &mut stream, &[block(b'a'), block(b'b')]);
@@ -259,7 +259,7 @@ fn records_of_a_torn_group_stay_invalid_if_zeroing_fails() {
 }
 
 #[test]
-fn the_summary_is_rewritten_if_the_first_group_was_torn() {
+fn summary_records_are_rewritten_if_the_first_write_to_a_segment_was_torn() {
     // The first group of a segment starts with the summary. If recovery kept only the first records
     // of a torn group, the summary would stay incomplete, and the segments before it could be
     // removed.
@@ -287,7 +287,7 @@ fn the_summary_is_rewritten_if_the_first_group_was_torn() {
 }
 
 #[test]
-fn a_payload_that_imitates_a_record_is_ignored() {
+fn recovery_does_not_mistake_payload_bytes_for_a_record() {
     // Copies a valid record of a later group into a payload.
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
@@ -317,7 +317,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_steps_with_power_cuts_keep_acknowledged_records(
+    fn acknowledged_records_survive_random_operations_and_power_cuts(
         seed in any::<u64>(),
         lives in proptest::collection::vec(
             (proptest::collection::vec(any_step(), 1..10), 1_u64..60),

@@ -27,8 +27,8 @@ fn every_bit_flip_outside_records_is_detected_or_harmless() {
     for file in &all_names {
         let bytes = disk.contents(file).unwrap();
         let used = bytes.len() as u64 * 8;
-        // The first 80 bytes of each block, which contain all heads and markers, and every 61st bit
-        // of the rest.
+        // The first 80 bytes of each block, which contain all headers and markers, and every 61st
+        // bit of the rest.
         let dense = |bit: &u64| *bit % 32_768 < 640 || bit.is_multiple_of(61);
         for bit in (0..used).filter(dense) {
             let disk = disk.image();
@@ -94,7 +94,7 @@ fn flip_the_last_vote(disk: &FakeDisk, bit_of_record: u64) {
 }
 
 #[test]
-fn a_flip_in_a_sealed_vote_is_damage_even_without_a_marker() {
+fn a_bit_flip_in_a_sealed_record_group_is_detected_without_a_sync_marker() {
     for bit in 0..(56 + 6) * 8 {
         let disk = log_ending_in_vote(true);
         flip_the_last_vote(&disk, bit);
@@ -106,14 +106,14 @@ fn a_flip_in_a_sealed_vote_is_damage_even_without_a_marker() {
 }
 
 #[test]
-fn a_flip_in_the_last_group_looks_torn_without_a_seal_or_marker() {
+fn a_bit_flip_in_the_log_tail_counts_as_a_torn_write_without_a_seal_or_sync_marker() {
     let disk = log_ending_in_vote(false);
     flip_the_last_vote(&disk, 58 * 8);
     assert_eq!(read_back(&disk).unwrap(), ["vote 1"]);
 }
 
 #[test]
-fn a_flip_in_the_last_group_is_damage_when_its_marker_was_written_out() {
+fn a_bit_flip_in_the_log_tail_is_reported_as_corruption_if_the_sync_marker_exists() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["vote 1"], true);
@@ -127,14 +127,14 @@ fn a_flip_in_the_last_group_is_damage_when_its_marker_was_written_out() {
 }
 
 #[test]
-fn a_torn_marker_does_not_hide_the_other() {
+fn recovery_uses_the_other_sync_marker_if_one_is_corrupt() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
     append(&mut stream, &["b"], false);
     disk.kill_process();
     let file = &segments(&disk)[0];
-    // The first marker names group 1 as synced, the second one group 2.
+    // The first sync marker covers group 1, and the second covers group 2.
     for (marker_block, still_found) in [(1, true), (2, false)] {
         let disk = disk.image();
         disk.flip_bit(file, marker_block * 32_768 + 70).unwrap();
@@ -146,7 +146,7 @@ fn a_torn_marker_does_not_hide_the_other() {
 }
 
 #[test]
-fn a_truncated_log_is_complete_or_reported_as_damaged() {
+fn segment_truncation_is_reported_as_corruption_unless_all_records_are_intact() {
     let (disk, acknowledged) = small_log();
     for file in segments(&disk) {
         let bytes = disk.contents(&file).unwrap();
@@ -168,7 +168,7 @@ fn a_truncated_log_is_complete_or_reported_as_damaged() {
 }
 
 #[test]
-fn a_truncated_group_in_flight_is_kept_or_dropped_atomically() {
+fn an_unacknowledged_record_group_is_kept_or_dropped_atomically_after_truncation() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     append(&mut stream, &["acknowledged"], false);
@@ -212,7 +212,7 @@ fn a_zeroed_page_is_detected_or_harmless() {
 }
 
 #[test]
-fn a_damage_error_gives_location_cause_and_advice() {
+fn a_corruption_error_contains_the_location_the_cause_and_the_fix() {
     let disk = log_ending_in_vote(true);
     flip_the_last_vote(&disk, 400);
     assert_eq!(

@@ -57,7 +57,7 @@ fn files_are_created_renamed_listed_and_removed() {
 }
 
 #[test]
-fn a_name_that_could_leave_the_directory_is_refused() {
+fn invalid_file_names_and_path_traversal_are_refused() {
     let parent = tempfile::tempdir().unwrap();
     let disk = MachineDisk::open(parent.path()).unwrap();
     for name in ["", ".", "..", "../x", "a/b", "A", ".lock", "a\0", &"a".repeat(256)] {

@@ -86,7 +86,7 @@ fn a_segment_from_a_diverged_copy_of_the_disk_is_detected() {
 }
 
 #[test]
-fn an_unsupported_version_is_not_reported_as_damage() {
+fn an_unsupported_format_version_is_not_reported_as_corruption() {
     let (disk, _) = small_log();
     let version_2 = |bytes: &mut Vec<u8>| {
         bytes[8] = 2;

@@ -25,7 +25,7 @@ fn appended_records_are_read_back_in_order() {
 }
 
 #[test]
-fn positions_grow_and_are_the_same_when_read_back() {
+fn record_positions_increase_and_are_unchanged_after_reopening() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let written: Vec<GroupPosition> = (0..30)
@@ -61,7 +61,7 @@ fn a_new_segment_starts_with_the_summary_records() {
 }
 
 #[test]
-fn removing_segments_never_removes_the_only_summary() {
+fn segment_removal_keeps_the_only_segment() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
@@ -71,7 +71,7 @@ fn removing_segments_never_removes_the_only_summary() {
 }
 
 #[test]
-fn a_group_larger_than_a_segment_has_one_of_its_own() {
+fn an_oversized_record_group_gets_its_own_segment() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["small"], false);
@@ -83,7 +83,7 @@ fn a_group_larger_than_a_segment_has_one_of_its_own() {
 }
 
 #[test]
-fn an_empty_group_writes_nothing_and_can_seal() {
+fn an_empty_append_writes_to_disk_only_to_seal_earlier_records() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let writes = disk.writes();
@@ -99,7 +99,7 @@ fn an_empty_group_writes_nothing_and_can_seal() {
 }
 
 #[test]
-fn a_group_is_one_write_and_one_sync() {
+fn appending_a_record_group_needs_one_data_write_one_marker_write_and_one_fsync() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
@@ -110,7 +110,7 @@ fn a_group_is_one_write_and_one_sync() {
 }
 
 #[test]
-fn an_oversized_record_is_refused_and_the_stream_stays_usable() {
+fn a_reserved_record_kind_is_refused_and_the_stream_stays_usable() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let reserved = RecordRef { kind: RecordStream::KIND_MAX + 1, payload: b"a" };
@@ -141,7 +141,7 @@ fn a_failed_fsync_is_permanent_and_never_retried() {
 }
 
 #[test]
-fn recovery_makes_a_cached_group_durable_after_a_failed_fsync() {
+fn recovery_persists_records_left_in_the_page_cache_by_a_failed_fsync() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
@@ -198,7 +198,7 @@ fn first_segment_bytes(disk: &FakeDisk) -> u64 {
 }
 
 #[test]
-fn space_is_allocated_in_whole_steps() {
+fn a_segment_file_grows_in_multiples_of_step_bytes() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let step = small().step_bytes;
@@ -209,7 +209,7 @@ fn space_is_allocated_in_whole_steps() {
 }
 
 #[test]
-fn space_is_preallocated_with_one_fsync_when_half_a_step_is_left() {
+fn preallocation_uses_one_fsync_and_runs_when_less_than_half_of_step_bytes_is_free() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let extend = |stream: &mut RecordStream| {
@@ -225,7 +225,7 @@ fn space_is_preallocated_with_one_fsync_when_half_a_step_is_left() {
 }
 
 #[test]
-fn removing_nothing_syncs_nothing() {
+fn segment_removal_does_not_fsync_if_there_is_nothing_to_remove() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     let first = append(&mut stream, &["a"], false);
@@ -240,7 +240,7 @@ fn removing_nothing_syncs_nothing() {
 }
 
 #[test]
-fn a_segment_of_another_disk_is_refused_with_its_disk_id() {
+fn a_segment_from_another_disk_is_refused_and_the_error_contains_the_disk_id() {
     let (disk, other) = (FakeDisk::new(1), FakeDisk::new(2));
     append(&mut open(&disk).0, &["a"], false);
     let mut options = small();
@@ -254,7 +254,7 @@ fn a_segment_of_another_disk_is_refused_with_its_disk_id() {
 }
 
 #[test]
-fn an_empty_segment_must_keep_its_header_and_markers() {
+fn opening_fails_if_a_segment_is_truncated_before_its_data_area() {
     let disk = FakeDisk::new(1);
     drop(open(&disk));
     disk.truncate(FIRST_SEGMENT, DATA_START).unwrap();
@@ -266,7 +266,7 @@ fn an_empty_segment_must_keep_its_header_and_markers() {
 }
 
 #[test]
-fn a_torn_write_is_zeroed_to_its_last_byte() {
+fn recovery_zeroes_every_byte_of_a_torn_write() {
     let first_block_behind = DATA_START + 4_096;
     for at in [first_block_behind, first_block_behind + 4_095, first_block_behind + 4_096] {
         let disk = FakeDisk::new(1);
@@ -297,7 +297,7 @@ fn a_missing_manifest_is_an_error_unless_the_stream_is_empty() {
 }
 
 #[test]
-fn a_stream_of_another_disk_is_refused() {
+fn a_record_stream_from_another_disk_is_refused() {
     let disk = FakeDisk::new(1);
     append(&mut open(&disk).0, &["a"], false);
     let mut options = small();
@@ -309,7 +309,7 @@ fn a_stream_of_another_disk_is_refused() {
 }
 
 #[test]
-fn the_synced_group_number_never_decreases_across_crashes() {
+fn the_synced_record_group_number_never_decreases_across_crashes() {
     let (mut lives, mut torn, mut removed) = (0, 0, 0);
     for seed in 0..150 {
         let disk = FakeDisk::new(seed);

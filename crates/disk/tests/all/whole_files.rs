@@ -30,7 +30,7 @@ fn read(disk: &FakeDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_power_cut_at_any_step_of_a_replacement_leaves_the_old_payload_or_the_new() {
+fn file_replacement_is_atomic_under_a_power_cut_at_any_step() {
     let (old, new) = (vec![b'o'; 9_000], vec![b'n'; 7_000]);
     let (mut olds, mut news) = (0, 0);
     for old in [None, Some(old)] {
@@ -67,7 +67,7 @@ fn a_power_cut_at_any_step_of_a_replacement_leaves_the_old_payload_or_the_new() 
 }
 
 #[test]
-fn a_failed_write_or_sync_leaves_the_old_payload_or_the_new() {
+fn file_replacement_is_atomic_if_a_write_or_fsync_fails() {
     for n in 1..=4 {
         for plan in [FakeDisk::fail_write_at, FakeDisk::fail_sync_at] {
             let disk = FakeDisk::new(n);
@@ -143,7 +143,7 @@ fn temporary_files_are_removed_durably() {
 }
 
 #[test]
-fn a_disk_is_claimed_once_and_started_many_times() {
+fn each_restart_keeps_the_disk_id_and_increments_the_incarnation() {
     let disk = FakeDisk::new(1);
     let mut past = StartHistory::default();
     for incarnation in 1..2 * STARTS_KEPT {
@@ -165,7 +165,7 @@ fn a_disk_is_claimed_once_and_started_many_times() {
 }
 
 #[test]
-fn a_directory_with_files_but_without_identity_is_refused() {
+fn a_nonempty_data_directory_without_an_identity_file_is_refused() {
     for file in
         ["segment-00000000000000000001", "snapshot-12", "stream-manifest", "snapshot-12.new"]
     {
@@ -206,7 +206,7 @@ fn a_damaged_identity_file_is_reported() {
 }
 
 #[test]
-fn a_peer_is_remembered_across_restarts_and_older_starts_are_refused() {
+fn peer_incarnations_are_persisted_and_older_incarnations_are_refused() {
     let disk = FakeDisk::new(1);
     Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
     let admit = |node, incarnation, boot| {
@@ -253,7 +253,7 @@ fn a_peer_is_remembered_across_restarts_and_older_starts_are_refused() {
 }
 
 #[test]
-fn a_peers_file_without_an_identity_is_not_an_empty_disk() {
+fn a_directory_with_a_peers_file_but_no_identity_file_is_refused() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
@@ -263,7 +263,7 @@ fn a_peers_file_without_an_identity_is_not_an_empty_disk() {
 }
 
 #[test]
-fn every_known_peer_is_listed_with_its_latest_start() {
+fn every_known_peer_is_listed_with_its_latest_incarnation() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     assert_eq!(memory.seen().count(), 0);
@@ -275,7 +275,7 @@ fn every_known_peer_is_listed_with_its_latest_start() {
 }
 
 #[test]
-fn a_removed_member_is_forgotten_and_no_other() {
+fn retain_members_drops_only_removed_peers() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
@@ -285,7 +285,7 @@ fn a_removed_member_is_forgotten_and_no_other() {
 }
 
 #[test]
-fn a_refusal_writes_to_disk_only_if_its_evidence_is_not_yet_durable() {
+fn refusing_a_peer_writes_to_disk_only_if_the_peer_state_is_not_yet_persisted() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
@@ -301,7 +301,7 @@ fn a_refusal_writes_to_disk_only_if_its_evidence_is_not_yet_durable() {
 }
 
 #[test]
-fn an_old_copy_stays_refused_and_the_original_disk_is_accepted() {
+fn an_old_disk_copy_stays_refused_and_the_original_disk_is_accepted() {
     let disk = FakeDisk::new(1);
     let mut runs = 0;
     let mut claim = |disk: &FakeDisk| {
@@ -336,7 +336,7 @@ fn an_old_copy_stays_refused_and_the_original_disk_is_accepted() {
 }
 
 #[test]
-fn a_live_disk_copy_is_durably_refused_even_if_its_log_grows() {
+fn a_disk_copied_from_a_running_node_stays_refused_even_if_its_log_grows() {
     let disk = FakeDisk::new(1);
     let mut runs = 0;
     let mut open = |disk: &FakeDisk, recovered| {
@@ -394,7 +394,7 @@ fn a_missing_peers_file_is_an_error() {
 }
 
 #[test]
-fn indirect_reports_add_later_starts_but_never_override_known_ones() {
+fn an_indirectly_reported_peer_incarnation_is_recorded_only_if_it_is_newer() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(3, BOOT)).unwrap();
@@ -413,7 +413,7 @@ fn indirect_reports_add_later_starts_but_never_override_known_ones() {
 }
 
 #[test]
-fn a_peer_is_not_admitted_if_its_start_cannot_be_persisted() {
+fn a_peer_is_not_admitted_if_its_incarnation_cannot_be_persisted() {
     let disk = FakeDisk::new(1);
     let mut memory = fresh_peer_memory(&disk);
     memory.admit(NodeId(2), start(1, BOOT)).unwrap();
@@ -427,7 +427,7 @@ fn a_peer_is_not_admitted_if_its_start_cannot_be_persisted() {
 }
 
 #[test]
-fn items_of_any_size_are_read_back_and_damage_is_found_before_the_first_one() {
+fn list_files_round_trip_and_corruption_is_detected_before_any_item_is_returned() {
     let disk = FakeDisk::new(1).mount();
     assert_eq!(read_items(&*disk, "list").unwrap().count(), 0);
     let sizes = (0..1_500).chain([700_000, 0]);

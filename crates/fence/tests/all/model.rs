@@ -117,7 +117,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn a_mark_decides_as_if_everything_ever_seen_were_remembered(
+    fn the_high_water_mark_matches_a_reference_model_that_keeps_the_full_history(
         messages in prop::collection::vec(message(), 1..60)
     ) {
         let (mut storage, mut model) = (Storage::default(), Model::default());
@@ -135,14 +135,14 @@ proptest! {
     }
 
     #[test]
-    fn a_mark_survives_being_stored(token in 1..=u64::MAX, sequence: u64) {
+    fn a_high_water_mark_round_trips_through_its_parts(token in 1..=u64::MAX, sequence: u64) {
         let mark = Mark::new(number(token), sequence);
         let (stored_token, stored_sequence) = mark.to_parts();
         prop_assert_eq!(Mark::from_parts(stored_token, stored_sequence), Some(mark));
     }
 
     #[test]
-    fn once_a_token_was_admitted_no_smaller_one_ever_is(
+    fn a_token_below_the_highest_accepted_token_is_always_refused(
         tokens in prop::collection::vec(1..20_u64, 2..40)
     ) {
         let (mut mark, mut highest) = (Mark::NONE, 0);

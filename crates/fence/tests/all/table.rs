@@ -64,7 +64,7 @@ const TABLE: &[(Pair, Pair, Expected)] = &[
 ];
 
 #[test]
-fn every_ordering_of_mark_and_write_has_the_verdict_of_the_table() {
+fn admit_returns_the_expected_result_for_every_token_and_sequence_ordering() {
     for &((t, s), (presented, sequence), expected) in TABLE {
         let before = mark(t, s);
         let found = match before.admit(token(presented), sequence) {
@@ -88,7 +88,7 @@ fn every_ordering_of_mark_and_write_has_the_verdict_of_the_table() {
 }
 
 #[test]
-fn a_read_raises_the_mark_exactly_as_a_write_without_a_sequence_would() {
+fn a_read_raises_the_high_water_mark_like_a_write_with_sequence_zero() {
     for &((t, s), (presented, _), _) in TABLE {
         let before = mark(t, s);
         let written = before.admit(token(presented), 0);
@@ -98,7 +98,7 @@ fn a_read_raises_the_mark_exactly_as_a_write_without_a_sequence_would() {
 }
 
 #[test]
-fn a_floor_refuses_only_what_is_below_it() {
+fn only_tokens_below_the_floor_are_refused() {
     let floor = Floor::new(10);
     assert_eq!(floor.admit(token(9)), Err(Stale::BelowFloor { presented: token(9), floor }));
     assert_eq!(floor.admit(token(10)), Ok(()));
@@ -114,13 +114,13 @@ fn a_floor_is_never_lowered() {
 }
 
 #[test]
-fn a_sequence_without_a_token_is_no_mark() {
+fn mark_from_parts_rejects_a_sequence_without_a_token() {
     assert_eq!(Mark::from_parts(0, 0), Some(Mark::NONE));
     assert_eq!(Mark::from_parts(0, 1), None);
 }
 
 #[test]
-fn a_refusal_gives_the_presented_token_and_the_mark() {
+fn a_stale_token_error_contains_the_token_and_the_high_water_mark() {
     let stale = mark(34, 2).admit(token(33), 7).expect_err("33 is below 34");
     let said =
         "token 33 is stale: (34, 2) is the highest (token, sequence) seen; acquire a new lease";
@@ -128,7 +128,7 @@ fn a_refusal_gives_the_presented_token_and_the_mark() {
     let below = Floor::new(8).admit(token(7)).expect_err("7 is below 8");
     assert_eq!(
         below.to_string(),
-        "token 7 is below 8, the smallest accepted one; acquire a new lease"
+        "token 7 is below 8, the lowest accepted token; acquire a new lease"
     );
 }
 

@@ -47,8 +47,8 @@ impl ResponseBody {
             if let Some(piece) = self.next_piece()? {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(piece)))));
             }
-            // Polled without holding the lock, because polling runs code of the service. That code
-            // can end any call, even this one, which needs the lock.
+            // Poll without holding the lock, because the service may abort this call, which takes
+            // the same lock.
             let mut body = self.call.answer.lock().body.take().ok_or(ENDED)?;
             let next = Pin::new(&mut body).poll_frame(context);
             self.put_back(body, next.is_pending().then(|| context.waker()))?;
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_arrives_whole_and_is_counted_until_its_last_piece_is_dropped() {
+    fn response_memory_is_accounted_until_the_last_chunk_is_dropped() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, 1_000_000);
         let mut pieces = Vec::new();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_unread_answer_ends_and_a_small_one_beside_it_arrives() {
+    fn a_large_unread_response_is_aborted_to_free_memory_for_a_smaller_response() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut unread: Vec<_> = (0..7).map(|_| answer(&slot, 4 << 20)).collect();
         unread.push(answer(&slot, 3 << 20));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_over_the_memory_limit_ends_with_a_status() {
+    fn a_response_over_the_memory_limit_fails_with_a_grpc_status() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");

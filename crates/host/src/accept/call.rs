@@ -19,7 +19,7 @@ use tonic::body::Body;
 use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 use crate::accept::work::ITEM_WORK;
 
-/// The memory of an idle stream, in addition to that of any call: its task and its queues.
+/// The extra memory of an idle streaming call, for its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
 
 /// The part of a response that was not passed to HTTP/2 yet.
@@ -60,7 +60,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Whether the service has begun to answer. A unary call has received its whole request by
+    /// Whether the service has begun to respond. A unary call has received its whole request by
     /// then.
     pub(crate) fn is_answered(&self) -> bool {
         self.is_answered.load(Ordering::SeqCst)
@@ -280,14 +280,15 @@ impl CallInfo {
     /// Charges memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
     ///
     /// # Errors
-    /// [`Fault::QueueFull`] if the caller or the port has no room, and no connection is larger.
+    /// [`Fault::QueueFull`] if the caller or the port is at its memory limit, and there is no
+    /// larger connection to evict.
     pub fn add_overhead(&self, bytes: usize) -> Result<(), Fault> {
         let added = self.call.iter().try_for_each(|call| call.add_overhead(bytes));
         added.map_err(|Full(limit)| limit.exceeded())
     }
 
-    /// Charges commands or renewed claims as work to the client's address. A single item is free,
-    /// because the port has already charged for its message.
+    /// Charges commands or renewed claims to the CPU budget of the client's address. A single item
+    /// is free, because its message was already charged.
     pub fn add_work(&self, items: usize) {
         if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
             call.slot.work().add(items * ITEM_WORK);
@@ -303,7 +304,7 @@ impl CallInfo {
     /// free allowance covers `items`. While waiting, `bytes` are charged to the connection.
     ///
     /// # Errors
-    /// [`Fault::OutcomeUnknown`] if the port has no room for `bytes`, or has closed the connection.
+    /// [`Fault::OutcomeUnknown`] if `bytes` exceeds a memory limit, or the connection was closed.
     pub async fn wait_out_burst(&self, items: usize, bytes: usize) -> Result<(), Fault> {
         let waits =
             |slot: &ConnectionSlot| slot.work().is_bursting() && !slot.free_items.take(items);

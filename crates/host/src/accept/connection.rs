@@ -1,5 +1,5 @@
-//! An accepted connection. It is closed if its client is silent at the start, if its client
-//! does not read, or if the port gives its slot to another one.
+//! An accepted connection. It is closed if the client sends nothing after connecting, if the client
+//! stops reading, or if the port evicts it.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -126,8 +126,8 @@ impl Input {
     }
 }
 
-/// The conditions that a new client must meet before the timer ends: show which version of HTTP it
-/// speaks and, on the peer port, make a call that is accepted.
+/// The deadline for a new client to send its first HTTP bytes. On the peer port, the client must
+/// also make an accepted call by then.
 #[derive(Debug)]
 struct Probation {
     needs_accepted_call: bool,
@@ -293,7 +293,8 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // HTTP/1.1 only flushes while a call waits and the next request has already arrived.
+        // While a call is pending and the next request is buffered, HTTP/1.1 polls only for
+        // flushes.
         if self.input.frames.is_none() {
             self.check_slot(context)?;
         }
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_does_not_finish_its_preface_is_disconnected() {
+    async fn a_client_that_does_not_finish_the_http2_preface_is_disconnected() {
         let (mut client, mut connection) = connection(false);
         client.write_all(&PREFACE[..23]).await.expect("sent");
         assert_eq!(read(&mut connection).await.expect("half a preface"), 23);
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_may_idle_after_its_preface_but_an_unauthenticated_peer_may_not() {
+    async fn an_idle_connection_stays_open_for_a_client_but_not_for_an_unauthenticated_peer() {
         for needs_accepted_call in [false, true] {
             let (mut client, mut connection) = connection(needs_accepted_call);
             client.write_all(PREFACE).await.expect("sent");
@@ -389,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_yields_after_its_budget_of_calls_or_frames() {
+    async fn a_connection_yields_to_the_scheduler_when_its_read_budget_is_exhausted() {
         for (kind, count) in [(1, 30), (0, 443)] {
             let (mut client, mut connection) = connection(false);
             skip_preface(&mut connection);
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_of_one_address_that_send_together_do_not_all_get_a_whole_turn() {
+    async fn concurrent_connections_from_the_same_ip_share_a_read_budget() {
         let (slots, mut read, mut open) = (SlotTable::new(2_000), Vec::new(), Vec::new());
         for (caller, number) in (0..100).map(|number| (1, number)).chain([(2, 100)]) {
             let (mut client, stream) = duplex(1_000);
@@ -423,7 +424,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_that_concerns_all_streams_costs_more_with_more_streams() {
+    async fn a_settings_frame_uses_more_read_budget_when_more_streams_are_open() {
         for (streams, ends_turn) in [(10, false), (5_000, true)] {
             let (mut client, mut connection) = connection(false);
             skip_preface(&mut connection);
@@ -434,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_peak_of_unread_frames_counts_as_memory() {
+    async fn peak_unread_frame_bytes_count_towards_the_memory_limit() {
         let (mut client, mut connection) = connection(false);
         skip_preface(&mut connection);
         for count in [10, 100, 50] {
@@ -445,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_lost_its_slot_ends() {
+    async fn reading_from_an_evicted_connection_fails() {
         let (_client, mut connection) = connection(false);
         connection.slot.close();
         let end = read(&mut connection).await.expect_err("closed");

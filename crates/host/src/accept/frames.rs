@@ -1,4 +1,4 @@
-//! Finds the frames in a stream of bytes: those of HTTP/2, and gRPC messages.
+//! Finds the boundaries of HTTP/2 frames and gRPC messages in a byte stream.
 //!
 //! The HTTP/2 library keeps each DATA frame until the service reads it, and does not report how
 //! many it keeps. A frame of one byte takes as much memory as 256 bytes. So the connection counts
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_data_frames_count_however_the_bytes_are_cut() {
+    fn only_data_frame_bytes_are_counted_regardless_of_chunk_boundaries() {
         let frame =
             |kind, length| [vec![0, 0, length, kind], vec![0; 5 + length as usize]].concat();
         let all = [vec![9; 24], frame(1, 50), frame(0, 1), frame(0, 0), frame(0, 200)].concat();

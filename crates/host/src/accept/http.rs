@@ -29,7 +29,7 @@ pub type HttpHandler =
     Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> + Send + Sync>;
 
 /// Serves these connections until the future is dropped. A full port closes the oldest connections
-/// of the address that has the most, so idle connections cannot keep a probe out.
+/// of the address with the most connections, so idle connections cannot block health probes.
 pub fn serve_http(connections: Incoming, handler: HttpHandler) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (pool, mut tasks) = (Pool::new(HTTP_CONNECTIONS, HTTP_CONNECTIONS), JoinSet::new());

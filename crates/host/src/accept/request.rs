@@ -76,7 +76,7 @@ impl<B> RequestBody<B> {
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
-    /// but only after the service has begun to answer.
+    /// but only after the service has begun to respond.
     fn is_data_expected(&self) -> bool {
         !self.framing.is_between_messages() || !self.call.is_answered()
     }
@@ -103,7 +103,8 @@ impl<B> RequestBody<B> {
         };
         if unfinished > self.message_bytes_max.value {
             let reached = self.message_bytes_max.reached();
-            let why = format!("the message has {unfinished} bytes: {reached}; send smaller ones");
+            let why =
+                format!("the message has {unfinished} bytes: {reached}; send smaller messages");
             return Err(Status::out_of_range(why));
         }
         let bytes = unfinished.max(data.len());
@@ -200,7 +201,8 @@ where
             self.error = Some(status);
             return Poll::Ready(Some(Ok(Frame::data(data.slice(..complete)))));
         }
-        // A gRPC request has no trailers. The decoder would keep them.
+        // Drop trailers, because gRPC requests do not use them and the decoder would keep them in
+        // memory.
         Poll::Ready(next.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)))
     }
 }
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_messages_that_end_together_are_not_all_decoded_before_other_tasks_run() {
+    async fn decoding_a_burst_of_large_messages_yields_to_the_scheduler() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let mut saved = Vec::new();
         for _ in 0..20 {
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_that_is_answered_may_be_silent_between_its_messages() {
+    async fn an_established_stream_may_be_idle_between_messages_but_not_within_a_message() {
         let (sender, call, mut body) = request();
         call.set_answered();
         sender.send(Bytes::from_static(&[0, 0, 0, 0, 1, 9])).expect("it reads");
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_largest_message_is_counted_for_as_long_as_the_stream_is_open() {
+    async fn the_largest_message_counts_towards_the_memory_limit_until_the_stream_closes() {
         let (sender, call, mut body) = request();
         let (slot, before) = (call.slot.clone(), call.slot.charged());
         call.set_answered();
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_complete_message_is_passed_on_only_when_the_body_ends_or_the_answer_begins() {
+    async fn a_request_message_is_buffered_until_the_body_ends_or_the_response_starts() {
         for is_stream in [false, true] {
             let (sender, call, mut body) = request();
             let message = Bytes::from_static(&[0, 0, 0, 0, 1, 9]);

@@ -235,7 +235,7 @@ fn with_slots(
     })
 }
 
-/// Answers the calls of one connection, and counts the memory that each of them uses.
+/// Handles the calls of one connection, and counts the memory that each of them uses.
 struct CallHandler {
     routes: Arc<Routes>,
     gateway: Option<Gateway>,
@@ -250,8 +250,7 @@ impl Drop for CallHandler {
     }
 }
 
-/// Finds out who sent a request: the owner of its bearer token, or of the certificate of its
-/// connection.
+/// Authenticates a request by its bearer token, or else by the connection's client certificate.
 fn authenticate(
     headers: &HeaderMap,
     connection: &ConnectionInfo,
@@ -375,7 +374,8 @@ impl CallHandler {
         }
     }
 
-    /// Applies the port's limits to a request. A refused one gets a status in place of its body.
+    /// Applies the port's limits to a request. If the request is refused, an error status replaces
+    /// its body.
     fn admit(
         &self,
         call: &OpenCall,
@@ -388,7 +388,7 @@ impl CallHandler {
         };
         let is_common = request.uri().path().starts_with(COMMON_PATHS);
         let max = if is_common { COMMON_MESSAGE_BYTES } else { self.options.message_bytes_max };
-        // Without gRPC, only reflection reads a stream of messages.
+        // Among non-gRPC calls, only reflection has a streaming request.
         let is_one_message = !(is_grpc || is_common && request.version() == Version::HTTP_2);
         let encoding = request.headers_mut().remove(gzip::ENCODING).filter(|_| is_grpc);
         request.map(|body| {
@@ -422,7 +422,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_read_in_each_unit_and_a_malformed_one_is_ignored() {
+    fn the_grpc_timeout_header_is_parsed_in_every_unit_and_ignored_if_malformed() {
         let read = |text: &str| {
             let header = ("grpc-timeout".parse().expect("a name"), text.parse().expect("a value"));
             parse_grpc_timeout(&HeaderMap::from_iter([header]))

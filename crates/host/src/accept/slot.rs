@@ -1,14 +1,14 @@
 //! The limits of a port: how many connections it keeps open, and how much memory they use.
 //!
-//! Each open connection has a slot. When all are taken, the least valuable connections are closed
-//! for a new one ([`choose_victims`]). A connection is *protected* for some time after it has shown
-//! a live claim ([`crate::CallInfo::protect_connection`]).
+//! Each open connection has a slot. When all slots are taken, a new connection evicts those with
+//! the lowest priority ([`choose_victims`]). A connection is *protected* for some time after a
+//! request for a live claim ([`crate::CallInfo::protect_connection`]).
 //!
-//! A connection uses memory for its unfinished requests and unread responses: the bytes *held* for
-//! it. Above the limit of one connection, the call that uses the most memory is ended, so that a
-//! slow watch does not cost the client its renewals. Its open calls and the buffers that never
-//! shrink are its *overhead*. Both count towards the limits of a caller and of the port. Above
-//! these, a large connection is closed.
+//! A connection's memory has two parts. *Held* bytes are unfinished requests and unread responses.
+//! *Overhead* is open calls and buffers that never shrink. If the held bytes exceed the
+//! connection's limit, only the largest call is aborted, so that a slow watch does not break
+//! renewals. Both parts count towards the per-caller and per-port limits. Exceeding those limits
+//! closes a large connection.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -31,23 +31,23 @@ use crate::accept::work::{CallerWork, FreeItems, HTTP1_CALL_WORK, requeue};
 /// How long a client may pause within a message, or leave its responses unread.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// While the unread responses of a connection take more bytes than this, the server creates no
-/// further large response for it.
+/// The server delays large responses while a connection has more unread response bytes than this.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
 /// After this many refused calls, the peer port closes a connection, unless an earlier call was
 /// accepted.
 const REFUSALS_MAX: usize = 8;
 
-/// For how many seconds a connection is protected. A holder with a long ttl can lose its connection
-/// between two renewals, and has enough time for a new one.
+/// How long a connection is protected from eviction. A holder with a long ttl may be evicted
+/// between renewals, but has enough time to reconnect.
 const PROTECTION_SECONDS: u64 = 30;
 
 /// The threshold for a small connection; one idle session stays below it. Small connections and
 /// callers are evicted last, because they cannot have caused the memory pressure.
 const SMALL_CONNECTION_BYTES: usize = 24 << 10;
 const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
-/// Of two connections, a protected one is closed first only if it is this many times larger.
+/// A protected connection is evicted before an unprotected one only if it uses this many times more
+/// memory.
 const PROTECTED_WEIGHT: usize = 16;
 /// The memory that HTTP/2 retains per call, up to the connection's peak number of concurrent calls.
 const CALL_ENTRY_BYTES: usize = 512;
@@ -58,16 +58,15 @@ const FIRST_CALL_GRACE: Duration = Duration::from_secs(1);
 /// The sentinel byte count of a connection that was closed to free memory.
 const EVICTED: usize = usize::MAX;
 
-/// A memory limit was reached. The requester is itself the largest user, so nothing was evicted to
-/// make room.
+/// A memory limit was reached. The requester is itself the largest user, so nothing was evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full(pub(crate) &'static Limit);
 
-/// The error of a call that was ended, because it held the most bytes of its connection.
+/// The error for a call that was aborted because it used the most memory on its connection.
 pub(crate) const ENDED: Full = Full(&CONNECTION_BYTES);
 const CALLER_BYTES: Limit = PORT_BYTES.share();
 
-/// A call that holds bytes and can be ended.
+/// A call that uses memory and can be aborted to free it.
 pub(crate) trait MemoryUser: std::fmt::Debug + Send + Sync {
     fn bytes(&self) -> usize;
     /// The part of [`Self::bytes`] that belongs to unread responses.
@@ -97,7 +96,7 @@ struct Usage {
     work: Arc<CallerWork>,
 }
 
-/// An open connection, and what counts towards its limits.
+/// An open connection and its resource usage.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
     pub(crate) source: Source,
@@ -139,7 +138,8 @@ impl SlotTable {
         Arc::new(Self { max, bytes, taken })
     }
 
-    /// Takes a slot for a new connection. If necessary, closes the least valuable connections.
+    /// Takes a slot for a new connection. If necessary, evicts the connections with the lowest
+    /// priority.
     pub(crate) fn take(self: &Arc<Self>, source: Source) -> Arc<ConnectionSlot> {
         let mut taken = self.taken.lock();
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
@@ -198,7 +198,8 @@ impl SlotTable {
             while freed < PORT_BYTES.value / 64
                 && let Some(slot) = larger.pop().map(|(_, number)| &taken.slots[&number])
             {
-                // Holders and small callers lose no more connections than necessary.
+                // Evict as few connections as possible from holders and from callers with low
+                // memory usage.
                 let is_spared = slot.is_protected() || slot.caller.bytes() <= SMALL_CALLER_BYTES;
                 if is_spared && !victims.is_empty() {
                     break;
@@ -302,14 +303,14 @@ impl ConnectionSlot {
         let _charged = self.charge(bytes).map(|()| ChargeGuard(self, bytes))?;
         while self.work().is_bursting() {
             requeue().await;
-            // The bytes of a closed connection do not count any more, so they must be freed.
+            // Fail if the connection was evicted, because its memory is no longer accounted for.
             self.change_bytes(|now| now).ok_or(Full(&PORT_BYTES))?;
         }
         Ok(())
     }
 
-    /// Waits for the turn of an HTTP/1.1 call, and counts its work. Four calls per second are
-    /// exempt from waiting, as in HTTP/2.
+    /// Throttles an HTTP/1.1 call and charges its CPU cost. As in HTTP/2, four calls per second are
+    /// exempt from throttling.
     pub(crate) async fn begin_http1_call(&self) {
         if self.work().is_bursting() && !self.free_items.take(BURST_ITEMS.value / 4) {
             while self.work().is_bursting() {
@@ -372,7 +373,7 @@ impl ConnectionSlot {
         self.task.wake();
     }
 
-    /// Whether the connection must end. If not yet, the task of `context` is woken when it must.
+    /// Whether the connection must close. If not, registers the task's waker.
     pub(crate) fn poll_closed(&self, context: &Context<'_>) -> bool {
         self.task.register(context.waker());
         self.is_closed.load(Ordering::Acquire)
@@ -524,7 +525,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_the_slot_of_the_oldest_connection_of_the_largest_caller() {
+    fn a_full_table_evicts_the_oldest_connection_from_the_caller_with_the_most_connections() {
         let slots = SlotTable::new(6);
         let taken = take(&slots, [(1, 1), (2, 2), (3, 3), (2, 4), (2, 5), (3, 6)]);
         take(&slots, [(4, 7)]);
@@ -532,7 +533,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn one_caller_has_half_of_the_slots_and_replaces_its_own_connections() {
+    fn a_caller_at_half_of_the_connection_limit_evicts_its_own_connections() {
         let slots = SlotTable::new(6);
         let taken = take(&slots, [(2, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6)]);
         assert_eq!(closed(&taken), [2, 3]);
@@ -540,7 +541,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_with_an_open_call_and_a_new_one_are_ended_after_the_idle_ones() {
+    async fn idle_connections_are_evicted_before_active_or_new_connections() {
         let slots = SlotTable::new(6);
         let taken = take(&slots, [(1, 1), (1, 2)]);
         let _call = OpenCall::new(&taken[0]);
@@ -552,7 +553,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn the_more_calls_an_address_starts_the_longer_its_connections_wait() {
+    async fn connections_are_throttled_longer_when_their_ip_starts_more_calls() {
         let slots = SlotTable::new(6);
         let [busy, neighbour, other] = take(&slots, [(1, 1), (1, 2), (2, 3)]);
         let all = [&busy, &neighbour, &other];
@@ -568,7 +569,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_bursting_address_waits_in_order_and_does_not_delay_others() {
+    async fn a_burst_from_one_ip_is_served_in_order_and_does_not_delay_other_ips() {
         let slots = SlotTable::new(100);
         let (done, mut order) = tokio::sync::mpsc::unbounded_channel();
         for slot in take(&slots, [(1, 1), (1, 2), (1, 3), (1, 4), (2, 5)]) {
@@ -585,7 +586,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_keeps_its_slot_until_its_protection_ends() {
+    async fn a_protected_connection_is_skipped_for_eviction_until_its_protection_expires() {
         let slots = SlotTable::new(4);
         let taken = take(&slots, [(1, 1), (1, 2)]);
         taken[0].protect();
@@ -597,7 +598,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn protected_connections_keep_nobody_out_and_lose_only_an_eighth_to_a_flood() {
+    fn a_connection_flood_evicts_only_an_eighth_of_the_protected_connections() {
         let slots = SlotTable::new(8);
         let taken = take(&slots, [1, 2, 3, 4, 5, 6, 7, 8].map(|number| (number % 2, number)));
         taken.iter().for_each(|slot| slot.protect());
@@ -606,7 +607,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_new_connection_gets_memory_even_if_protected_ones_use_the_whole_share() {
+    fn a_new_connection_gets_memory_even_if_protected_connections_use_the_whole_quota() {
         let slots = SlotTable::new(100);
         let taken = take(&slots, [(1, 1), (1, 2), (1, 3)]);
         for (slot, part) in taken.iter().zip([1, 3]) {
@@ -617,7 +618,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_largest_connection_is_closed_when_its_caller_exceeds_its_share() {
+    fn the_connection_with_the_most_memory_is_closed_when_its_caller_exceeds_the_quota() {
         let slots = SlotTable::new(100);
         let taken: Vec<_> = (1..=6).map(|number| slots.take(source(1, number))).collect();
         let calls: Vec<_> = taken.iter().map(OpenCall::new).collect();

@@ -1,8 +1,8 @@
 //! The HTTP/2 flow-control windows of both daemons: how much a client may send before the server
 //! reads it.
 //!
-//! Flow control must slow a fast client down before anything else does. With the default windows,
-//! two other effects would come first:
+//! Flow control must slow a fast client down before any other limit is hit. With the default
+//! windows, two problems would occur first:
 //!
 //! - `h2` limits the overhead of unread small DATA frames. For each frame below 256 bytes, it
 //!   counts the difference to 256. If the sum exceeds half of the connection's window, `h2` closes

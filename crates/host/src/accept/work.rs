@@ -1,8 +1,8 @@
-//! Estimates the CPU time that clients cause, so that a port can serve them in turns.
+//! Estimates the CPU time that clients cause, so that a port can schedule them fairly.
 //!
-//! The unit of *work* is one received byte. A connection has a turn of [`ROUND_WORK`], and then
-//! waits for a *round*: until all tasks that were ready have run. The connections of a caller also
-//! share [`BURST_WORK`], because thousands of connections could use their turns together.
+//! The unit of *work* is the CPU cost of one received byte. After [`ROUND_WORK`] units, a
+//! connection yields for one *round*, that is, until all ready tasks have run. The connections of a
+//! caller also share the budget [`BURST_WORK`], because a caller can open thousands of them.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -32,8 +32,9 @@ pub(crate) const ROUND_WORK: usize = 32 * CALL_WORK;
 /// The work that all connections of a caller may cause before other tasks run. Above it, the caller
 /// is *bursting*.
 pub(crate) const BURST_WORK: usize = 512 * CALL_WORK;
-/// A connection's free work per second, so that a client that only renews never waits behind the
-/// other connections of its address. It is also the turn of a connection whose caller is bursting.
+/// A connection's unthrottled work per second, so that a client that only renews is not delayed by
+/// other connections from its address. It is also the per-round budget while the caller is
+/// bursting.
 pub(crate) const FREE_WORK: usize = 4 * CALL_WORK;
 /// The bytes that a call may decode for free. Further bytes are charged to its caller as work,
 /// because a client could save up hundreds of messages and complete them all at once.
@@ -51,15 +52,14 @@ pub(crate) fn frame_work(counts: &FrameCounts, memory: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct CallerWork {
     recent: AtomicUsize,
-    /// Held by the one connection that waits for its rounds, while others queue for this lock.
-    /// Protected connections have the second lock for themselves.
+    /// Serializes the connections that are throttled. Protected connections use the second lock.
     waiting: [tokio::sync::Mutex<()>; 2],
 }
 
 impl CallerWork {
     pub(crate) fn add(self: &Arc<Self>, work: usize) {
-        // A task resets the count after the tasks that are ready now. It is started only at a
-        // quarter of the limit, because a task for each read would be expensive.
+        // A spawned task resets the counter after the ready tasks have run. It is spawned only when
+        // the counter reaches a quarter of the limit, because one task per read would be expensive.
         let before = self.recent.fetch_add(work, Ordering::Relaxed);
         if (before..before + work).contains(&(BURST_WORK / 4)) {
             let caller = self.clone();
@@ -112,8 +112,8 @@ impl FreeItems {
     }
 }
 
-/// Puts this task behind those that are ready. `yield_now` would not keep the order of the tasks
-/// that wait, so one of them could starve.
+/// Moves this task to the back of the run queue. `yield_now` does not preserve the order of tasks,
+/// so a task could starve.
 pub async fn requeue() {
     let mut has_waited = false;
     poll_fn(|context| {
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_has_a_few_free_items_in_each_second() {
+    async fn the_budget_of_unthrottled_items_per_connection_refills_every_second() {
         let items = FreeItems::new();
         let free = || (0..10).filter(|_| items.take(BURST_ITEMS.value)).count();
         assert!(!items.take(5_000));

@@ -43,7 +43,8 @@ impl ConfigSources {
         Self { file, variables: variables.collect() }
     }
 
-    /// Names the origin of `key` for an error message: its variable if set, otherwise all sources.
+    /// Describes the origin of `key` for an error message: its variable if set, otherwise all
+    /// sources.
     fn origin(&self, key: &str) -> String {
         let variable = variable_name(key);
         match (&self.file, self.variables.is_empty()) {
@@ -78,7 +79,7 @@ pub enum BadConfig {
     /// The file is not TOML, has an unknown key, or a value of the wrong type.
     #[error("the file is not a valid config")]
     Form(#[from] BadToml),
-    /// A variable names no key, or has a value of the wrong type.
+    /// A variable does not match any config key, or has a value of the wrong type.
     #[error(transparent)]
     Variable(#[from] BadVariable),
     /// A value is not allowed, or contradicts another one.

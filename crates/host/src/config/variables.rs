@@ -1,7 +1,7 @@
 //! Settings from the environment: `LEASEHOLD__TIMING__HEARTBEAT` sets `heartbeat` in `[timing]`.
 //!
 //! The separator has two underscores, because keys contain single ones, and because Kubernetes sets
-//! `LEASEHOLD_PORT` for a Service with this name. A near miss such as `LEASEHOLD_ACCESS` is an
+//! `LEASEHOLD_PORT` for a Service with this name. A misspelling such as `LEASEHOLD_ACCESS` is an
 //! error, because the daemon would otherwise run without the protection that its operator expects.
 
 use std::ffi::OsStr;
@@ -23,7 +23,7 @@ const SECURITY_WORDS: [&str; 13] = [
 /// What is wrong with a variable. The error shows no value, because a value can be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum BadVariable {
-    /// The name has a wrong separator or lowercase letters, or names a whole section.
+    /// The name has a wrong separator or lowercase letters, or refers to a whole section.
     #[error(
         "this is not a setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, with two underscores \
          and in capitals, or unset it"
@@ -31,8 +31,8 @@ pub enum BadVariable {
     Name,
     /// The client-side CA variable is set, but the port does not authenticate clients.
     #[error(
-        "only clients read this variable, so this server would ask for no certificates; set \
-         {PREFIX}TLS__CA, or {PREFIX}TLS__CERTIFICATE_NEEDED=false if everybody may connect"
+        "only clients read this variable, so this server would not require client certificates; \
+         set {PREFIX}TLS__CA, or {PREFIX}TLS__CERTIFICATE_NEEDED=false if everybody may connect"
     )]
     ClientCa,
     /// The value is not text.
@@ -53,7 +53,8 @@ pub fn is_leasehold_variable(name: &OsStr) -> bool {
 pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
     let name = name.to_lowercase().replace(['-', '.'], "_");
     let rest = name.trim_start_matches("leasehold").trim_start_matches('_');
-    // Kubernetes sets variables with these words for each Service. No key has them.
+    // Kubernetes sets variables with these words for each Service. No config key contains these
+    // words.
     let is_of_service = rest.split('_').any(|word| matches!(word, "port" | "service"));
     // Strips a daemon name before the key, as in `LEASEHOLD_STORE_ENGINE`.
     let bare = ["store_", "server_", "node_"].iter().find_map(|it| rest.strip_prefix(it));

@@ -1,8 +1,8 @@
 //! Converts between proto3 JSON and protobuf.
 //!
-//! A conversion takes about ten times as long as decoding protobuf. So small ones are charged to
-//! their client as work. Large ones run on another thread, one at a time and round-robin between
-//! clients, because each would delay all renewals by many milliseconds.
+//! A conversion takes about ten times as long as decoding protobuf. So small conversions are
+//! charged to the client's CPU budget. Large conversions run on another thread, one at a time and
+//! round-robin between clients, because each would delay all renewals by many milliseconds.
 
 use std::collections::BTreeSet;
 use std::fmt;

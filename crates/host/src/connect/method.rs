@@ -1,4 +1,4 @@
-//! The methods that HTTP serves. Sessions, write streams and admin calls need gRPC.
+//! The methods available over HTTP/JSON. Sessions, write streams and admin calls need gRPC.
 
 use std::sync::LazyLock;
 

@@ -50,7 +50,7 @@ struct Connect {
     converter: Converter,
 }
 
-/// A request whose head is valid.
+/// A request with a valid method, path and headers.
 #[derive(Clone, Copy)]
 struct Call {
     method: &'static Method,

@@ -45,7 +45,7 @@ impl HttpSection {
     ) -> Result<MonitorConfig, BadField> {
         let listen = self.listen.map(|text| listen_address("http.listen", &text)).transpose()?;
         if let Some(same) = listen.filter(|it| it.port() != 0 && taken.contains(it)) {
-            return Err(BadField::new("http.listen", same.to_string(), "a port of its own"));
+            return Err(BadField::new("http.listen", same.to_string(), "a separate port"));
         }
         if self.tls && security.tls.is_none() {
             let allowed = "false, or a certificate in the section [tls]";
@@ -100,7 +100,7 @@ impl Prefixes {
         self.0.iter().position(has).unwrap_or(self.0.len())
     }
 
-    /// Whether a resource of this group can start with `prefix`.
+    /// Whether this resource group can contain a name that starts with `prefix`.
     pub fn may_have(&self, group: usize, prefix: &str) -> bool {
         group == self.group_of(prefix) || self.0.get(group).is_some_and(|it| it.starts_with(prefix))
     }

@@ -1,5 +1,5 @@
-//! The HTTP port: `/metrics`, `/livez` and `/readyz`. It has a thread of its own, so it answers
-//! while the daemon replays its log, and when a thread of the daemon is stuck.
+//! The HTTP port: `/metrics`, `/livez` and `/readyz`. It has its own thread, so it answers while
+//! the daemon replays its log, and when a thread of the daemon is stuck.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -25,7 +25,7 @@ pub const HTTP_THREAD: &str = "leasehold-http";
 
 /// `/livez` fails if a thread is stuck for this long.
 const STUCK_MAX: Duration = Duration::from_secs(30);
-/// The pause before each scrape, and before each check of the readiness. These requests need no
+/// The pause before each scrape, and before each readiness check. These requests need no
 /// permission, so they must not keep the daemon or its database busy.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The content type of metrics. The other responses are plain text, so they use it too.
@@ -102,7 +102,7 @@ async fn answer(
 }
 
 impl Monitor {
-    /// Ignores the quorum and the database, because a restart repairs neither.
+    /// Ignores the quorum and the database, because restarting the daemon would not fix them.
     fn check_live(&self) -> Result<(), String> {
         let threads = self.threads.lock();
         let stuck = threads.iter().find(|(_, ticked)| ticked.elapsed() >= STUCK_MAX);
@@ -181,7 +181,7 @@ mod tests {
     use crate::monitor::DaemonKind;
 
     #[tokio::test(start_paused = true)]
-    async fn a_daemon_is_live_until_a_thread_is_stuck_and_is_unready_while_it_starts_or_stops() {
+    async fn liveness_fails_on_a_stuck_thread_and_readiness_fails_during_startup_and_shutdown() {
         let monitor = Monitor::new(DaemonKind::Node, Default::default(), Arc::new(MachineClock));
         let ticks = tokio::spawn(monitor.watch_thread("clients"));
         tokio::time::sleep(2 * STUCK_MAX).await;

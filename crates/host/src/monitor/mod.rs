@@ -117,7 +117,7 @@ impl fmt::Debug for Monitor {
 
 impl Monitor {
     /// Creates a monitor that collects metrics, without starting a thread or opening a port. The
-    /// simulator needs no more.
+    /// simulator uses it in this state.
     pub fn new(kind: DaemonKind, prefixes: Prefixes, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             started: (clock.read().boot, clock.wall_clock_ms()),
@@ -177,8 +177,8 @@ impl Monitor {
         self.ports.lock().push((status, connections_max, announced_host.map(str::to_owned)));
     }
 
-    /// Ticks forever, so that `/livez` notices if the thread of this task is stuck. On the first
-    /// thread that is watched, the lateness of the ticks counts as pauses.
+    /// Ticks forever, so that `/livez` notices if the thread of this task is stuck. Late ticks on
+    /// the first watched thread are recorded as process pauses.
     pub fn watch_thread(self: &Arc<Self>, name: &'static str) -> impl Future<Output = ()> + use<> {
         let (monitor, mut threads) = (self.clone(), self.threads.lock());
         let index = threads.len();
@@ -231,7 +231,7 @@ impl Monitor {
     pub async fn check_ready(&self) -> Result<(), String> {
         match self.daemon() {
             _ if self.is_stopping.load(Ordering::Relaxed) => Err("it is stopping".into()),
-            None => Err("it is starting, and still reads its data".into()),
+            None => Err("it is starting, and is still loading its data".into()),
             Some(daemon) => daemon.check_ready().await,
         }
     }
@@ -241,7 +241,7 @@ impl Monitor {
         self.started.1
     }
 
-    /// Notes that a client has just saved a backup.
+    /// Records that a client has just saved a backup.
     pub fn record_backup(&self) {
         self.last_backup_ms.store(self.clock.wall_clock_ms(), Ordering::Relaxed);
     }
@@ -261,7 +261,7 @@ impl Monitor {
         pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, ..Default::default() }
     }
 
-    /// The fields in the response to `Diagnose` that both daemons fill in the same way.
+    /// Fills in the `Diagnose` fields that are common to nodes and stores.
     pub async fn diagnose(&self, context: &Context) -> pb::DiagnoseResponse {
         let report = self.report().await;
         let is_operator = context.may(Permission::Admin, "") || context.may(Permission::Force, "");

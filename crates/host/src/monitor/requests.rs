@@ -21,7 +21,7 @@ use super::{DaemonKind, Monitor};
 use crate::context::Context;
 
 const OUTCOMES: [&str; 3] = ["ok", "refused", "fault"];
-/// How many pairs of a client and a limit are remembered, and for how long.
+/// The maximum number of tracked (client, limit) pairs, and their retention time.
 const REFUSALS_MAX: usize = 64;
 const REFUSALS_KEPT_MS: u64 = 15 * 60_000;
 

@@ -15,7 +15,7 @@ pub fn certificate_dates(in_use: &CertificatesInUse) -> Vec<Certificate> {
     let dates = |(file, all): &(PathBuf, Vec<_>)| -> Vec<_> {
         all.iter().filter_map(|der| dates_of(file.display().to_string(), der)).collect()
     };
-    // A chain expires with its earliest certificate, but one valid CA is enough.
+    // A chain expires as soon as any of its certificates does, but one valid CA is enough.
     let of_chain = in_use.chain.iter().flat_map(dates).min_by_key(|it| it.end_ms);
     let of_ca = in_use.ca.iter().flat_map(dates).max_by_key(|it| it.end_ms);
     of_chain.into_iter().chain(of_ca).collect()
@@ -47,7 +47,7 @@ impl ExpiringCertificates {
         }
     }
 
-    /// The field `file` of each certificate is its principal.
+    /// Lists the expiring certificates. The `file` field contains the client's principal.
     pub fn list(&self, now_ms: u64) -> Vec<Certificate> {
         self.0.lock().iter().filter(|it| it.end_ms + Self::KEPT_MS > now_ms).cloned().collect()
     }

@@ -13,7 +13,7 @@ use tokio_rustls::rustls::ServerConnection;
 
 use crate::tls::server::TlsServer;
 
-/// The first byte of a TLS connection. One without TLS begins with a letter.
+/// The first byte of a TLS connection. A plaintext connection begins with a letter.
 const HANDSHAKE: u8 = 0x16;
 
 /// The response to HTTP/1.1 without TLS. curl would report a TLS alert as "HTTP/0.9".
@@ -57,7 +57,8 @@ pub(crate) async fn handshake(
     let accepted = acceptor.accept(limited).into_fallible().await;
     let mut stream = accepted.map_err(|(error, limited)| match limited.reader().limit() {
         0 => refuse(io::Error::other("the handshake is too long")),
-        // A client drops its other connections when one node has answered. That is not a refusal.
+        // Do not log a disconnect as a refusal. Clients drop their other connections once one node
+        // responds.
         _ if error.kind() != io::ErrorKind::InvalidData => error,
         _ => refuse(error),
     })?;

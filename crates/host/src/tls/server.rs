@@ -42,7 +42,8 @@ impl TlsServer {
         Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
     }
 
-    /// Reads the certificate and the key for a port with HTTP/1.1, which asks for no certificate.
+    /// Loads the certificate and key for an HTTP/1.1 port, which does not request client
+    /// certificates.
     pub fn for_http(files: &TlsFiles) -> Result<Self, LoadError> {
         Self::for_protocols(&TlsFiles { ca: None, ..files.clone() }, false, &[HTTP1])
     }

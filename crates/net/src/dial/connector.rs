@@ -24,10 +24,9 @@ use crate::reload::{LoadError, Reloadable};
 use crate::stream::ByteStream;
 use crate::tls::config::{CertificatesInUse, TlsClient, TlsFiles};
 
-/// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which
-/// grows after each such failure. The lookup of a name does not count. The connection is pinged at
-/// intervals of `keepalive`, idle or not, and closed if a ping is not answered within the same
-/// time.
+/// Builds the endpoint for an address. `connect` is the TCP connect timeout, excluding the DNS
+/// lookup; it grows after each timeout. `keepalive` is both the ping interval and the ping timeout.
+/// Idle connections are pinged too.
 pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> Endpoint {
     Endpoint::from_shared(format!("http://{address}"))
         .expect("a checked address makes a URI")
@@ -113,7 +112,7 @@ pub trait Connector: Debug + Send + Sync + 'static {
     ///
     /// Waits without a time limit for the first lookup of a name, and is ready immediately
     /// afterwards. The lookup continues if the future is dropped. [`no_answer`](crate::no_answer)
-    /// has the error text for that case.
+    /// provides the error text for a timeout.
     #[doc(hidden)]
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         ready(vec![endpoint.clone()]).boxed()

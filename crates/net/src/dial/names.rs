@@ -141,7 +141,7 @@ impl State {
     fn describe_slowness(&self, host: &str) -> Option<String> {
         let running = self.running_since.map(|since| ("is still running after", since.elapsed()));
         let mut times = [running, self.last.map(|(_, took)| ("took", took))];
-        // With known addresses, no connection waits for the running lookup.
+        // If addresses are cached, connections do not wait for the running lookup.
         times.rotate_left(usize::from(!self.known.is_empty()));
         let (how, time) = times.into_iter().flatten().find(|(_, time)| *time >= SLOW_LOOKUP)?;
         Some(format!("the DNS lookup of {host} {how} {time:.1?}; check the name servers"))
@@ -181,8 +181,8 @@ pub fn describe_slow_lookup(address: &Address) -> Option<String> {
     names.get(&key(address.host()))?.0.borrow().describe_slowness(address.host())
 }
 
-/// The error text for an address that has not answered in time. Mentions a slow lookup.
+/// The error text for an address that has not responded in time. Mentions a slow lookup.
 pub fn no_answer(address: &Address) -> String {
     let cause = describe_slow_lookup(address).map(|slowness| format!(": {slowness}"));
-    format!("{address} did not answer in time{}", cause.unwrap_or_default())
+    format!("{address} did not respond in time{}", cause.unwrap_or_default())
 }

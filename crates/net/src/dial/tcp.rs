@@ -18,7 +18,7 @@ use crate::dial::names::DnsEntry;
 use crate::stream::ByteStream;
 use crate::tls::config::TlsClient;
 
-/// The head start of each address over the next one.
+/// The delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// Upper limit for doubling the connect timeout.
 const CONNECT_CEILING: Duration = Duration::from_secs(5);
@@ -106,7 +106,8 @@ impl Dialer {
         }
     }
 
-    /// Each timeout doubles the next one, until a connection is made within the configured time.
+    /// Opens a TCP connection. The timeout doubles each time it expires, until a connection
+    /// succeeds within the configured time.
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let (began, doublings) = (Instant::now(), self.doublings.load(Ordering::Relaxed));
         let doubled = self.connect_timeout.saturating_mul(2_u32.saturating_pow(doublings));
@@ -191,7 +192,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_dns_lookup_is_reported_and_survives_timeouts() {
+    async fn a_slow_dns_lookup_is_reported_and_continues_after_calls_time_out() {
         let (address, listener, answer) = name("slow").await;
         let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, TIMEOUT));
         let calls = async {
@@ -240,7 +241,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "only Linux has 127.0.0.2")]
-    async fn addresses_that_refuse_or_drop_packets_do_not_hide_the_one_that_works() {
+    async fn dialing_skips_addresses_that_refuse_connections_or_drop_packets() {
         let (address, listener, answer) = name("several").await;
         let _dead = dead(listener.local_addr().unwrap().port()).await;
         answer.send("127.0.0.2 127.0.0.3 127.0.0.1").unwrap();

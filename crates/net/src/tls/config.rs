@@ -128,7 +128,7 @@ pub fn load_tls<T: Send + Sync + 'static>(
 ) -> Result<Reloadable<LoadedTls<T>>, LoadError> {
     let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
-        let source = BadTls::Missing("the certificate of this key, or the key of this certificate");
+        let source = BadTls::Missing("either the certificate or its private key");
         return Err(LoadError::Invalid { path: path.clone(), source: source.into() });
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_without_its_key_is_refused_and_not_left_out() {
+    fn loading_fails_if_only_the_certificate_or_only_the_key_is_configured() {
         let file = || Some(PathBuf::from("worker"));
         for (certificate, key) in [(file(), None), (None, file())] {
             let files = TlsFiles { certificate, key, ca: Some("ca.pem".into()) };

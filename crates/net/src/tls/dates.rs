@@ -15,8 +15,8 @@ fn errors(pem: &[u8]) -> impl Iterator<Item = Option<String>> {
     CertificateDer::pem_slice_iter(pem).map_while(Result::ok).map(|der| date_error(&der))
 }
 
-/// Verifies the certificate without any CA. That always fails, but webpki checks the dates first.
-/// So the client needs no second parser.
+/// Checks the validity period by verifying the certificate without a CA. Verification always fails,
+/// but webpki reports date errors first. This avoids a second X.509 parser in the client.
 fn date_error(der: &CertificateDer<'_>) -> Option<String> {
     let date = |time: UnixTime| {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
@@ -28,7 +28,7 @@ fn date_error(der: &CertificateDer<'_>) -> Option<String> {
         Error::CertNotValidYet { not_before, .. } => {
             format!("is not valid before {}", date(not_before))
         }
-        Error::InvalidCertValidity => "ends before it begins".to_owned(),
+        Error::InvalidCertValidity => "has an expiry date before its start date".to_owned(),
         _ => return None,
     };
     Some(format!(
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_expired_or_not_yet_valid_replaces_no_valid_one() {
+    fn an_expired_or_not_yet_valid_certificate_does_not_replace_a_valid_one() {
         for (old, new, as_chain, as_ca) in [
             ("v", "vv", true, true),
             ("v", "e", false, false),

@@ -5,8 +5,7 @@
 //! measures, so slow disks and links need no other settings. No timeout decides whether a lease has
 //! ended, because leases end by lease time.
 //!
-//! The interval between stamps is not here. It is a replicated setting, so that every leader uses
-//! the same value.
+//! `stamp_interval_ms` is a replicated setting, so that every leader uses the same value.
 
 use std::time::Duration;
 
@@ -19,11 +18,11 @@ pub struct Timing {
     /// Interval between the leader's heartbeats. At most a third of `election_min`, so that one
     /// lost packet does not cause an election.
     pub heartbeat: Duration,
-    /// Shortest random delay before a follower that no longer trusts its leader starts an election.
+    /// Minimum random delay before a follower that suspects its leader starts an election.
     pub election_min: Duration,
-    /// Longest random delay before an election, and also how long a follower trusts a silent
-    /// leader. So a failover after silence takes `election_max`, plus the random delay, plus two
-    /// round trips.
+    /// Maximum random delay before an election. It is also the timeout after which a follower
+    /// suspects its leader. So replacing an unresponsive leader takes `election_max`, plus the
+    /// random delay, plus two round trips.
     pub election_max: Duration,
     /// Interval between two probes, with which a node measures the link to another member.
     pub probe: Duration,
@@ -38,12 +37,11 @@ pub struct Timing {
     /// Initial timeout for sending a snapshot to a peer and installing it there.
     pub snapshot_whole: Duration,
     /// How long a leader keeps serving without responses from a majority. Four times
-    /// `election_max`, because a disk that stalls for half a second is no reason to elect another
-    /// leader.
+    /// `election_max`, because a disk that stalls for half a second should not cause an election.
     pub quorum_timeout: Duration,
     /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times
     /// `election_max`: long enough to hide an ordinary failover from clients, and short enough that
-    /// a node that is cut off refuses them soon.
+    /// a partitioned node fails requests quickly.
     pub leaderless_timeout: Duration,
     /// How long a request may take in total before its outcome is reported as unknown. Enough for
     /// two failovers, and at least 2 s.
@@ -51,10 +49,10 @@ pub struct Timing {
     /// How long a linearizable read may wait until the leader is confirmed and this node has caught
     /// up.
     pub barrier_deadline: Duration,
-    /// How long a leader that hands over waits for its successor. Then it steps down.
+    /// Timeout of a leadership transfer. When it expires, the old leader steps down.
     pub hand_over: Duration,
-    /// How long a member must be silent before the leader replaces it by a node on an empty disk
-    /// that has the same name and address. Zero disables this.
+    /// How long a member must be unreachable before the leader replaces it by a node on an empty
+    /// disk that has the same name and address. Zero disables this.
     pub replace_emptied: Duration,
 }
 
@@ -82,20 +80,21 @@ impl Timing {
         }
     }
 
-    /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A
-    /// failover after silence takes about half a second. Ten minutes with saturated CPUs caused no
-    /// election (tests/comparison/limits.py). No lease is lost in a spurious election.
+    /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms.
+    /// Replacing an unresponsive leader takes about half a second. Ten minutes with saturated CPUs
+    /// caused no election (tests/comparison/limits.py). No lease is lost in a spurious election.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }
 
-    /// How long a silent leader or majority still counts as alive, given the majority's latency.
+    /// How long an unresponsive leader or majority still counts as alive, given the majority's
+    /// latency.
     pub(crate) fn trust(&self, latency: Duration) -> Duration {
         self.election_max + latency * 2
     }
 
-    /// [`Timing::quorum_timeout`] adjusted for the majority's latency. The leader then stays quiet
-    /// for the same time, which is long enough for its followers to begin an election.
+    /// [`Timing::quorum_timeout`] adjusted for the majority's latency. The leader then stops
+    /// sending for the same time, which is long enough for its followers to begin an election.
     pub(crate) fn quorum_timeout_at(&self, latency: Duration) -> Duration {
         self.quorum_timeout + latency * 4
     }
@@ -103,7 +102,7 @@ impl Timing {
     /// Checks that the durations are allowed and consistent.
     ///
     /// # Errors
-    /// [`BadField`] names the first invalid duration.
+    /// [`BadField`] for the first invalid duration.
     pub fn check(&self) -> Result<(), BadField> {
         let ms = Duration::from_millis;
         let bounds = [
@@ -137,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_slower_than_a_third_of_an_election_is_refused() {
+    fn a_heartbeat_interval_above_a_third_of_the_election_timeout_is_refused() {
         let slow = Timing { heartbeat: Duration::from_millis(51), ..Timing::quick() };
         assert_eq!(slow.check().expect_err("too slow").field, "timing.heartbeat");
     }
 
     #[test]
-    fn election_bounds_must_leave_room_for_jitter() {
+    fn the_election_timeout_range_must_allow_for_jitter() {
         let ms = Duration::from_millis;
         let narrow = Timing::new(ms(50), ms(300), ms(300));
         assert_eq!(narrow.check().expect_err("no room").field, "timing.election_min");

@@ -3,8 +3,8 @@
 //! When a process dies, the OS closes its connections, and refuses new ones. A follower suspects
 //! its leader only if it sees both, because a proxy can close a connection to a healthy leader.
 //!
-//! A firewall can cause both, too. The follower's pre-vote then fails, because the other nodes
-//! still trust the leader. A refused connection counts as evidence only shortly after the old
+//! A firewall can cause the same symptoms. The follower's pre-vote then fails, because the other
+//! nodes still trust the leader. A refused connection counts as evidence only shortly after the old
 //! connection closed. So this follower soon trusts the heartbeats again, and does not support the
 //! pre-votes of others.
 
@@ -36,9 +36,9 @@ pub(super) async fn run<RT: AsyncRuntime>(replica: &Replica<RT>, refusals: &Noti
     }
 }
 
-/// Notifies `refusals` of each refused connection, so several times per crash. The first pre-vote
-/// may come before another follower has noticed the crash, and late appends can make the dead
-/// leader look alive again.
+/// Notifies `refusals` of every refused connection. One notification is not enough: the first
+/// pre-vote may come before another follower has noticed the crash, and late appends can make the
+/// dead leader look alive again.
 async fn watch<RT: AsyncRuntime>(
     replica: &Replica<RT>,
     leader: Option<&MemberRecord>,

@@ -1,13 +1,14 @@
 //! Starts elections, and decides how to respond to other candidates.
 //!
-//! The consensus library counts the votes, but its timers are off, because they cannot follow the
+//! The consensus library counts the votes, but its timers are off, because they cannot adapt to the
 //! measured latencies. An election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a node
-//! that cannot win does not depose a leader. Three rules make it succeed however slow disks and
-//! links are:
+//! that cannot win does not depose a leader. Three rules let elections succeed even with slow disks
+//! and links:
 //!
-//! * A round of pre-votes does not end the rounds before it. A late majority still counts.
-//! * A node that is voting refuses pre-votes and asks for none, for as long as an election takes at
-//!   the measured latency.
+//! * A new pre-vote round does not cancel earlier rounds, so late responses can still form a
+//!   majority.
+//! * While an election is in progress, a node neither grants nor requests pre-votes. The election's
+//!   duration is estimated from the measured latency.
 //! * If two nodes request pre-votes concurrently, the one with the shorter log or the smaller id
 //!   yields. It does so only once, because the other may be unable to win.
 //!
@@ -94,7 +95,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
         Self { replica, candidacy: Mutex::new(candidacy) }
     }
 
-    /// Ticks the failure detectors and stands for election, until the node stops.
+    /// Ticks the failure detectors and starts elections, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut rounds, mut delay) = (FuturesUnordered::new(), self.random_delay());
         let mut next_tick = RT::Instant::now();
@@ -151,8 +152,8 @@ impl<RT: AsyncRuntime> Elections<RT> {
         self.candidacy.lock().since.tick(RT::Instant::now(), timing.heartbeat);
     }
 
-    /// Enters the next phase and returns it, if it is time. `won` says that a round of pre-votes
-    /// has just succeeded.
+    /// Enters and returns the next phase, if it is due. `won` is true if a pre-vote round has just
+    /// succeeded.
     fn advance(&self, won: bool, delay: Duration) -> Option<Phase> {
         let (may_campaign, is_alone) = self.may_campaign();
         let latency =
@@ -183,8 +184,8 @@ impl<RT: AsyncRuntime> Elections<RT> {
         Some(next)
     }
 
-    /// Whether this node may stand for election, and whether it is the only voter. A removed voter
-    /// may stand until its removal is committed, because it may have the only log that can complete
+    /// Whether this node may campaign, and whether it is the only voter. A removed voter may
+    /// campaign until its removal is committed, because it may have the only log that can complete
     /// the change.
     fn may_campaign(&self) -> (bool, bool) {
         let leader_view = &self.replica.leader_view;
@@ -220,8 +221,8 @@ impl<RT: AsyncRuntime> Elections<RT> {
         true
     }
 
-    /// Answers a pre-vote. Terms do not matter here, because a candidate learns a higher one from
-    /// the real votes.
+    /// Handles a pre-vote. Terms do not matter here, because a candidate learns of a higher term
+    /// from the real votes.
     pub(crate) fn answer_pre_vote(&self, request: &VoteRequest<RT>) -> VoteResponse<RT> {
         let now = self.replica.leader_view.metrics.borrow_watched().clone();
         let (last, has_leader) = (self.replica.log.last(), self.has_leader());

@@ -1,9 +1,10 @@
 //! The prober task: calls every other member at intervals, and measures the round trips.
 //!
 //! Heartbeats go only from the leader to its followers. The probes add the other directions. They
-//! measure every link, keep the connections open that a failover needs, and show which member can
-//! call which. A leader that the majority cannot call gets no forwarded requests, so it hands over
-//! to a member that is better connected. A leader whose disk hangs also transfers leadership.
+//! measure every link, keep the connections open that a failover needs, and show which members can
+//! reach each other. A leader that the majority cannot call gets no forwarded requests, so it
+//! transfers leadership to a member that is better connected. A leader whose disk hangs also
+//! transfers leadership.
 
 use std::sync::Arc;
 
@@ -19,8 +20,9 @@ use crate::peer::transport::{Lane, PeerFault};
 use crate::replica::Replica;
 use crate::status::NodeFailure;
 
-/// A leader hands over when this many rounds in a row found a better member. After an outage the
-/// responses return one by one, so a single round can mislead.
+/// A leader transfers leadership after this many consecutive probe rounds have found a
+/// better-connected member. One round is not enough, because peers recover at different times after
+/// an outage.
 const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 
 /// Runs until the node stops. A slow probe stays in flight while the next ones start.
@@ -113,8 +115,8 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     }
 }
 
-/// The voter with the highest priority above that of this leader. Without such a voter the leader
-/// stays, because it can still serve some clients.
+/// The voter with the highest priority, if it exceeds this leader's priority. Otherwise this node
+/// stays the leader, because it can still serve some clients.
 fn better_leader<RT: AsyncRuntime>(replica: &Replica<RT>) -> Option<NodeId> {
     let own = Some(replica.latencies.own_priority());
     replica.successor(&replica.metrics(), |id| replica.latencies.priority(id) > own)

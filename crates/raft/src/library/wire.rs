@@ -24,7 +24,8 @@ use crate::secret::ClusterSecret;
 /// Advice for data that has a valid checksum but cannot be decoded. Printed before
 /// [`leasehold_disk::ADVICE`].
 pub(crate) const MAY_BE_NEWER: &str = "its checksum is valid, so it may have data that only a \
-    newer version of leasehold reads: start the version that ran here last. Failing that";
+    newer version of leasehold reads: start the version that ran here last. If that does not \
+    help";
 
 /// A field of a message is missing or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +117,7 @@ pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership
     }
     let id = present(ClusterId::new(&cluster_id).ok(), "membership.cluster_id")?;
     let secret = present(ClusterSecret::read(&secret), "membership.secret")?;
-    // A state that cannot be restored would stop this node now and at every restart.
+    // Validate the state, because an invalid one would crash this node now and at every restart.
     present(LeaseState::restore(&initial_state).ok(), "membership.initial_state")?;
     let cluster = Arc::new(ClusterKey { id, secret, initial_state });
     let leavers: Arc<[Member]> =

@@ -65,9 +65,8 @@ impl StoreBuilder<Types<TokioRuntime>, Store, Machine, tempfile::TempDir> for Re
     }
 }
 
-/// Runs all tests of the library but the last one, which sends a snapshot. Its members all have the
-/// same disk, and a snapshot with such a list is refused. `tests/all/snapshots.rs` sends snapshots
-/// with real members.
+/// Runs the library's test suite, except the snapshot transfer test. That test gives all members
+/// the same disk id, which this crate refuses. `tests/all/snapshots.rs` covers snapshot transfer.
 fn conforms<G: Send + Sync>(builder: impl StoreBuilder<Types<TokioRuntime>, Store, Machine, G>) {
     let last = TokioRuntime::run(async { Suite::test_all(builder).await });
     let last = last.expect_err("the members of the last test have one disk");
@@ -75,17 +74,17 @@ fn conforms<G: Send + Sync>(builder: impl StoreBuilder<Types<TokioRuntime>, Stor
 }
 
 #[test]
-fn the_store_conforms_on_a_fake_disk_with_a_writer_thread() {
+fn the_log_store_passes_the_conformance_suite_on_a_fake_disk_with_a_writer_thread() {
     conforms(FakeDiskBuilder(Execution::Threads));
 }
 
 #[test]
-fn the_store_conforms_on_a_fake_disk_with_a_writer_task() {
+fn the_log_store_passes_the_conformance_suite_on_a_fake_disk_with_a_writer_task() {
     conforms(FakeDiskBuilder(Execution::Tasks { sync: std::time::Duration::from_micros(1) }));
 }
 
 #[test]
-fn the_store_conforms_on_a_real_disk() {
+fn the_log_store_passes_the_conformance_suite_on_a_real_disk() {
     conforms(RealDiskBuilder);
 }
 

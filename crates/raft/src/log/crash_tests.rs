@@ -70,8 +70,8 @@ fn entry(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(data) }
 }
 
-/// Returns the state of the log after each record of the script. The second list has one number for
-/// each step: the position of the state in which the step is complete.
+/// Returns the state of the log after each record of the script. The second list maps each step to
+/// the index of its final state.
 fn history() -> (Vec<LogContents>, Vec<usize>) {
     let mut log = MemoryLog::default();
     let (mut moments, mut complete) = (vec![contents(&log)], Vec::new());
@@ -147,7 +147,7 @@ async fn run_steps(disk: &FakeDisk, steps: &[Step]) -> usize {
 }
 
 #[test]
-fn a_crash_at_any_moment_keeps_what_was_acknowledged_and_invents_nothing() {
+fn crash_recovery_returns_a_prefix_of_the_writes_that_includes_all_acknowledged_ones() {
     let (moments, complete) = history();
     SimRuntime::with_seed(1).block_on(async {
         let mut at = 1;
@@ -174,7 +174,7 @@ fn a_crash_at_any_moment_keeps_what_was_acknowledged_and_invents_nothing() {
 }
 
 #[test]
-fn a_vote_outlives_the_segment_it_was_written_to() {
+fn a_vote_survives_the_removal_of_its_log_segment() {
     let steps = [
         Step::Vote(7),
         Step::Append(7, 0, 6),
@@ -267,7 +267,7 @@ impl Model {
 }
 
 #[test]
-fn after_random_steps_and_restarts_the_log_is_complete_and_purged_segments_are_gone() {
+fn the_log_matches_the_model_after_random_operations_and_restarts() {
     SimRuntime::with_seed(1).block_on(async {
         for seed in 0..30 {
             let (disk, mut model) =
@@ -304,7 +304,7 @@ fn after_random_steps_and_restarts_the_log_is_complete_and_purged_segments_are_g
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
+fn all_writes_fail_after_a_failed_fsync() {
     SimRuntime::with_seed(1).block_on(async {
         let disk = FakeDisk::new(5);
         let execution = Execution::Tasks { sync: Duration::from_micros(1) };

@@ -4,8 +4,7 @@
 //! write or fsync, every later job fails too and the node stops, because it is unknown which
 //! records are durable.
 //!
-//! In production the writer has a thread of its own. In a simulator, which has no threads, it is a
-//! task.
+//! In production the writer has its own thread. In a simulator, which has no threads, it is a task.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::library::types::Types;
 /// Records to write, and where to report the result.
 pub(crate) struct Job<RT: AsyncRuntime> {
     pub(crate) records: Vec<LogRecord>,
-    /// Whether to write a seal after the group. Recovery never drops a sealed group as an
+    /// Whether to write a seal after the record group. Recovery never drops a sealed group as an
     /// unfinished write.
     pub(crate) seal: bool,
     pub(crate) done: Completion<RT>,
@@ -132,7 +131,7 @@ impl Writer {
         Ok((jobs, end))
     }
 
-    /// Writes all jobs as one group, then reports the results in order.
+    /// Writes all jobs as one record group, then reports the results in order.
     fn write<RT: AsyncRuntime>(&mut self, jobs: &mut Vec<Job<RT>>, syncs: &SyncTimer<RT::Instant>) {
         let records: Vec<&LogRecord> = jobs.iter().flat_map(|job| &job.records).collect();
         let seal = jobs.iter().any(|job| job.seal);

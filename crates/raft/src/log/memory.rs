@@ -18,7 +18,7 @@ pub(crate) struct MemoryLog {
     bytes: u64,
 }
 
-/// The error for an entry whose index does not follow that of the last entry.
+/// The error for an entry that would leave a gap in the log indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("found entry {found} instead of entry {expected}")]
 pub(crate) struct IndexGap {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_bounded_by_bytes_but_never_empty() {
+    fn read_limited_respects_the_byte_limit_but_returns_at_least_one_entry() {
         let log = log_of(0..10);
         assert_eq!(log.read_limited(2, 10, 250).len(), 2);
         assert_eq!(log.read_limited(2, 10, 1).len(), 1);

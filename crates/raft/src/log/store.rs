@@ -57,19 +57,19 @@ impl LogReader {
     }
 }
 
-/// Appends an empty group to the log, either to measure disk latency or after a snapshot was
+/// Appends an empty record group to the log, either to measure disk latency or after a snapshot was
 /// installed.
 ///
-/// Peers detect an old copy of this node's disk by the number of groups in the stream. A snapshot
-/// is a separate file and does not change this number. Without one more group, a copy from before
-/// the snapshot would look up to date.
+/// Peers detect a disk rollback by the number of record groups in the log. Installing a snapshot
+/// does not change this number. Without the empty group, peers could not detect a rollback to
+/// before the snapshot.
 pub(crate) struct Sealer<RT: AsyncRuntime> {
     /// Weak, so that a sealer does not keep the log's writer alive.
     jobs: mpsc::WeakSender<Job<RT>>,
 }
 
 impl<RT: AsyncRuntime> Sealer<RT> {
-    /// Writes one more group, and returns when the group is synced.
+    /// Appends an empty record group and waits for its fsync.
     pub(crate) async fn seal(&self) -> io::Result<()> {
         let (waiter, sealed) = oneshot::channel();
         let job = Job { records: Vec::new(), seal: true, done: Completion::Waiter(waiter) };

@@ -1,21 +1,21 @@
 //! Initialises a cluster, and changes its members.
 //!
-//! An operator asks for a change, and repeats the request until it is done ([`Members::change`]).
+//! An operator requests a change, and repeats the request until it is done ([`Members::change`]).
 //! Each request takes the next step that is possible, and the log alone records which steps are
 //! done. So a change can be interrupted anywhere, and any leader can complete it:
 //!
 //! 1. The new members get the log, but do not vote (learners).
 //! 2. When they have caught up, they become voters, and the removed members leave. Both happen in
 //!    one joint consensus change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a
-//!    majority of the old members and one of the new. The consensus library skips this stage if all
+//!    majority of both the old and the new voters. The consensus library skips this stage if all
 //!    old and new majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis,
 //!    4.1).
 //!
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
 //!
-//! The entry that begins a removal also adds the node to the leavers. This list proves to a node
-//! that it was removed. With it, a retried command can distinguish a removed member from a misspelt
-//! name.
+//! The entry that begins a removal also adds the node to `leavers`, the list of removed nodes. This
+//! list proves to a node that it was removed. With it, a retried command can distinguish a removed
+//! member from a misspelt name.
 
 mod replace;
 
@@ -61,8 +61,8 @@ const LEAVERS_MAX: usize = 32;
 /// The state of a membership change after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
-    /// All members are as requested. The list is committed, and a majority has confirmed that it is
-    /// the newest.
+    /// The change is complete. The new membership is committed, and a majority has confirmed that
+    /// it is current.
     Done,
     /// The change is incomplete, so repeat the request. The listed learners are still catching up.
     InProgress(Vec<LaggingLearner>),
@@ -121,7 +121,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let own = self.replica.own();
         if !members.contains(own) {
             let allowed =
-                format!("a list with the node that initialises the cluster, {}", own.name);
+                format!("a list that includes the node that initialises the cluster, {}", own.name);
             return Err(BadField::new("members", "other nodes", allowed).into());
         }
         check_size(members.len())?;
@@ -243,7 +243,8 @@ impl<RT: AsyncRuntime> Members<RT> {
                     self.hand_over_to_one_of(&metrics, &after);
                     return Err(self.no_leader());
                 }
-                // Only a voter can take over, so this leader stays until the new members vote.
+                // Only a voter can become the leader, so keep this leader until the new members are
+                // promoted.
                 after.insert(metrics.id);
             }
             let voters = after.iter().filter_map(|id| Some(known.get_node(id)?.member.clone()));
@@ -256,9 +257,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.confirm(&metrics).await
     }
 
-    /// Checks that the members in `metrics` are committed and the newest. A leader uses a list as
-    /// soon as it has appended it, but the next leader may drop that entry, or may have changed the
-    /// members already.
+    /// Checks that the membership in `metrics` is committed and current. A leader uses a membership
+    /// as soon as it is appended, but a newer leader may have dropped or replaced it.
     async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
         let caught_up = async {
             let point = self.read_points.as_leader().await?;
@@ -275,7 +275,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         })
     }
 
-    /// The change that adds the members in `leave` to the leavers.
+    /// The change that adds the members in `leave` to the list of removed nodes.
     fn with_leavers(
         &self,
         known: &Membership,
@@ -292,14 +292,14 @@ impl<RT: AsyncRuntime> Members<RT> {
         ChangeMembers::SetNodes(records(members().cloned(), cluster, &newest))
     }
 
-    /// Refuses a new node at the address of a member that stays.
+    /// Refuses a new node that has the same address as a remaining member.
     fn check_addresses(&self, new: &[Member], stay: &[Member]) -> Result<(), BadField> {
         let address_of = |old| self.replica.directory.member(old).peer_address;
         for Member { peer_address, .. } in new {
             if let Some(old) = stay.iter().find(|old| address_of(*old) == *peer_address) {
                 let allowed = format!(
-                    "an address that no member has; to take the place of {0}, run `leasehold \
-                     cluster replace {0}`",
+                    "an address that no member uses; to replace {0}, run `leasehold cluster \
+                     replace {0}`",
                     old.name
                 );
                 return Err(BadField::new("peer_address", peer_address.to_string(), allowed));
@@ -313,12 +313,13 @@ impl<RT: AsyncRuntime> Members<RT> {
         let summary = self.replica.progress.borrow().summary;
         let used = summary.map_or(DataVersion::OLDEST, |now| now.version);
         let directory = &self.replica.directory;
-        let why = "an older version of leasehold runs, which cannot read the log of this cluster";
+        let why = "the node runs an older version of leasehold, which cannot read the log of this \
+            cluster";
         let old = new.iter().find(|node| directory.version(node.node_id()) < used);
         old.map_or(Ok(()), |old| Err(cannot_join(old, why)))
     }
 
-    /// The members in `add` that cannot vote yet, because they lack too much of the log.
+    /// The members in `add` that cannot vote yet, because they lag too far behind.
     fn lagging_learners(
         &self,
         metrics: &Metrics<RT>,
@@ -459,7 +460,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Drops the start history of nodes that are no longer members.
+    /// Drops the boot history of nodes that are no longer members.
     fn forget_removed(&self) {
         if let Some(list) = self.committed() {
             self.replica

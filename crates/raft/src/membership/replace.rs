@@ -1,8 +1,8 @@
 //! Automatically replaces members whose disk was wiped.
 //!
 //! A node on a wiped disk has a new id and no cluster. If it has the name and address of a member
-//! that has long been silent, the leader replaces that member with it. This is for orchestrators
-//! that restart nodes on empty disks.
+//! that has been unreachable for a long time, the leader replaces that member with it. This is for
+//! orchestrators that restart nodes on empty disks.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::Members;
 use crate::config::Member;
 
 impl<RT: AsyncRuntime> Members<RT> {
-    /// Takes the next step of an automatic replacement, if this node leads.
+    /// Takes the next step of an automatic replacement, if this node is the leader.
     pub(super) async fn replace_emptied(&self) {
         let timeout = self.replica.timing.replace_emptied;
         let Some(metrics) = self.as_leader().ok().filter(|_| !timeout.is_zero()) else { return };

@@ -1,4 +1,4 @@
-//! Answers calls from peers: verifies the caller, converts the message, and passes it to the
+//! Handles calls from peers: verifies the caller, converts the message, and passes it to the
 //! consensus library or to the queue of client commands.
 
 use std::mem::take;
@@ -78,7 +78,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         may_replace && *call == pb::Call::default() && self.replica.peers.auth.cluster().is_none()
     }
 
-    /// Answers the request of a verified peer.
+    /// Handles the request of a verified peer.
     async fn dispatch(&self, from: NodeId, request: PeerRequest) -> Result<PeerReply, PeerFault> {
         let (raft, read_points) = (&self.replica.raft, &self.members.read_points);
         Ok(match request {

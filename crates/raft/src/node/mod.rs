@@ -236,8 +236,9 @@ impl Node {
         self.inner.consensus.init(cluster_init.into()).await
     }
 
-    /// Takes the next step of a membership change, if this node leads. Repeat the call until it
-    /// returns [`MembersChange::Done`]. Adding a voter or removing a non-member is a no-op.
+    /// Takes the next step of a membership change, if this node is the leader. Repeat the call
+    /// until it returns [`MembersChange::Done`]. Adding a voter or removing a non-member is a
+    /// no-op.
     ///
     /// # Errors
     /// [`Problem::Members`], or a [`Fault`].
@@ -263,15 +264,15 @@ impl Node {
         self.inner.consensus.ping(node_id).await
     }
 
-    /// The members as this node knows them. `None` while its newest list is not known to be
+    /// This node's view of the membership. `None` until the latest membership is known to be
     /// committed.
     pub fn committed_members(&self) -> Option<CommittedMembers> {
         self.inner.consensus.committed_members()
     }
 
-    /// If this node leads, transfers leadership to the follower with the longest log. Waits for the
-    /// election, but at most [`crate::Timing::hand_over`]. Retries once if this node is re-elected.
-    /// Returns true if this node no longer leads.
+    /// If this node is the leader, transfers leadership to the follower with the longest log. Waits
+    /// for the election, but at most [`crate::Timing::hand_over`]. Retries once if this node is
+    /// re-elected. Returns true if this node is no longer the leader.
     pub async fn hand_over_leadership(&self) -> bool {
         let term = self.status().term;
         self.hand_over_to(|_| true).await

@@ -139,7 +139,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
                     >= self.replica.timing.leaderless_timeout =>
             {
                 let cause = match status.role {
-                    Role::Leader => "the majority does not answer this leader",
+                    Role::Leader => "this leader cannot reach a majority",
                     _ => "no leader is known",
                 };
                 if status.role != Role::Stopped {

@@ -69,14 +69,14 @@ pub(crate) fn storage(error: impl std::error::Error) -> StartError {
     StartError::Storage { why: leasehold_types::with_causes(&error) }
 }
 
-/// The error for a log and a snapshot that are undamaged but do not belong together: one of them is
-/// from another time or another node.
+/// The error for a log and a snapshot that are intact but do not match, because one is outdated or
+/// from another node.
 pub(crate) fn snapshot_mismatch(error: &dyn std::error::Error) -> StartError {
     // No `with_causes` here, because the library's errors already include their causes.
     StartError::Storage {
         why: format!(
-            "the log and the file `snapshot` do not belong together: {error}. If the disk failed, \
-             repair it; otherwise, {ADVICE}"
+            "the log and the file `snapshot` do not match: {error}. If the disk failed, repair it; \
+             otherwise, {ADVICE}"
         ),
     }
 }
@@ -117,8 +117,8 @@ impl Node {
     /// Starts a node from the log and snapshot on `disk`. `identity` must come from
     /// [`Identity::claim`] on the same disk.
     ///
-    /// On an empty disk, the node waits until [`Node::init`] makes it a member, or
-    /// [`Node::change_members`] of another node does.
+    /// On an empty disk, the node waits until it is added to a cluster by [`Node::init`], or by
+    /// [`Node::change_members`] on another node.
     pub async fn start(
         runtime: Runtime,
         config: NodeConfig,
@@ -262,10 +262,10 @@ fn log_cluster(auth: &PeerAuth) {
     match auth.cluster() {
         Some(cluster) => tracing::info!(cluster = %cluster.id, "this node belongs to a cluster"),
         None => tracing::info!(
-            "this node belongs to no cluster yet. If it is a member that has lost its disk, and \
-             the others still serve, run `leasehold cluster replace {name}`. If it is new in a \
+            "this node does not belong to a cluster yet. If it is a member that has lost its disk, \
+             and the others still serve, run `leasehold cluster replace {name}`. If it is new in a \
              running cluster, run `leasehold cluster add {address}`. Otherwise run `leasehold \
-             status` with all nodes in --endpoints, which says what to do"
+             status` with all nodes in --endpoints for the next steps"
         ),
     }
 }
@@ -299,8 +299,8 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         cluster_name: config.cluster_name.to_string(),
         heartbeat_interval: ms(*heartbeat),
         enable_elect: false,
-        // Without its own elections, the library uses this value only as the timeout of votes and
-        // transfers.
+        // The library's election timer is disabled, so this value is only the timeout for votes and
+        // leadership transfers.
         election_timeout_min: ms(*answer_max),
         election_timeout_max: LIBRARY_LEADER_LEASE_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),

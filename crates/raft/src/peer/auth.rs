@@ -77,8 +77,8 @@ impl PeerAuth {
         }
     }
 
-    /// This node's identity, sent with every call and response. It also says how far the log is
-    /// synced. So for a response, call this only after the work that the response confirms.
+    /// This node's identity, sent with every call and response. It includes the synced log
+    /// position, so call this only after the request has been processed.
     pub(crate) fn facts(&self) -> pb::Facts {
         let cluster_id = self.cluster().map(|it| it.id.as_str().to_owned()).unwrap_or_default();
         pb::Facts { reached: self.reached.get(), cluster_id, ..self.facts.clone() }
@@ -91,8 +91,7 @@ impl PeerAuth {
     /// The caller's identity, if the call is meant for this node.
     pub(crate) fn caller<'a>(&self, call: &'a pb::Call) -> Result<&'a pb::Facts, PeerFault> {
         if call.to_node_id != self.facts.node_id {
-            let why =
-                format!("another node was called, but {} answers at this address", self.own.name);
+            let why = format!("expected another node at this address, but found {}", self.own.name);
             return Err(PeerFault::Rejected { why });
         }
         call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))
@@ -104,8 +103,8 @@ impl PeerAuth {
         let (expected_id, name) = (expected.node_id().0, &expected.name);
         if by.node_id != expected_id {
             let why = format!(
-                "{name} (node {expected_id}) was called, but {} (node {}) answered; if {name} lost \
-                 its disk, replace it",
+                "expected {name} (node {expected_id}) at this address, but found {} (node {}); if \
+                 {name} lost its disk, replace it",
                 by.name, by.node_id
             );
             return Err(PeerFault::Rejected { why });
@@ -136,7 +135,7 @@ mod tests {
 
     const SAVE_EVERY: u64 = 10;
 
-    /// Starts a node whose log is synced up to the group `recovered`.
+    /// Starts a node whose log is synced up to the record group `recovered`.
     fn start(disk: &FakeDisk, node_id: u8, boot: u8, recovered: u64) -> (PeerAuth, SyncedGroup) {
         let (mount, own) = (disk.mount(), Member::example(node_id));
         let claimed = Identity::claim(&*mount, own.disk_id, BootId([boot; 16]));
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_peer_is_refused_as_soon_as_one_part_of_its_identity_is_wrong() {
+    fn a_known_peer_is_refused_if_any_identity_field_is_wrong() {
         let list = |record| {
             let records = BTreeMap::from([(NodeId(1), record)]);
             Membership::new(vec![[NodeId(1)].into()], records).expect("the voter is listed")
@@ -228,7 +227,7 @@ mod tests {
         let old = send_identity(&start(&copy, 2, 3, 11).0, &peer);
         assert!(
             matches!(&old, Err(PeerFault::Rejected { why })
-                if why.contains("up to group 12") && why.contains("old copy")),
+                if why.contains("record group 12") && why.contains("old copy")),
             "{old:?}"
         );
         // The peer still refuses the copy after a power failure, and after the copy's log has
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reported_log_position_is_persisted_when_it_has_grown_enough() {
+    fn a_peer_log_position_is_persisted_only_after_it_advances_by_the_threshold() {
         let (ours, theirs, leaders) = (FakeDisk::new(1), FakeDisk::new(2), FakeDisk::new(3));
         let (peer, _) = start(&ours, 1, 1, 0);
         let (node, reached) = start(&theirs, 2, 2, 0);
@@ -270,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_position_of_an_unknown_run_is_ignored() {
+    fn a_log_position_reported_for_an_unknown_boot_id_is_ignored() {
         let (ours, theirs) = (FakeDisk::new(1), FakeDisk::new(2));
         let (peer, _) = start(&ours, 1, 1, 0);
         let (node, _) = start(&theirs, 2, 2, 7);
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_position_above_the_synced_one_is_malformed() {
+    fn a_peer_call_is_malformed_if_its_recovered_position_exceeds_its_synced_position() {
         let (peer, _) = start(&FakeDisk::new(1), 1, 1, 0);
         let (node, _) = start(&FakeDisk::new(2), 2, 2, 7);
         for (recovered, reached) in [(8, 7), (Start::UNOPENED, Start::UNOPENED)] {

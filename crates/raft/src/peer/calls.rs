@@ -70,7 +70,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         work(&self.auth)
     }
 
-    /// Runs `check` for a peer that presents `facts`, and persists the peers' log positions if due.
+    /// Runs `check` for a peer with the identity `facts`, and persists the peers' log positions if
+    /// due.
     pub(crate) async fn verify(
         &self,
         facts: &pb::Facts,
@@ -118,8 +119,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
     /// Tests the link to a member. Concurrent callers share a test, provided it started after they
     /// called.
     ///
-    /// The large message has a connection of its own, because a lost packet would block the
-    /// heartbeats behind it. A restarted node needs new connections, too.
+    /// The large message has its own connection, because a lost packet would block the heartbeats
+    /// behind it. A restarted node needs new connections, too.
     pub(crate) async fn test_link(&self, member: &Member, within: Duration) -> LinkTest {
         let asked = RT::Instant::now();
         let last = self.tests.lock().entry(member.node_id()).or_default().clone();

@@ -1,15 +1,15 @@
 //! Failure detectors that count only the time in which this node ran.
 //!
 //! A paused node receives nothing, although its peers may be healthy. So each tick adds at most one
-//! heartbeat interval to the silence, even if more time has passed. After a pause of a second, a
-//! follower hears its leader again before it would start an election.
+//! heartbeat interval to the time since last contact, even if more time has passed. After a pause
+//! of a second, a follower receives a heartbeat before it would start an election.
 
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-/// Measures how long another node has been silent.
+/// Measures the time since the last contact with another node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SilenceTimer<I> {
     lasted: Duration,
@@ -17,7 +17,7 @@ pub(crate) struct SilenceTimer<I> {
 }
 
 impl<I: Instant> SilenceTimer<I> {
-    /// Starts counting at `now`, when the other node was last heard.
+    /// Starts the timer, with `now` as the time of the last contact.
     pub(crate) fn since(now: I) -> Self {
         Self { lasted: Duration::ZERO, counted_until: now }
     }
@@ -33,7 +33,7 @@ impl<I: Instant> SilenceTimer<I> {
 }
 
 /// A follower's failure detector for its leader. Needed because the consensus library keeps
-/// reporting a leader that has been silent for a long time.
+/// reporting a leader that has been unresponsive for a long time.
 #[derive(Debug)]
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
     silence: Mutex<Option<SilenceTimer<RT::Instant>>>,
@@ -45,7 +45,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         Self { silence: Mutex::new(None), tick }
     }
 
-    /// Records that the leader was heard.
+    /// Records that a message from the leader has arrived.
     pub(crate) fn record_contact(&self) {
         *self.silence.lock() = Some(SilenceTimer::since(RT::Instant::now()));
     }
@@ -60,7 +60,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         *self.silence.lock() = None;
     }
 
-    /// Suspects the leader once it has been silent for the duration `trust`.
+    /// Suspects the leader once the time since the last contact reaches `trust`.
     pub(crate) fn tick(&self, trust: Duration) {
         self.silence.lock().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);
@@ -81,7 +81,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// The silence after ticks at these times, in milliseconds. Each tick adds at most 50 ms.
+    /// The timer's value after ticks at these times, in milliseconds. Each tick adds at most 50 ms.
     fn after_ticks(ticks: &[u64]) -> Duration {
         SimRuntime::with_seed(1).block_on(async {
             let began = At::now();
@@ -92,17 +92,17 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_counted_while_the_node_runs() {
+    fn time_since_last_contact_grows_while_the_node_is_running() {
         assert_eq!(after_ticks(&[50, 100, 140, 190]), ms(190));
     }
 
     #[test]
-    fn a_local_pause_does_not_count_as_silence() {
+    fn time_since_last_contact_excludes_a_local_process_pause() {
         assert_eq!(after_ticks(&[50, 5_050, 5_100]), ms(150));
     }
 
     #[test]
-    fn a_leader_is_trusted_from_first_contact_until_the_timeout() {
+    fn a_leader_is_considered_alive_from_first_contact_until_the_timeout() {
         SimRuntime::with_seed(1).block_on(async {
             let detector = LeaderDetector::<SimRuntime>::new(ms(50));
             assert!(!detector.trusts());

@@ -34,8 +34,8 @@ const STALL: Duration = Duration::from_secs(1);
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(30);
 
 /// The time allowed for a request, as a multiple of the latency. The worst case is a follower read
-/// that waits for the previous read. Each of the two needs a call to the leader, a commit, and the
-/// commit notification.
+/// that waits for the previous read. Each read needs a call to the leader, a commit, and the commit
+/// notification.
 const LATENCIES_PER_REQUEST: u32 = 8;
 
 /// A node's leadership priority. Each node rates itself, because the others may be unable to probe
@@ -88,8 +88,8 @@ pub struct PeerMeasurements {
     pub disk_hangs: bool,
     /// The round-trip times to the peer.
     pub round_trips: Histogram,
-    /// The peer's applied index at the second-to-last probe. If the peer leads, a healthy follower
-    /// has reached this index. `None` before the first response.
+    /// The peer's applied index at the second-to-last probe. If the peer is the leader, a healthy
+    /// follower has reached this index. `None` before the first response.
     pub applied_index: Option<u64>,
     /// The peer's replication lag, in entries. Known only on the leader.
     pub lag: Option<u64>,
@@ -229,7 +229,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             peer.answers_since = now;
         }
         // Skip probes sent during an outage, because their long round trips would delay detecting
-        // the next one.
+        // the next outage.
         if sent >= peer.answers_since {
             peer.round_trips.push(round_trip);
         }
@@ -246,7 +246,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// Updates each peer's silence, recomputes the latencies, and logs changes.
+    /// Updates each peer's time since last contact, recomputes the latencies, and logs changes.
     pub(crate) fn tick(&self, members: &Membership) {
         let voters: BTreeSet<NodeId> = members.voter_ids().collect();
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
@@ -324,7 +324,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// False if the probes have found this member silent.
+    /// False if this member has stopped responding to probes.
     pub(crate) fn answers(&self, id: NodeId) -> bool {
         self.state.lock().peers.get(&id).is_none_or(|peer| peer.answers)
     }

@@ -18,9 +18,9 @@ use crate::library::types::{Types, Vote};
 /// The leadership, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderView {
-    /// This node leads, in this term.
+    /// This node is the leader, in this term.
     Leading { term: u64 },
-    /// Another node leads, and this node heard from it recently.
+    /// Another node is the leader, and this node heard from it recently.
     Following { leader: Member },
     /// This node knows no leader.
     Leaderless,

@@ -96,7 +96,7 @@ impl<RT: AsyncRuntime> Shared<RT> {
     }
 
     /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout,
-    /// because the latencies say nothing about the bandwidth.
+    /// because the measured latencies do not reflect the bandwidth.
     fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
         let doublings = self.timeouts.lock().get(&(peer, lane)).copied().unwrap_or(0);
         first * (1 << doublings.min(DOUBLINGS_MAX))
@@ -140,7 +140,7 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     /// Whether all appends are sent on one stream. True for replication. Heartbeats are single
     /// calls.
     pipelined: bool,
-    /// The version of the members' start history that the peer last received. Only a newer version
+    /// The version of the members' boot history that the peer last received. Only a newer version
     /// is sent.
     starts_version: Arc<AtomicU64>,
     /// How many entries the peer has acknowledged.
@@ -163,12 +163,15 @@ impl<RT: AsyncRuntime> Network<RT> {
         if self.shared.gate.is_open(vote.leader_id.term) {
             return Ok(());
         }
-        Err(Unreachable::from_string("no majority answers: the leader pauses to allow an election")
-            .into())
+        Err(Unreachable::from_string(
+            "cannot reach a majority: the leader pauses to allow an election",
+        )
+        .into())
     }
 
-    /// Sends a heartbeat, and hedges it at each interval until one call completes. The library
-    /// sends no further heartbeat meanwhile, so a slow follower would otherwise suspect its leader.
+    /// Sends a heartbeat, and sends another copy at each interval until one call completes. The
+    /// library sends no further heartbeat meanwhile, so a slow follower would otherwise suspect its
+    /// leader.
     async fn append_one(&self, request: AppendRequest<RT>) -> RpcResult<AppendResult<RT>, RT> {
         let (vote, request) = (request.vote, wire::append_to_wire(request));
         let (report, mut results) = mpsc::unbounded_channel();
@@ -259,8 +262,8 @@ impl<RT: AsyncRuntime> Network<RT> {
         let (shared, target) = (&self.shared, self.target());
         let id = target.node_id();
         let _transfer = shared.gate.begin_snapshot(id);
-        // The library retries several times a second while the follower is down. Without this call,
-        // each attempt would read the whole file.
+        // Check that the follower is reachable before reading the snapshot file. The library
+        // retries several times a second while the follower is down.
         self.call(Lane::Snapshot, rpc::Introduce(pb::IntroduceRequest::default())).await?;
         let read = || snapshot.snapshot.read().map_err(io_error);
         let read = shared.peers.execution.run::<RT, _, _>(read).await.flatten();
@@ -341,9 +344,9 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
     }
 }
 
-/// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus
-/// the allowance for slow disks and links. The check runs only every half `silence`, so the fault
-/// may come half of that time earlier.
+/// Fails the stream if a request is pending and no reply arrives within the timeout `silence`, plus
+/// the latency allowance. The check runs at intervals of half the timeout, so it may fire early by
+/// one interval.
 fn with_reply_timeout<RT: AsyncRuntime>(
     replies: Replies<pb::AppendReply>,
     sent: Arc<AtomicU64>,
@@ -361,7 +364,7 @@ fn with_reply_timeout<RT: AsyncRuntime>(
                 break latencies.timeout_at(RT::Instant::now() + silence / 2, replies.next()).await;
             }
         };
-        let late = || PeerFault::NoAnswer { why: "an append was not answered in time".to_owned() };
+        let late = || PeerFault::NoAnswer { why: "an append request timed out".to_owned() };
         let reply = next.unwrap_or_else(|| Some(Err(late())))?;
         let state = reply.is_ok().then_some((replies, answered + 1, sent, latencies));
         Some((reply, state))
@@ -381,7 +384,7 @@ fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
         | PeerFault::Misdirected { .. }
         | PeerFault::AnswerRejected { .. }
         | PeerFault::Malformed { .. } => {
-            tracing::warn!(%fault, "a peer refused a call, or its answer is ignored");
+            tracing::warn!(%fault, "a peer refused a call, or its response was ignored");
             Unreachable::new(&fault).into()
         }
     }

@@ -1,13 +1,14 @@
 //! Rate-limits the appends to a follower outside the fastest quorum.
 //!
-//! An entry is committed when the fastest majority has synced it. For each other follower, the
-//! leader still pays a message, and the follower an fsync. So such a follower gets its entries in
-//! larger batches, at most one in [`INTERVAL`]. This is a mild form of thrifty replication (Moraru
-//! et al., "There Is More Consensus in Egalitarian Parliaments", SOSP 2013).
+//! An entry is committed when the fastest majority has synced it. Each append to another follower
+//! still costs a message and an fsync. So such a follower gets its entries in larger batches, at
+//! most one per [`INTERVAL`]. This is a mild form of thrifty replication (Moraru et al., "There Is
+//! More Consensus in Egalitarian Parliaments", SOSP 2013).
 //!
-//! If a needed follower stalls, the paced one completes the majority one interval later, and its
-//! pacing stops. Entries that come further apart than the interval never wait. A follower whose
-//! latency exceeds the interval is not paced, because its batches are already large.
+//! If a follower in the fastest quorum stalls, the paced follower completes the majority one
+//! interval later, and its pacing stops. Entries that come further apart than the interval never
+//! wait. A follower whose latency exceeds the interval is not paced, because its batches are
+//! already large.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -25,8 +26,8 @@ use tokio::sync::Notify;
 use super::transport::{Messages, Replies};
 use crate::library::types::AppendRequest;
 
-/// The pacing interval. A longer one saves little, and delays commits more when a needed follower
-/// stalls.
+/// The pacing interval. A longer interval would save little, and would delay commits more when a
+/// follower in the fastest quorum stalls.
 const INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state of one stream of appends.
@@ -51,8 +52,8 @@ impl<I: Instant> Pacer<I> {
         Self { last: Mutex::new(last), unpaced: Notify::new() }
     }
 
-    /// Records that the follower has synced the entries before `end`, while those before
-    /// `committed` are committed without it.
+    /// Records that the follower has synced the entries before `end`. The entries before
+    /// `committed` were committed without this follower.
     pub(super) fn acknowledged(&self, end: u64, committed: u64) {
         let mut last = self.last.lock();
         let is_paced = end <= committed && end == last.end && last.sent_at.elapsed() < INTERVAL;
@@ -88,9 +89,9 @@ pub(super) fn pace<RT: AsyncRuntime>(
     .boxed()
 }
 
-/// Yields once before a reply whose entries another follower has already acknowledged. Two
-/// followers often reply at the same moment. Both would count as needed, unless the library handles
-/// the first reply, and commits, before the pacer sees the second.
+/// Yields to the scheduler before a duplicate acknowledgement, so that the library can commit on
+/// the first one. Otherwise two followers that reply together would both count as part of the
+/// fastest quorum.
 pub(super) fn yield_before_duplicate(
     replies: Replies<pb::AppendReply>,
     acknowledged_max: Arc<AtomicU64>,
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_duplicate_acknowledgement_yields() {
+    fn pacer_yields_to_the_scheduler_only_before_a_duplicate_ack() {
         let acknowledged_max = Arc::default();
         let is_at_once = [9, 9, 8, 10].map(|index| {
             let matched = pb::Matched { log_id: Some(pb::LogId { term: 1, index }) };
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_fast_caught_up_follower_outside_the_quorum_is_paced() {
+    fn appends_are_delayed_only_for_a_fast_up_to_date_follower_not_needed_for_the_quorum() {
         let quick = INTERVAL / 10;
         for was_paced in [false, true] {
             assert_eq!(next_append(was_paced, quick, 10, 10), INTERVAL);

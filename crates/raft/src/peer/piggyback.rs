@@ -19,8 +19,7 @@ use openraft_rt::AsyncRuntime;
 use super::transport::Messages;
 use crate::library::types::{AppendRequest, LogId};
 
-/// How long an append without entries waits for one with entries. The timers have no finer
-/// resolution.
+/// How long an empty append is held back. This is the timer resolution.
 const PIGGYBACK_DELAY: Duration = Duration::from_millis(1);
 
 /// Drops an append without entries if another append follows within [`PIGGYBACK_DELAY`], because
@@ -30,7 +29,7 @@ const PIGGYBACK_DELAY: Duration = Duration::from_millis(1);
 pub(super) fn piggyback<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
 ) -> Messages<AppendRequest<RT>> {
-    // Fused, because a held append is sent after the end of the requests.
+    // The stream is fused, because it is polled again after its end if an append was held back.
     let piggyback = Piggyback { requests: requests.fuse(), end: None, held: None };
     stream::unfold(
         piggyback,
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_index_is_piggybacked_on_entries_that_come_in_time() {
+    fn the_commit_index_is_piggybacked_on_entries_that_arrive_within_the_delay() {
         let through = run_piggyback(vec![
             (0, append(0, 1, 0)),
             (300, append(1, 0, 1)),
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_index_without_entries_is_sent_after_one_delay() {
+    fn the_commit_index_is_sent_alone_if_no_entries_arrive_within_the_delay() {
         let through = run_piggyback(vec![
             (0, append(0, 3, 0)),
             (300, append(3, 0, 1)),
@@ -143,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_commit_index_is_sent_when_the_requests_end() {
+    fn a_pending_commit_index_is_flushed_when_the_append_stream_ends() {
         let through = run_piggyback(vec![(0, append(0, 1, 0)), (300, append(1, 0, 1))]);
         assert_eq!(through, [(0, 1, 0), (300, 0, 1)]);
     }
 
     #[test]
-    fn a_probe_is_never_delayed() {
+    fn a_replication_probe_is_never_delayed() {
         let through = run_piggyback(vec![
             (0, append(5, 0, 5)),
             (100, append(3, 0, 5)),

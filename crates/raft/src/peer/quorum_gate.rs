@@ -4,12 +4,12 @@
 //! If the network loses only the messages to the leader, the followers still receive its appends.
 //! They keep following this leader and start no election, although the leader can commit nothing.
 //! So this gate blocks the leader's heartbeats and entries for some time, in which the followers
-//! may elect another leader. If a majority answers the probes, the gate then opens for the same
+//! may elect another leader. If a majority responds to the probes, the gate then opens for the same
 //! time, so that the leader can continue. The gate repeats this until a majority answers. It
 //! matters for liveness only, never for safety.
 //!
-//! Late responses count, because a slow follower is still alive. But heartbeats alone prove
-//! nothing: a follower that lacks entries must also answer appends.
+//! Late responses count, because a slow follower is still alive. But heartbeat responses are not
+//! enough: a lagging follower must also acknowledge appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
@@ -35,12 +35,12 @@ pub(crate) struct QuorumGate<RT: AsyncRuntime> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Majority {
-    /// A majority answered within [`Timing::trust`].
+    /// A majority responded within [`Timing::trust`].
     Answers,
-    /// No majority answered within [`Timing::trust`], but [`Timing::quorum_timeout_at`] is not over
-    /// yet.
+    /// No majority responded within [`Timing::trust`], but [`Timing::quorum_timeout_at`] is not
+    /// over yet.
     Silent,
-    /// No majority has answered for [`Timing::quorum_timeout_at`], so clients should ask another
+    /// No majority has responded for [`Timing::quorum_timeout_at`], so clients should ask another
     /// node.
     Lost,
 }
@@ -99,8 +99,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         self.leadership.lock().follower(peer).snapshot.clone()
     }
 
-    /// Updates each follower's silence. `latency` is that of the majority, and `is_heard` says
-    /// whether a majority answers the probes.
+    /// Updates each follower's time since last contact. `latency` is the majority's latency, and
+    /// `is_heard` says whether a majority responds to the probes.
     pub(crate) fn tick(&self, metrics: &Metrics<RT>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let mut leadership = self.leadership.lock();
@@ -162,7 +162,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         term > leadership.term || term == leadership.term && leadership.is_open
     }
 
-    /// How long a member has not answered this leader. Only the time in this term counts.
+    /// The time since a member last responded to this leader, counted within the current term.
     pub(crate) fn silence(&self, peer: NodeId) -> Duration {
         self.leadership
             .lock()
@@ -172,14 +172,14 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
     }
 }
 
-/// The shortest time within which a majority of the voters has answered. For example 40 ms, if
-/// three voters answered 0, 40 and 900 ms ago.
+/// The shortest time within which a majority of the voters has responded. For example 40 ms, if
+/// three voters responded 0, 40 and 900 ms ago.
 fn majority_silence(mut silences: Vec<Duration>) -> Duration {
     silences.sort_unstable();
     silences.get(silences.len() / 2).copied().unwrap_or_default()
 }
 
-/// Whether the leader may send after no majority has answered it for `silence`.
+/// Whether the leader may send. `silence` is the time since a majority last responded.
 fn may_send(silence: Duration, timeout: Duration) -> bool {
     (silence.as_millis() / timeout.as_millis().max(1)).is_multiple_of(2)
 }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn majority_silence_is_that_of_the_slowest_voter_in_the_quorum() {
+    fn time_since_quorum_contact_is_determined_by_the_slowest_voter_in_the_quorum() {
         assert_eq!(majority_silence(vec![ms(0)]), ms(0));
         assert_eq!(majority_silence(vec![ms(0), ms(900)]), ms(900));
         assert_eq!(majority_silence(vec![ms(900), ms(0), ms(40)]), ms(40));

@@ -44,7 +44,7 @@ pub enum Lane {
 /// A response with the identity of the node that gave it.
 #[derive(Clone, Debug)]
 pub struct PeerAnswer<T> {
-    /// The answering node. Verify it before using `reply`.
+    /// The responding node. Verify it before using `reply`.
     pub by: pb::Facts,
     /// The reply message.
     pub reply: T,
@@ -59,7 +59,7 @@ pub type Messages<T> = BoxStream<'static, T>;
 /// A stream of replies. It ends after the first fault.
 pub type Replies<T> = BoxStream<'static, Result<T, PeerFault>>;
 
-/// A type of call between nodes. The type of the request determines that of the reply.
+/// A type of call between nodes. The request type determines the reply type.
 pub trait Rpc: Send + 'static {
     /// The reply to this call.
     type Reply: Send + 'static;
@@ -160,13 +160,13 @@ impl dyn PeerLink {
     }
 }
 
-/// Answers calls from peers; see [`crate::Node::peer_handler`].
+/// Handles calls from peers; see [`crate::Node::peer_handler`].
 ///
 /// The receiving end of a transport passes each call to this handler, and sends
 /// [`PeerHandler::facts`] with each response. It must call that method after the response is ready,
-/// because the result says how far the log is synced.
+/// because the result includes the synced log position.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// This node's identity, and how far its log is synced.
+    /// This node's identity, and its synced log position.
     fn facts(&self) -> pb::Facts;
 
     /// Refuses a caller of another cluster before its message is read. `None` does not
@@ -175,12 +175,12 @@ pub trait PeerHandler: Send + Sync + 'static {
         None
     }
 
-    /// Answers a request.
+    /// Handles a request.
     fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply>;
 }
 
 impl dyn PeerHandler {
-    /// Answers a call with the reply of its type.
+    /// Handles a call and returns its typed reply.
     pub async fn answer<R: Rpc>(&self, call: pb::Call, rpc: R) -> Result<R::Reply, PeerFault> {
         unwrap_reply::<R>(self.handle(call, rpc.into_request()).await?)
     }
@@ -218,16 +218,16 @@ pub enum PeerFault {
     },
     /// A node of this cluster responded, but it is the wrong one or advertises a different address.
     /// The request was not sent.
-    #[error("node {node_id} answers at this address, and its own `peer_address` is {address}")]
+    #[error("found node {node_id} at this address, but its `peer_address` is {address}")]
     Misdirected {
         /// The node that answers.
         node_id: NodeId,
         /// The peer address that the node advertises.
         address: Address,
     },
-    /// The answering node failed the identity check, so its response is ignored. The request may
+    /// The responding node failed the identity check, so its response is ignored. The request may
     /// have taken effect.
-    #[error("the answer is ignored: {why}")]
+    #[error("the response was ignored: {why}")]
     AnswerRejected {
         /// Why the check failed.
         why: String,

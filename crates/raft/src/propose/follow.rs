@@ -92,11 +92,11 @@ async fn forward<RT: AsyncRuntime>(
         Select2::First(answered) => {
             answered.unwrap_or_else(|| CallEnd::Unknown(latencies.explain("timed out")))
         }
-        Select2::Second(()) => CallEnd::Unknown("another node leads now".to_owned()),
+        Select2::Second(()) => CallEnd::Unknown("another node is now the leader".to_owned()),
     };
     match ended {
-        CallEnd::Answered => forwarded.finish("the leader left this command unanswered"),
-        CallEnd::Unknown(why) => forwarded.finish(&format!("the leader did not answer: {why}")),
+        CallEnd::Answered => forwarded.finish("the leader did not respond to this command"),
+        CallEnd::Unknown(why) => forwarded.finish(&format!("the leader did not respond: {why}")),
         CallEnd::NotAccepted(fault) => {
             tracing::debug!(%fault, leader = %leader.name, "commands could not be forwarded");
             forwarded.return_all()
@@ -119,7 +119,8 @@ fn is_not_accepted(fault: &PeerFault) -> bool {
 /// The commands of a forwarded batch, by their position in it.
 struct ForwardedBatch<I> {
     unanswered: Vec<Option<QueuedCommand<I>>>,
-    /// Commands that the other node refused because it no longer led. They are sent again.
+    /// Commands that the other node refused because it was no longer the leader. They are sent
+    /// again.
     unsent: BTreeMap<usize, QueuedCommand<I>>,
 }
 
@@ -175,5 +176,5 @@ fn outcome_from_wire(outcome: pb::ForwardedOutcome) -> Result<Outcome, Fault> {
 }
 
 fn missing() -> Result<Outcome, Fault> {
-    Err(Fault::OutcomeUnknown { why: "the leader's answer cannot be read".to_owned() })
+    Err(Fault::OutcomeUnknown { why: "the leader's response cannot be read".to_owned() })
 }

@@ -70,7 +70,7 @@ impl<I: Instant> PendingBatch<I> {
 }
 
 impl<I> PendingBatch<I> {
-    /// Answers every caller with [`Fault::OutcomeUnknown`].
+    /// Responds to every caller with [`Fault::OutcomeUnknown`].
     pub(super) fn fail_as_unknown(self, why: &str) {
         for waiter in self.waiters {
             waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
@@ -86,8 +86,9 @@ impl<I> PendingBatch<I> {
     fn deliver(self, outcomes: Vec<Outcome>) {
         let mut outcomes = outcomes.into_iter();
         for waiter in self.waiters {
-            let missing =
-                || Fault::OutcomeUnknown { why: "its batch got too few outcomes".to_owned() };
+            let missing = || Fault::OutcomeUnknown {
+                why: "the batch returned fewer results than it had commands".to_owned(),
+            };
             waiter.answer(outcomes.next().ok_or_else(missing));
         }
     }

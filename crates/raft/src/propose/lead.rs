@@ -1,4 +1,4 @@
-//! The proposer on the leader: stamps batches and proposes them.
+//! The proposer on the leader: timestamps batches and proposes them.
 
 use std::time::Duration;
 
@@ -56,8 +56,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 lease_time = anchor.at.0,
                 "this node is now the leader"
             );
-            // Make the first stamp differ from the old leader's last one, so that the history can
-            // tell which events came after the failover.
+            // Make the first timestamp differ from the old leader's last one, so that the history
+            // can tell which events came after the failover.
             RT::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -111,7 +111,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         self.in_flight.push(Box::pin(batch));
     }
 
-    /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
+    /// Proposes a pulse if one is due. A pulse is an entry with a timestamp but without client
     /// commands. It expires claims, and persists the lease time that has passed.
     async fn pulse(&mut self, term: u64, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
@@ -125,7 +125,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    /// The lease time at which a pulse is due, unless another batch is stamped before then.
+    /// The lease time at which a pulse is due, unless another batch is timestamped before then.
     fn next_pulse_time(&self, summary: &StateSummary) -> LeaseTime {
         if summary.has_overdue_claims && self.proposing == 0 {
             // One entry expires a limited number of claims. If overdue claims are left and no other
@@ -133,7 +133,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             return summary.at;
         }
         let newest = self.last_stamp.max(summary.at);
-        // A deadline needs no pulse if a proposed stamp has already passed it.
+        // Skip deadlines that the timestamp of an already proposed entry covers.
         let deadline = summary.next_deadline.filter(|deadline| *deadline > newest);
         let interval = summary.needs_pulses.then(|| newest.plus_ms(summary.stamp_interval_ms));
         deadline.into_iter().chain(interval).min().unwrap_or(LeaseTime(u64::MAX))
@@ -251,8 +251,8 @@ mod tests {
             for proposal in proposals {
                 *batches.entry(proposal.await.expect("an outcome").at).or_insert(0) += 1;
             }
-            // If every command had a batch of its own, the first few commands would reach the limit
-            // of batches in flight. Most of the others would then wait for an fsync and share one
+            // If every command had its own batch, the first few commands would reach the limit of
+            // batches in flight. Most of the others would then wait for an fsync and share one
             // large batch.
             let waited = batches.values().last();
             assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_stamped_in_another_term_is_refused_and_not_applied() {
+    fn an_entry_timestamped_in_another_term_is_refused() {
         SimRuntime::with_seed(1).block_on(async {
             let node = single_node(Duration::from_micros(150)).await;
             let consensus: &dyn std::any::Any = &*node.inner.consensus;

@@ -14,9 +14,9 @@ use leasehold_types::LeaseTime;
 use crate::config::timing::IDLE_MAX;
 use crate::state_machine::progress::Anchor;
 
-/// The most that one iteration of the proposer's loop adds to lease time. The rest of a longer
-/// pause is dropped, because a leader that was frozen must not expire leases whose renewals still
-/// wait in its sockets.
+/// The maximum time that one iteration of the proposer's loop adds to lease time. The rest of a
+/// longer pause is dropped, because a leader that was frozen must not expire leases whose renewals
+/// still wait in its sockets.
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
 // The proposer's longest sleep must be within the cap, or an idle leader would lose lease time.
 const _: () = assert!(IDLE_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
@@ -25,8 +25,8 @@ const _: () = assert!(IDLE_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseClock {
     term: u64,
-    /// Lease time in nanoseconds. Only stamps are rounded down to milliseconds, so that no fraction
-    /// is lost.
+    /// Lease time in nanoseconds. Only timestamps are rounded down to milliseconds, so that no
+    /// fraction is lost.
     now: u128,
     last_reading: Reading,
 }
@@ -38,7 +38,7 @@ impl LeaseClock {
         Self { term: anchor.term, now: nanos(anchor.at), last_reading: anchor.clock }
     }
 
-    /// The only term in which stamps of this clock are valid.
+    /// The only term in which timestamps of this clock are valid.
     pub(crate) fn term(&self) -> u64 {
         self.term
     }
@@ -59,7 +59,7 @@ impl LeaseClock {
         LeaseTime(u64::try_from(self.now / NANOS_PER_MS).unwrap_or(u64::MAX))
     }
 
-    /// The time until the stamp reaches `deadline`. Zero if `deadline` is already reached.
+    /// The time until the timestamp reaches `deadline`. Zero if `deadline` is already reached.
     pub(crate) fn until(&self, deadline: LeaseTime) -> Duration {
         let nanos = nanos(deadline).saturating_sub(self.now);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions_of_a_millisecond_are_kept_between_advances() {
+    fn the_lease_clock_accumulates_fractions_of_a_millisecond() {
         let mut clock = clock_at(0);
         for step in 1..=1_000 {
             clock.advance(at_micros(step * 900), NOTHING);
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn one_advance_adds_at_most_one_second() {
+    fn the_lease_clock_advances_by_at_most_one_second_per_update() {
         let mut clock = clock_at(0);
         clock.advance(at_micros(60_000_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(1_000));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slower_of_the_two_clocks_counts() {
+    fn lease_time_follows_the_slower_of_the_monotonic_and_raw_clocks() {
         let mut clock = clock_at(0);
         let ms = Duration::from_millis;
         clock.advance(Reading { monotonic: ms(108), raw: ms(100), boot: ms(108) }, NOTHING);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_back_counts_no_time_twice() {
+    fn time_is_not_counted_twice_after_the_clock_jumps_back() {
         let mut clock = clock_at(100);
         clock.advance(at_micros(50_000), NOTHING);
         clock.advance(at_micros(10_000), NOTHING);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_is_reached_when_the_stamp_shows_it_and_not_before() {
+    fn the_time_until_a_deadline_is_zero_only_when_the_timestamp_reaches_the_deadline() {
         let mut clock = clock_at(10);
         clock.advance(at_micros(999), NOTHING);
         assert_eq!(clock.until(LeaseTime(11)), Duration::from_micros(1));

@@ -1,16 +1,16 @@
 //! The proposer: one task that takes commands from a queue and proposes them to the log.
 //!
-//! On the leader it collects commands into a batch, stamps the batch with lease time and proposes
-//! it as one log entry. On a follower it forwards batches to the leader. Without a leader, commands
-//! wait in the queue for a limited time. Several batches are in flight concurrently.
+//! On the leader it collects commands into a batch, timestamps the batch with lease time and
+//! proposes it as one log entry. On a follower it forwards batches to the leader. Without a leader,
+//! commands wait in the queue for a limited time. Several batches are in flight concurrently.
 //!
 //! The task is a loop, and in each iteration [`Proposer::wait`] waits for the next event,
 //! and [`Proposer::step`] reacts to it.
 //!
-//! Two rules make stamps safe:
-//! * A batch is stamped *after* its last command was taken from the queue, because a stamp that is
-//!   older than a request would end the lease too early.
-//! * The log accepts an entry only in the term in which it was stamped. So a deposed leader can
+//! Two rules make timestamps safe:
+//! * A batch is timestamped *after* its last command was taken from the queue, because a timestamp
+//!   that is older than a request would end the lease too early.
+//! * The log accepts an entry only in the term in which it was timestamped. So a deposed leader can
 //!   neither expire nor renew leases. In etcd, a deposed leader could do both (etcd#12528,
 //!   etcd#15247).
 
@@ -79,8 +79,8 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     forwarding: usize,
     /// `None` until this node leads and has applied the first entry of its term.
     lease_clock: Option<LeaseClock>,
-    /// The largest stamp proposed in this term. Reset after a refusal, because a refused entry
-    /// expires nothing.
+    /// The largest timestamp proposed in this term. Reset after a refusal, because a refused entry
+    /// does not expire any claim.
     last_stamp: LeaseTime,
     /// After a refusal, nothing is sent until this instant, or until the leader changes.
     hold_until: Option<RT::Instant>,

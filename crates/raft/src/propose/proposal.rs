@@ -197,13 +197,13 @@ fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
         (_, fault) => {
             let why = fault.map_or_else(String::new, |fault| format!(": {fault}"));
             Err(Fault::OutcomeUnknown {
-                why: format!("the renewal was split, and one part got no answer{why}"),
+                why: format!("the renewal was split, and one part got no response{why}"),
             })
         }
     }
 }
 
-/// Prefers the fault after which the command may have been applied.
+/// Picks the fault with an unknown outcome, if there is one.
 fn more_uncertain_fault(one: Fault, other: Fault) -> Fault {
     if one.surely_not_applied() { other } else { one }
 }
@@ -224,8 +224,8 @@ impl Reply {
         self.to = None;
     }
 
-    /// Splits the reply to a renewal. The returned part answers the first `items`, `self` the
-    /// others.
+    /// Splits the reply to a renewal. The returned part covers the first `items` items, and `self`
+    /// covers the rest.
     pub(crate) fn split_off(&mut self, items: usize) -> Self {
         let (first, parts) = match self.to.take() {
             Some(Recipient::Part(first, parts)) => (first, parts),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn outcomes_wake_their_receiver_through_its_relay() {
+    async fn the_outcome_receiver_is_woken_only_when_the_relay_task_runs() {
         let relay = Arc::<Relay>::default();
         let mut outcomes = Outcomes::new(Some(relay.clone()));
         let replies = [1, 2].map(|number| outcomes.reply_for(number));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_a_renewal_are_answered_once_in_the_order_of_its_items() {
+    fn results_of_a_split_renewal_are_merged_in_request_order() {
         let (mut last, proposal) = Proposal::with_reply();
         let mut first = last.split_off(5);
         let second = last.split_off(2);

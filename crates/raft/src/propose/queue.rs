@@ -1,6 +1,6 @@
 //! The bounded queue in front of the proposer.
 //!
-//! Renewals have a queue of their own. A batch takes them first, so that a flood of acquires cannot
+//! Renewals have their own queue. A batch takes them first, so that a flood of acquires cannot
 //! delay a renewal until its lease has expired. A quarter of the batch is reserved for other
 //! commands, if any wait.
 //!
@@ -78,7 +78,7 @@ fn fill_batch<I: Copy>(
 struct Lanes<I> {
     renewals: CommandLane<I>,
     others: CommandLane<I>,
-    /// The number of batches for which [`RENEWAL_BYTES_MAX`] still holds.
+    /// The number of batches for which [`RENEWAL_BYTES_MAX`] still applies.
     limited: u32,
     /// Whether the queues may hold commands that peers forwarded.
     has_peers: bool,
@@ -139,7 +139,7 @@ impl<I: Copy> Queue<I> {
     }
 
     /// Queues a command, or fails immediately. If the queue is full but another connection has more
-    /// in it, that connection's newest command is evicted instead.
+    /// queued bytes, that connection's newest command is evicted instead.
     pub(crate) fn put(&self, queued: QueuedCommand<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
         let (from_peer, is_relayed) = (is_from_peer(&queued), queued.waiter.is_relayed());
@@ -166,7 +166,7 @@ impl<I: Copy> Queue<I> {
         Ok(())
     }
 
-    /// The number of commands in the longer lane.
+    /// The number of commands in the longer of the two queues.
     pub(crate) fn longest_lane_len(&self) -> usize {
         let lanes = self.lanes.lock();
         lanes.renewals.len().max(lanes.others.len())
@@ -197,7 +197,7 @@ impl<I: Copy> Queue<I> {
         }
     }
 
-    /// Takes out the commands that have waited for `timeout` or longer.
+    /// Removes and returns the commands that have waited for `timeout` or longer.
     pub(crate) fn take_overdue(
         &self,
         waited: impl Fn(&Waiter<I>) -> Duration,
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_refuses_immediately_and_the_other_still_accepts() {
+    fn a_full_command_queue_refuses_acquires_immediately_but_still_accepts_renewals() {
         let queue = queue(2, 10);
         assert_eq!((put(&queue, acquire("a")), put(&queue, acquire("b"))), (Ok(()), Ok(())));
         assert_eq!(put(&queue, acquire("c")), Err(QUEUE_COMMANDS.with(4).share().exceeded()));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_was_refused_is_not_answered_a_second_time() {
+    fn a_command_refused_by_the_queue_does_not_get_a_second_response() {
         let (queue, mut outcomes) = (queue(1, 10), Outcomes::default());
         for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
             let (command, reply) = (acquire("a"), outcomes.reply_for(number));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_go_first_but_leave_a_quarter_to_the_others() {
+    fn renewals_have_priority_but_leave_a_quarter_of_each_batch_for_other_commands() {
         let queue = queue(100, 4);
         for name in ["a", "b", "c"] {
             put(&queue, acquire(name)).expect("the queue has room");
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_overtakes_a_flood_of_large_ones_from_its_own_address() {
+    fn a_small_renewal_overtakes_a_flood_of_large_renewals_from_the_same_ip() {
         let queue = Queue::new(NodeLimits::default());
         let put = |connection, command| {
             let (reply, proposal) = Proposal::with_reply();
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_fill_a_batch_only_while_no_other_commands_come() {
+    fn renewals_may_fill_a_whole_batch_only_if_no_other_commands_arrived_recently() {
         let queue = Queue::new(NodeLimits::default());
         for connection in 1..=8 {
             let reply = Proposal::with_reply().0;
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_renewal_is_answered_once_for_all_its_parts() {
+    fn a_large_renewal_is_split_but_gets_a_single_response() {
         let queue = Queue::new(NodeLimits::default());
         let (reply, proposal) = Proposal::with_reply();
         let large = QueuedCommand::new(
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_bounded_by_bytes_but_never_empty() {
+    fn a_batch_respects_the_byte_limit_but_contains_at_least_one_command() {
         let limits = NodeLimits { batch_bytes_max: 200, ..NodeLimits::default() };
         let queue = Queue::new(limits);
         put(&queue, acquire(&"x".repeat(250))).expect("the queue has room");
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn queued_bytes_are_limited_and_released() {
+    fn the_queue_enforces_its_byte_limit_and_frees_capacity_on_dequeue() {
         let limits = NodeLimits { queue_bytes_max: 400, ..NodeLimits::default() };
         let queue = Queue::new(limits);
         put(&queue, acquire(&"x".repeat(100))).expect("the queue has room");

@@ -18,7 +18,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Wakes the proposer after the tasks that are ready now have queued their commands, too.
+    /// Wakes the proposer after all ready tasks have queued their commands.
     pub(crate) fn on_command(&self) {
         if !self.has_commands.swap(true, Ordering::AcqRel) {
             self.has_work.notify_one();

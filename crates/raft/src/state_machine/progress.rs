@@ -37,9 +37,9 @@ pub(crate) struct StateSummary {
     pub(crate) next_deadline: Option<LeaseTime>,
     /// Whether expired claims are left over, because one entry ends only a limited number of them.
     pub(crate) has_overdue_claims: bool,
-    /// Whether the leader must commit lease time regularly, even without commands. It must while a
-    /// claim, a remembered request id or a grace period exists, because each of them ends by lease
-    /// time.
+    /// Whether the leader must commit lease time regularly, even without commands. This is required
+    /// while a claim, a remembered request id or a grace period exists, because each of them ends
+    /// by lease time.
     pub(crate) needs_pulses: bool,
     pub(crate) claims: u64,
     pub(crate) last_token: Option<FencingToken>,

@@ -62,7 +62,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// Verifies the checksum and decodes the head.
+    /// Verifies the checksum and decodes the header.
     pub(crate) fn open(mut bytes: Bytes) -> Result<Self, BadSnapshot> {
         let found = bytes.try_get_u32_le().map_err(|_| BadSnapshot::Head)?;
         let computed = crc32c::crc32c(&bytes);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_copy_of_the_file_is_refused_while_the_node_runs() {
+    fn loading_a_snapshot_file_that_was_rolled_back_at_runtime_fails() {
         let disk = FakeDisk::new(1).mount();
         let file = SnapshotFile::new(disk.clone());
         file.store(&meta(9), &document(9)).expect("the disk works");

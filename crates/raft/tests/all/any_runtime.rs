@@ -191,7 +191,7 @@ fn run_trace(seed: u64) -> String {
 }
 
 #[test]
-fn the_seed_determines_the_trace() {
+fn the_simulation_is_deterministic_for_a_given_seed() {
     let trace = run_trace(1);
     assert_eq!(trace, run_trace(1));
     assert!((2..=10).any(|seed| run_trace(seed) != trace), "the seed has no effect:\n{trace}");
@@ -205,7 +205,7 @@ fn tokens_increase_and_leases_survive_with_every_seed() {
 }
 
 #[test]
-fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
+fn a_leader_that_can_send_but_not_receive_is_replaced_within_two_seconds() {
     for seed in crate::sample(0..20, 4) {
         let took = SimRuntime::with_seed(seed).block_on(async move {
             let mut sim = SimCluster::start(seed).await;
@@ -260,7 +260,7 @@ fn an_unrenewed_lease_expires_within_twice_its_ttl_despite_failovers() {
     });
     assert!(changed > ROUNDS / 3, "{changed} changes of leader");
     assert!(lived.len() > 2, "{} were freed", lived.len());
-    // The first grant is left out, because the resource was free. The test asks only about once a
+    // The first grant is left out, because the resource was free. The test polls only about once a
     // second, so it notices the end of a lease up to that much later.
     let bounds = TTL - Duration::from_millis(1)..2 * TTL;
     assert!(lived[1..].iter().all(|lived| bounds.contains(lived)), "{lived:?}");
@@ -302,7 +302,7 @@ async fn flood(node: Node, source: Source) {
 }
 
 #[test]
-fn direct_and_forwarded_renewals_are_timely_during_floods() {
+fn direct_and_forwarded_renewals_complete_in_time_during_a_request_flood() {
     let (direct, behind) = SimRuntime::with_seed(16).block_on(async {
         let mut sim = SimCluster::start(16).await;
         let leader = sim.leader().await;
@@ -326,10 +326,10 @@ fn direct_and_forwarded_renewals_are_timely_during_floods() {
     }
 }
 
-/// Between two stamps, lease time gains at most the time in which the cluster could have had a
-/// leader. A leadership transfer loses at most one stamp interval.
+/// Between two timestamps, lease time advances by at most the time in which the cluster could have
+/// had a leader. A leadership transfer loses at most one timestamp interval.
 #[test]
-fn lease_time_never_outruns_real_time_and_a_failover_loses_little() {
+fn lease_time_never_runs_ahead_of_real_time_and_its_lag_per_failover_is_bounded() {
     const IDLE_MS: u64 = 1_200;
     const OUTAGE_MS: u64 = 1_500;
     let sleep = |ms| SimRuntime::sleep(Duration::from_millis(ms));

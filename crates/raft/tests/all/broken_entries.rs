@@ -82,7 +82,7 @@ async fn an_invalid_entry_is_refused_and_the_node_keeps_running() {
 async fn an_invalid_snapshot_is_refused_and_the_node_keeps_running() {
     let cluster = Cluster::start(Options::default()).await;
     let (leader, follower, last) = wait_until_replicated(&cluster).await;
-    // The checksum and the head of this snapshot are valid, but the state after them is not.
+    // The checksum and the header of this snapshot are valid, but the state after them is not.
     let head = pb::SnapshotHead {
         last_log_id: Some(pb::LogId { index: last.index + 1_000, ..last }),
         membership: Some(pb::Membership::default()),

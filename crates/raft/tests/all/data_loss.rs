@@ -44,7 +44,7 @@ async fn wipe(cluster: &mut Cluster, id: u64) {
     cluster.start_node(id).await;
 }
 
-/// Waits until the disk of `node` has a record of `start`, the start of another node.
+/// Waits until `node` has persisted `start`, another node's boot record.
 async fn wait_until_start_is_recorded(cluster: &Cluster, node: u64, start: &pb::Facts) {
     let heard = timeout(WAIT_TIMEOUT, async {
         loop {
@@ -76,7 +76,7 @@ async fn grant_with_one_follower_down(cluster: &mut Cluster) -> (u64, u64, u64) 
 }
 
 #[tokio::test]
-async fn a_wiped_follower_forms_no_quorum_with_a_lagging_one() {
+async fn a_wiped_follower_and_a_lagging_follower_cannot_form_a_quorum() {
     let mut cluster = Cluster::start(Options::default()).await;
     let (leader, knows, away) = grant_with_one_follower_down(&mut cluster).await;
     cluster.kill(leader).await;
@@ -119,7 +119,7 @@ fn init_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
 }
 
 #[tokio::test]
-async fn a_wiped_follower_that_was_given_a_part_of_the_log_again_is_not_elected() {
+async fn a_wiped_follower_with_a_partially_replicated_log_is_not_elected() {
     let mut cluster = Cluster::start(Options::default()).await;
     let (leader, knows, away) = grant_with_one_follower_down(&mut cluster).await;
     wipe(&mut cluster, knows).await;
@@ -161,7 +161,7 @@ async fn two_wiped_members_do_not_initialise_the_cluster_again() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_initialised_when_all_its_members_are_up_and_not_before() {
+async fn cluster_initialisation_fails_until_all_members_are_up() {
     let mut cluster = Cluster::prepare(Options::default());
     for id in [1, 2, 3] {
         cluster.start_node(id).await;
@@ -181,7 +181,7 @@ async fn a_cluster_is_initialised_when_all_its_members_are_up_and_not_before() {
 }
 
 #[tokio::test]
-async fn a_peer_refuses_an_old_disk_copy_based_on_the_leaders_report() {
+async fn a_follower_detects_a_peer_disk_rollback_from_incarnations_reported_by_the_leader() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     cluster.settle().await;
@@ -286,7 +286,7 @@ async fn the_leader_refuses_a_disk_copy_that_lacks_acknowledged_entries() {
 }
 
 #[tokio::test]
-async fn a_restarted_peer_refuses_a_live_disk_copy_based_on_the_leaders_report() {
+async fn a_restarted_follower_detects_a_peer_disk_rollback_from_reported_log_positions() {
     let limits = Limits { groups_unsaved_max: 1, ..Limits::default() };
     let mut cluster = Cluster::start(Options { limits, ..Options::default() }).await;
     let leader = cluster.leader().await;

@@ -1,4 +1,4 @@
-//! Clusters with cut network paths, failed disks and wiped nodes.
+//! Clusters with network partitions, failed disks and wiped nodes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use leasehold_types::{Fault, NodeId};
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn a_leader_that_sends_but_hears_nothing_is_replaced() {
+async fn a_leader_that_can_send_but_not_receive_is_replaced() {
     let cluster = Cluster::start(Options::default()).await;
     let deaf = cluster.leader().await;
     grant(cluster.node(deaf), "before", 60_000).await;
@@ -35,7 +35,7 @@ async fn a_leader_that_sends_but_hears_nothing_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_leader_fails_fast_without_a_quorum_and_resumes_with_one() {
+async fn a_leader_fails_fast_without_a_quorum_and_resumes_when_the_quorum_returns() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     for other in cluster.others(leader) {
@@ -119,7 +119,7 @@ async fn a_wiped_node_does_not_count_towards_the_quorum() {
 }
 
 #[tokio::test]
-async fn a_failed_fsync_stops_only_that_node() {
+async fn a_failed_fsync_stops_only_the_affected_node() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     cluster.disks[&leader].fail_sync_at(1);
@@ -136,7 +136,7 @@ async fn a_failed_fsync_stops_only_that_node() {
 }
 
 #[tokio::test]
-async fn power_cuts_lose_no_acknowledged_command() {
+async fn acknowledged_commands_survive_power_cuts() {
     let mut cluster = Cluster::start(Options::default()).await;
     for round in 0..4 {
         let leader = cluster.leader().await;

@@ -27,7 +27,7 @@ async fn pass_barrier(node: &leasehold_raft::Node) {
 }
 
 #[tokio::test]
-async fn a_cluster_over_grpc_elects_commits_forwards_reads_and_fails_over() {
+async fn election_forwarding_reads_and_failover_work_over_grpc() {
     let mut cluster = Loopback::start(Options::default()).await;
     let old = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != old).expect("three nodes");
@@ -52,7 +52,7 @@ async fn a_cluster_over_grpc_elects_commits_forwards_reads_and_fails_over() {
 }
 
 #[tokio::test]
-async fn a_snapshot_of_many_chunks_arrives_over_grpc() {
+async fn a_multi_chunk_snapshot_is_transferred_over_grpc() {
     let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
     let limits = Limits { snapshot_chunk_bytes: 1024, ..Limits::default() };
     let options = Options { snapshots, limits, ..Options::default() };
@@ -93,7 +93,7 @@ async fn wrong_cluster_wrong_node_and_unreachable_peer_give_distinct_errors() {
     assert!(matches!(&other, Err(PeerFault::Rejected { .. })), "{other:?}");
     let misled = ask(first, call(cluster.node(2), third)).await;
     assert!(
-        matches!(&misled, Err(PeerFault::Rejected { why }) if why.contains("node-1 answers")),
+        matches!(&misled, Err(PeerFault::Rejected { why }) if why.contains("found node-1")),
         "{misled:?}"
     );
 

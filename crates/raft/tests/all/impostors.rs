@@ -51,7 +51,7 @@ async fn serve_extra_port(node: &Node) -> Address {
     address
 }
 
-/// Answers the hello on a connection. Returns the number of other calls until it is closed.
+/// Responds to the handshake. Returns how many other calls arrive before the connection closes.
 async fn fake_listener<F>(stream: TcpStream, greet: impl Fn(pb::Hello) -> F) -> usize
 where
     F: Future<Output = pb::Greeting> + Send + 'static,
@@ -77,7 +77,7 @@ where
 }
 
 #[tokio::test]
-async fn an_unauthenticated_listener_gets_no_call_even_after_a_reconnect() {
+async fn a_node_never_sends_calls_to_an_unauthenticated_peer_even_after_a_reconnect() {
     let cluster = initialised_cluster().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_address = address_of(listener.local_addr().unwrap());
@@ -136,7 +136,7 @@ async fn an_unauthenticated_listener_gets_no_call_even_after_a_reconnect() {
 }
 
 #[tokio::test]
-async fn a_proof_is_valid_only_on_its_own_connection() {
+async fn a_peer_authentication_proof_cannot_be_replayed_on_another_connection() {
     let cluster = initialised_cluster().await;
     let (node, ask) = (cluster.node(2), pb::IntroduceRequest::default());
     let (port, to_it) = (serve_extra_port(node).await, call(cluster.node(1), node.own()));
@@ -160,7 +160,7 @@ async fn a_proof_is_valid_only_on_its_own_connection() {
 }
 
 #[tokio::test]
-async fn members_that_have_exchanged_their_addresses_find_each_other() {
+async fn members_reconnect_after_swapping_addresses() {
     let mut cluster = initialised_cluster().await;
     let addresses = [2, 3, 1].map(|id| cluster.node(id).own().peer_address.clone());
     for (id, address) in (1..=3).zip(addresses) {

@@ -68,7 +68,7 @@ async fn assert_stops_as_removed(node: &Node) {
 }
 
 #[tokio::test]
-async fn a_cluster_grows_from_one_member_to_five_and_shrinks_to_three_and_no_lease_is_lost() {
+async fn a_lease_survives_scaling_from_one_member_to_five_and_down_to_three() {
     let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
     let first = cluster.node(1).clone();
     let token = grant(&first, "kept", 5_000).await;
@@ -111,7 +111,7 @@ async fn a_dead_member_is_replaced_and_stops_when_it_comes_back() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_removed_hands_over_first() {
+async fn a_leader_transfers_leadership_before_it_is_removed() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let token = grant(cluster.node(leader), "held", 600_000).await;
@@ -122,7 +122,7 @@ async fn a_leader_that_is_removed_hands_over_first() {
 }
 
 #[tokio::test]
-async fn the_only_member_is_replaced() {
+async fn the_member_of_a_single_node_cluster_can_be_replaced() {
     let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
     let token = grant(cluster.node(1), "held", 600_000).await;
     cluster.start_node(2).await;
@@ -150,7 +150,7 @@ pub(crate) async fn change_sim_members(
 }
 
 #[test]
-fn a_repeated_change_is_not_done_until_a_majority_has_its_last_entry() {
+fn a_retried_membership_change_is_not_done_until_its_last_entry_is_committed() {
     SimRuntime::with_seed(1).block_on(async {
         let mut sim = SimCluster::start_with(1, Options::default()).await;
         sim.empty_disk(4);
@@ -160,7 +160,7 @@ fn a_repeated_change_is_not_done_until_a_majority_has_its_last_entry() {
         leader.change_members(vec![learner], &ids([])).await.expect("all nodes are up");
         SimRuntime::sleep(Duration::from_secs(1)).await;
         assert_eq!(leader.status().members.len(), 4);
-        // Heartbeats still arrive, so the leader stays, but it commits nothing.
+        // Heartbeats still arrive, so the leader is not replaced, but it cannot commit.
         (1..=3).for_each(|node| sim.net.hold_entries(node));
         for _ in 0..3 {
             assert_ne!(leader.change_members(Vec::new(), &remove).await, Ok(MembersChange::Done));
@@ -169,7 +169,7 @@ fn a_repeated_change_is_not_done_until_a_majority_has_its_last_entry() {
         sim.net.heal();
         change_sim_members(&sim, &[], &remove).await;
 
-        // A leader that is cut off cannot know whether its committed list is the newest.
+        // A partitioned leader cannot know whether its committed membership is current.
         let at = sim.leader().await;
         (1..=3).for_each(|node| sim.net.cut(at, node));
         let answer = sim.nodes[&at].change_members(Vec::new(), &remove).await;
@@ -194,7 +194,7 @@ fn a_new_node_does_not_mistake_a_lost_membership_entry_for_its_removal() {
         sim.kill(dead).await;
         (1..=3).for_each(|node| sim.net.cut(dead, node));
         (1..=3).for_each(|node| sim.net.pass_entries(node));
-        // Now the others have a newer list, which lacks the new node.
+        // Now the other nodes have a newer membership without the new node.
         change_sim_members(&sim, &[], &ids([dead])).await;
         SimRuntime::sleep(Duration::from_secs(20)).await;
         assert_eq!(sim.nodes[&sim.leader().await].status().members.len(), 2);
@@ -207,7 +207,7 @@ fn a_new_node_does_not_mistake_a_lost_membership_entry_for_its_removal() {
 }
 
 #[tokio::test]
-async fn a_change_that_would_lose_the_quorum_is_refused() {
+async fn a_membership_change_that_would_lose_the_quorum_is_refused() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let [dead, other] = cluster.others(leader)[..] else { panic!("three nodes") };
@@ -226,7 +226,7 @@ async fn a_change_that_would_lose_the_quorum_is_refused() {
 }
 
 #[tokio::test]
-async fn a_member_that_moved_to_another_host_is_found_again() {
+async fn a_member_rejoins_after_moving_to_another_host() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let [moved, other] = cluster.others(leader)[..] else { panic!("three nodes") };
@@ -290,7 +290,7 @@ fn the_leader_replaces_a_wiped_member_only_after_the_timeout() {
 }
 
 #[tokio::test]
-async fn a_repeated_initialisation_loses_no_committed_grant() {
+async fn a_second_initialisation_is_refused_and_committed_grants_survive() {
     let mut cluster = Cluster::prepare(Options::default());
     for host in [1, 2, 3] {
         cluster.start_node(host).await;
@@ -336,7 +336,7 @@ async fn a_new_member_installs_a_snapshot_from_before_it_joined() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_away_accepts_one_that_was_added_meanwhile() {
+async fn a_restarted_member_accepts_a_peer_that_was_added_during_its_downtime() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let [away, removed] = cluster.others(leader)[..] else { panic!("three nodes") };
@@ -366,7 +366,7 @@ async fn commit_the_test_entry(
 }
 
 #[tokio::test]
-async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_steps() {
+async fn a_new_leader_completes_a_membership_change_interrupted_in_joint_consensus() {
     let mut cluster = Cluster::start(Options { nodes: 5, ..Options::default() }).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
@@ -380,8 +380,8 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
     let first_step = async {
         let proposed = |status: &NodeStatus| status.last_log_index > Some(before);
         until(cluster.node(leader), "the first step", proposed).await;
-        // The leader does not hear that the others have stored the first step, so it does not take
-        // the second one.
+        // The leader misses the acknowledgements for the first step, so it does not start the
+        // second step.
         for other in &others {
             cluster.net.cut(*other, leader);
             cluster.net.pass_entries(*other);
@@ -403,7 +403,7 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
 }
 
 #[tokio::test]
-async fn a_reverted_membership_change_causes_no_split_brain() {
+async fn a_reverted_membership_change_does_not_cause_split_brain() {
     let mut cluster = Cluster::start(Options::default()).await;
     let old_leader = cluster.leader().await;
     let stay = cluster.others(old_leader);
@@ -441,14 +441,14 @@ async fn a_reverted_membership_change_causes_no_split_brain() {
         until(cluster.node(*node), "the commit of the first step", knows).await;
         cluster.net.hold_entries(*node);
     }
-    // The leader takes the second step by itself, but only it has this entry.
+    // The leader appends the second step automatically, but the entry is not replicated.
     until(cluster.node(old_leader), "the second step", |status| status.voters.len() == 3).await;
     for node in stay.iter().chain(&[4]) {
         cluster.net.cut(*node, old_leader);
         cluster.net.cut(old_leader, *node);
     }
     stay.iter().for_each(|node| cluster.net.pass_entries(*node));
-    // The operator wants the old members back as soon as there is a new leader.
+    // The operator reverts the change as soon as there is a new leader.
     let leads = |node: &&u64| cluster.node(**node).status().role == leasehold_raft::Role::Leader;
     let new_leader = timeout(WAIT_TIMEOUT, async {
         loop {
@@ -477,7 +477,7 @@ async fn a_reverted_membership_change_causes_no_split_brain() {
 }
 
 #[tokio::test]
-async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet() {
+async fn renewals_are_not_blocked_while_a_second_member_is_catching_up() {
     let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
     let token = grant(cluster.node(1), "kept", 60_000).await;
     cluster.start_node(2).await;
@@ -494,7 +494,7 @@ async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet
 }
 
 #[test]
-fn concurrent_initialisations_cause_no_split_brain() {
+fn concurrent_initialisations_do_not_cause_split_brain() {
     let mut both = 0;
     for seed in crate::sample(0..24, 4) {
         both += SimRuntime::with_seed(seed).block_on(async move {

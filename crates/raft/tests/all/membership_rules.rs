@@ -25,7 +25,7 @@ fn members(hosts: impl IntoIterator<Item = u64>) -> Vec<Member> {
     hosts.into_iter().map(member).collect()
 }
 
-/// The kind of a refusal, or the field that it names.
+/// The kind of a refusal, or the name of the invalid field.
 fn refusal<T: std::fmt::Debug>(answer: Result<T, Problem>) -> String {
     match answer.expect_err("a refusal") {
         Problem::BadField(bad) => bad.field.into_owned(),
@@ -71,7 +71,7 @@ impl Model {
         self.check(sim).await;
     }
 
-    /// Compares the list of every node with the model, and tries the changes that must be refused.
+    /// Compares every node's membership with the model, and tries the changes that must be refused.
     async fn check(&self, sim: &SimCluster) {
         let leavers = &self.removed[self.removed.len().saturating_sub(32)..];
         let numbers =
@@ -122,7 +122,8 @@ fn membership_matches_the_model_and_invalid_changes_are_refused() {
         init(sim.nodes.values()).await;
         assert_eq!(refusal(sim.nodes[&1].init(members([1])).await), "AlreadyInitialised");
         let mut model = Model { voters: (1..=3).collect(), removed: Vec::new() };
-        // Ids descend, because the leavers are read from the record with the smallest id.
+        // Use descending ids, because the list of removed nodes is read from the member with the
+        // smallest id.
         let mut stay = vec![1, 2, 3];
         for first in [90, 80, 70, 60, 50, 40] {
             let new: Vec<u64> = (first..first + 6).collect();
@@ -133,7 +134,8 @@ fn membership_matches_the_model_and_invalid_changes_are_refused() {
         }
         model.change(&mut sim, &[30], &[41]).await;
 
-        // The list survives a new address, a snapshot and a restart of all nodes.
+        // The list of removed nodes survives an address change, a snapshot and a restart of all
+        // nodes.
         sim.restart(30, 31).await;
         let moved = [sim.nodes[&31].own().clone()];
         SimRuntime::sleep(Duration::from_secs(3)).await;
@@ -155,7 +157,7 @@ fn membership_matches_the_model_and_invalid_changes_are_refused() {
         drop(leader.readdress(&[forged, member(20)]).await);
         assert_eq!(sim.net.answers(20), 0);
 
-        // A learner that lacks too much of the log neither votes nor leads. It can be removed.
+        // A lagging learner cannot vote or become the leader, but it can be removed.
         leader.change_members(members([20]), &ids([])).await.expect("it is up");
         let has_log = || sim.nodes[&20].status().applied_index == leader.status().last_log_index;
         SimRuntime::sleep(Duration::from_millis(100)).await;

@@ -31,7 +31,7 @@ fn is_renewed(answer: &Answer) -> bool {
 }
 
 #[tokio::test]
-async fn a_replaced_leader_ends_no_lease_that_its_successor_renewed() {
+async fn a_deposed_leader_cannot_expire_a_lease_that_the_new_leader_renewed() {
     let cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
     let granted = ask(cluster.node(old), acquire("kept", TTL_MS)).await;
@@ -68,7 +68,7 @@ async fn a_replaced_leader_ends_no_lease_that_its_successor_renewed() {
 }
 
 #[tokio::test]
-async fn a_replaced_leader_confirms_no_renewal() {
+async fn a_deposed_leader_does_not_confirm_renewals() {
     let cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
     let lease = token(&ask(cluster.node(old), acquire("lost", TTL_MS)).await).expect("free");

@@ -1,9 +1,9 @@
 //! Partial partitions, in virtual time: only some pairs of nodes can communicate.
 //!
-//! The cluster must have a stable leader if the nodes of a majority can all call each other. Of
-//! five nodes, one that reaches a majority is not always enough, because Raft does not elect it if
-//! its log is behind. (In an outage at Cloudflare on 2 November 2020, terms rose for hours, because
-//! the leader had lost its majority while another node had one.)
+//! The cluster must have a stable leader if the nodes of a majority can all call each other. In a
+//! five-node cluster, a single well-connected node is not always enough, because Raft does not
+//! elect it if its log is behind. (In an outage at Cloudflare on 2 November 2020, terms rose for
+//! hours, because the leader had lost its majority while another node had one.)
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -162,7 +162,7 @@ fn a_partitioned_minority_does_not_depose_the_leader() {
 }
 
 #[test]
-fn five_nodes_have_a_stable_leader_if_one_reaches_all_others() {
+fn five_nodes_have_a_stable_leader_if_one_node_can_reach_all_others() {
     for (seed, hub_leads) in [(1, true), (2, false)] {
         SimRuntime::with_seed(seed).block_on(async move {
             let sim = SimCluster::start(5).await;
@@ -180,7 +180,7 @@ fn five_nodes_have_a_stable_leader_if_one_reaches_all_others() {
 }
 
 #[test]
-fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
+fn a_fully_connected_majority_has_a_stable_leader_despite_other_link_failures() {
     for seed in crate::sample(6..54, 12) {
         SimRuntime::with_seed(seed).block_on(async move {
             let mut random = SimRuntime::thread_rng();
@@ -214,7 +214,7 @@ fn a_connected_majority_has_a_stable_leader_whatever_the_other_links_do() {
 }
 
 #[test]
-fn a_leader_does_not_hand_over_to_a_voter_that_cannot_ask_for_votes() {
+fn leadership_is_not_transferred_to_a_voter_that_cannot_send_vote_requests() {
     SimRuntime::with_seed(1).block_on(async {
         let sim = SimCluster::start(3).await;
         let [leader, other, mute] = sim.heal().await[..] else { panic!("three nodes") };

@@ -53,11 +53,11 @@ async fn repeat_power_cuts(nodes: u64, rounds: u64) {
 }
 
 #[tokio::test]
-async fn a_single_node_loses_no_acknowledged_command() {
+async fn acknowledged_commands_survive_power_cuts_on_a_single_node() {
     repeat_power_cuts(1, 6).await;
 }
 
 #[tokio::test]
-async fn power_cuts_around_snapshots_lose_no_acknowledged_command() {
+async fn acknowledged_commands_survive_power_cuts_during_snapshotting() {
     repeat_power_cuts(3, 5).await;
 }

@@ -18,7 +18,7 @@ fn small_queue() -> Options {
 }
 
 #[tokio::test]
-async fn a_renewal_gets_through_a_queue_full_of_acquires() {
+async fn a_renewal_succeeds_when_the_queue_is_full_of_acquires() {
     let cluster = Cluster::start(small_queue()).await;
     let leader = cluster.node(cluster.leader().await);
     let token = grant(leader, "kept", 60_000).await;

@@ -54,7 +54,7 @@ async fn a_follower_read_after_a_barrier_sees_earlier_writes() {
 }
 
 #[tokio::test]
-async fn a_barrier_does_not_pass_on_a_lagging_follower() {
+async fn a_read_barrier_waits_until_a_lagging_follower_catches_up() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
@@ -104,7 +104,7 @@ async fn a_failover_preserves_token_order_and_lease_deadlines() {
 }
 
 #[tokio::test]
-async fn killing_all_nodes_loses_no_acknowledged_command() {
+async fn acknowledged_commands_survive_killing_all_nodes() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut tokens = Vec::new();
@@ -138,7 +138,7 @@ async fn killing_all_nodes_loses_no_acknowledged_command() {
 }
 
 #[tokio::test]
-async fn leadership_is_handed_over_on_request() {
+async fn leadership_is_transferred_on_request() {
     let cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
     assert!(cluster.node(old).hand_over_leadership().await);

@@ -65,8 +65,8 @@ async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
     let (cluster, ..) = cluster_with_lagging_follower().await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    // Reading the snapshot would now stop the leader. It retries the transfer during the next ten
-    // entries.
+    // Delete the snapshot file, so that reading it would crash the leader. The leader retries the
+    // transfer during the next ten entries.
     cluster.disks[&leader].lose("snapshot").expect("the leader has one");
     let index = node.status().applied_index.map(|index| index + 10);
     tokio::select! {
@@ -94,7 +94,7 @@ async fn a_single_node_restarts_after_the_first_entry_of_its_term_was_purged() {
 }
 
 #[tokio::test]
-async fn a_cluster_restarts_from_snapshots_with_everything_it_held() {
+async fn a_cluster_recovers_all_leases_when_it_restarts_from_snapshots() {
     let mut cluster = Cluster::start(frequent_snapshots()).await;
     let leader = cluster.leader().await;
     let mut tokens = Vec::new();
@@ -144,7 +144,7 @@ async fn a_damaged_snapshot_is_reported_and_the_node_does_not_start() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_was_sent_survives_a_power_cut() {
+async fn a_snapshot_installed_from_the_leader_survives_a_power_cut() {
     let (mut cluster, behind, token) = cluster_with_lagging_follower().await;
     cluster.start_node(behind).await;
     cluster.settle().await;

@@ -1,5 +1,5 @@
-//! The stamp of a batch must not be older than any of its commands. So a batch is stamped only
-//! after it is closed.
+//! The timestamp of a batch must not be older than any of its commands. So a batch is timestamped
+//! only after it is closed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use leasehold_raft::{Node, Proposal};
 use leasehold_types::Source;
 
 /// A clock that proposes a command during each reading. The command arrives after the time that
-/// this reading returns, and before the next one. So a stamp that was read before its batch was
+/// this reading returns, and before the next one. So a timestamp that was read before its batch was
 /// closed is older than one of the commands.
 #[derive(Debug, Default)]
 struct BusyClock {
@@ -56,7 +56,7 @@ fn at(ms: u64) -> Reading {
 }
 
 #[tokio::test]
-async fn no_stamp_is_older_than_a_command_it_covers() {
+async fn a_batch_timestamp_is_never_earlier_than_the_arrival_of_its_commands() {
     let clock = Arc::new(BusyClock::default());
     let options = Options { nodes: 1, clock: clock.clone(), ..Options::default() };
     let cluster = Cluster::start(options).await;
@@ -75,7 +75,7 @@ async fn no_stamp_is_older_than_a_command_it_covers() {
     tokio::time::timeout(WAIT_TIMEOUT, all_arrived)
         .await
         .expect("the clock is read again and again");
-    // The clock stands still from here on. So this last stamp shows the difference between the
+    // The clock is frozen from here on. So this last timestamp shows the difference between the
     // clock and lease time.
     let last = ask(node, acquire("last", 60_000)).await.at.0;
     let ahead = ARRIVALS * STEP_MS - last;

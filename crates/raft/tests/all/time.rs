@@ -1,4 +1,4 @@
-//! Lease time: leases expire without any request, and stamps never go back.
+//! Lease time: leases expire without any request, and timestamps never go back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ async fn a_lease_expires_on_time_on_an_idle_cluster() {
 }
 
 #[tokio::test]
-async fn lease_time_is_committed_only_while_the_state_depends_on_it() {
+async fn the_leader_commits_lease_time_periodically_while_a_lease_is_held() {
     let cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut feed = cluster.node(leader).applied();
@@ -59,7 +59,7 @@ async fn lease_time_is_committed_only_while_the_state_depends_on_it() {
 }
 
 #[tokio::test]
-async fn stamps_and_revisions_never_decrease_across_failovers() {
+async fn timestamps_and_revisions_never_decrease_across_failovers() {
     let cluster = Cluster::start(Options::default()).await;
     let observer = 1;
     let mut feed = cluster.node(observer).applied();
@@ -90,7 +90,7 @@ async fn stamps_and_revisions_never_decrease_across_failovers() {
 }
 
 #[tokio::test]
-async fn time_without_a_leader_does_not_count_against_a_lease() {
+async fn a_lease_does_not_expire_while_the_cluster_has_no_leader() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let token = grant(cluster.node(leader), "kept", 1_500).await;
@@ -118,7 +118,7 @@ async fn lease_time_follows_the_leaders_clock_but_caps_jumps() {
     let mut feed = cluster.node(leader).applied();
     let short = ask(cluster.node(leader), support::acquire("short", 1_000)).await;
     let long = grant(cluster.node(leader), "long", 30_000).await;
-    // The nodes' clock stands still, so no lease ends during this sleep.
+    // The nodes' clock is frozen, so no lease ends during this sleep.
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     let later = ask(cluster.node(leader), support::acquire("later", 30_000)).await;
     assert_eq!(later.at, short.at);
@@ -134,7 +134,7 @@ async fn lease_time_follows_the_leaders_clock_but_caps_jumps() {
 }
 
 #[tokio::test]
-async fn leftover_overdue_claims_expire_without_the_clock_advancing() {
+async fn overdue_claims_beyond_the_batch_limit_expire_even_if_the_clock_does_not_advance() {
     let clock = ManualClock::default();
     let settings = Settings { ends_per_entry: 3, ..Settings::default() };
     let options = Options { clock: Arc::new(clock.clone()), settings, ..Options::default() };
@@ -145,7 +145,7 @@ async fn leftover_overdue_claims_expire_without_the_clock_advancing() {
         grant(cluster.node(leader), &format!("r{n}"), 1_000).await;
         clock.advance(1);
     }
-    // After both advances all 20 leases are due, but "beside" is not. Then the clock stands still.
+    // After both advances all 20 leases are due, but "beside" is not. Then the clock is frozen.
     clock.advance(990);
     let beside = grant(cluster.node(leader), "beside", 1_000).await;
     clock.advance(990);

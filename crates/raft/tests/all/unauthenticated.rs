@@ -1,6 +1,6 @@
-//! An attacker can connect to every peer port, and knows the id, disk and run of each node, but not
-//! the cluster's secret. Before initialisation the disk ids serve as the secret, so the attacker
-//! does not know them then.
+//! An attacker can connect to every peer port, and knows the node id, disk id and boot id of each
+//! node, but not the cluster's secret. Before initialisation the disk ids serve as the secret, so
+//! the attacker does not know them then.
 
 use leasehold_types::NodeId;
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl Attacker {
         self.transport.link(&self.members[&NodeId(to)], Lane::Urgent, &ClusterIdentity::default())
     }
 
-    /// Sends every request that could change something, in the name of the node in `call`.
+    /// Sends every mutating request, impersonating the node in `call`.
     async fn send_mutating_calls(&self, call: &pb::Call, to: u64, term: u64, entry: &pb::Entry) {
         let from = call.from.as_ref().map_or(0, |from| from.node_id);
         let to = &self.members[&NodeId(to)];
@@ -86,7 +86,7 @@ impl Attacker {
     }
 }
 
-/// Changes a call so that its sender claims 1,000 more starts and a much longer log.
+/// Changes a call so that its sender claims 1,000 more restarts and a much longer log.
 pub(crate) fn later(mut call: pb::Call) -> pb::Call {
     if let Some(from) = &mut call.from {
         from.incarnation += 1_000;
@@ -129,7 +129,7 @@ fn init_entry(attacker: &Attacker) -> pb::Entry {
 }
 
 #[tokio::test]
-async fn an_attacker_without_the_secret_changes_nothing() {
+async fn an_attacker_without_the_cluster_secret_cannot_change_any_state() {
     let mut cluster = Loopback::start(Options::default()).await;
     let leader = cluster.leader().await;
     let before = grant(cluster.node(leader), "before", 600_000).await;
@@ -196,7 +196,7 @@ async fn an_attacker_cannot_prevent_initialisation() {
 }
 
 #[tokio::test]
-async fn a_node_reveals_its_identity_only_if_configured_and_never_the_secret() {
+async fn a_node_reveals_its_identity_only_if_configured_and_never_reveals_the_secret() {
     for replace_emptied in [Duration::ZERO, Duration::from_secs(60)] {
         let timing = Timing { replace_emptied, ..Timing::quick() };
         let (mut cluster, listeners) =
@@ -278,7 +278,7 @@ async fn every_unauthenticated_call_gets_the_same_error() {
         let refused = client.read_index(request).await.expect_err(what);
         let (code, message, shown) = visible(&refused);
         assert_eq!(
-            message, "the call was refused; the reason is in the log of the node that was called",
+            message, "the call was refused; the reason is in the remote node's log",
             "{what}"
         );
         assert_eq!(code, tonic::Code::PermissionDenied, "{what}");

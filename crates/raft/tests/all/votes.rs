@@ -1,4 +1,4 @@
-//! Votes: a candidate with an older log gets none, and a node votes only once in a term.
+//! Voting rules: a node rejects candidates with an older log, and votes only once per term.
 
 use crate::support::{Cluster, Options, grant};
 use leasehold_raft::pb;
@@ -69,7 +69,7 @@ async fn a_candidate_with_an_older_log_is_not_elected_in_any_term() {
 }
 
 #[tokio::test]
-async fn a_vote_that_was_given_is_remembered_after_a_power_cut() {
+async fn a_granted_vote_survives_a_power_cut() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let index = cluster.settle().await;

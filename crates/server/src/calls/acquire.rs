@@ -77,7 +77,7 @@ impl Drop for DisconnectGuard<'_> {
 }
 
 /// Waits until a claim is granted or ends. The validity of the lease counts from `acquired_at`,
-/// because the client counts from the sending of its request.
+/// because the client measures it from when it sent the request.
 async fn wait_for_grant(
     pipeline: &Pipeline,
     context: &mut Context,
@@ -98,7 +98,7 @@ async fn wait_for_grant(
                     let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
                     let standing = Standing::Held { token };
                     let held = ClaimAnswer { standing, ttl, slot: event.slot, ..claim };
-                    // If the renewal fails, the earlier deadline is also correct.
+                    // If the renewal fails, the previous deadline is still valid.
                     break (held, renewed.unwrap_or(deadline), event.revision);
                 }
                 EventKind::Ended { why, .. } => return Err(refusal_for_end(why).into()),
@@ -148,7 +148,7 @@ async fn renew_to_full_ttl(
     Some(at.plus_ms(items.first()?.as_ref().ok()?.valid_for_ms))
 }
 
-/// The refusal for a claim that ended. A wait that timed out has a refusal of its own.
+/// The refusal for a claim that ended. A wait that timed out gets a distinct refusal.
 fn refusal_for_end(why: EndReason) -> Refusal {
     match why {
         EndReason::WaitOver => Refusal::WaitOver,
@@ -172,8 +172,8 @@ mod tests {
     use super::*;
     use crate::{Config, Machine};
 
-    /// The hub runs only after the renewal has become impossible, so the call learns of its grant
-    /// too late.
+    /// Delays the hub until renewal is no longer possible, so that the call sees its grant too
+    /// late.
     async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
         let directory = tempfile::tempdir().expect("a directory");
         let text = format!(
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_grant_whose_renewal_fails_promises_only_the_deadline_that_it_had_in_the_queue() {
+    async fn a_granted_waiter_keeps_its_old_deadline_if_the_renewal_fails() {
         for node_stops in [false, true] {
             let granted =
                 tokio::time::timeout(Duration::from_secs(60), grant_without_renewal(node_stops));

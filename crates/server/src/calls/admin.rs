@@ -321,8 +321,7 @@ async fn change_setting(
         if to == from {
             return Ok(to);
         }
-        // If another operator has changed the settings meanwhile, this starts again with the new
-        // ones.
+        // Retry if another operator has changed the settings concurrently.
         pipeline.commit(context, Command::Configure(Box::new(SettingsChange { from, to }))).await?;
     }
 }
@@ -336,7 +335,7 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
     }
     let others: BTreeSet<NodeId> = status.voters.into_iter().filter(|id| *id != own).collect();
     if to != 0 && !others.contains(&NodeId(to)) {
-        let allowed = "0, or the id of another member that votes";
+        let allowed = "0, or the id of another voter";
         return Err(BadField::new("to_node_id", to.to_string(), allowed).into());
     }
     if node.hand_over_to(|id| to == 0 || id.0 == to).await {

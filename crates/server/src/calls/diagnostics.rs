@@ -19,8 +19,8 @@ use crate::pipeline::{Call, Pipeline};
 
 /// The maximum number of resources with live claims in a response.
 const RESOURCES_MAX: usize = 100;
-/// The maximum claims listed per state and resource, in a single-resource and in a multi-resource
-/// response.
+/// The maximum number of claims listed per state and resource. The limit depends on whether the
+/// response covers one resource or several.
 const LISTED_CLAIMS_MAX: usize = 100;
 const OVERVIEW_CLAIMS_MAX: usize = 8;
 

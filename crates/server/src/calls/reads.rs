@@ -72,7 +72,7 @@ impl Call for pb::ListRequest {
             context.require(Permission::Force, Scope::Prefix(&self.prefix))?;
             if self.principal.ends_with('*') {
                 let got = format!("{:?}", format!("{:.256}", self.principal));
-                return Err(BadField::new("principal", got, "one whole name, without `*`").into());
+                return Err(BadField::new("principal", got, "an exact name, without `*`").into());
             }
             owner = Some(Principal::new(&self.principal)?.caller());
         }
@@ -85,7 +85,7 @@ impl Call for pb::ListRequest {
                 let (items, next) = state.list_claims(&prefix, owner, start.as_ref(), page_size);
                 return (items, next.map(claim_page_token), state.revision(), state.next_token());
             }
-            // Asks for one more than the page holds, to learn whether there is a next page.
+            // Fetch one extra item to detect whether another page follows.
             let views =
                 state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
             let next = (views.len() > page_size).then(|| views[page_size - 1].resource.to_string());
@@ -107,8 +107,8 @@ impl Call for pb::ListRequest {
 }
 
 /// Waits until this node's state includes every outcome that any node had returned before this
-/// call. Releases its permit early if that is slow, because permits ration CPU time and a waiting
-/// read uses none.
+/// call. Releases its permit early if that is slow, because permits limit CPU usage and a waiting
+/// read is idle.
 async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
     let permit = pipeline.admission.read_turns.acquire(context.source()).await?;
     let mut barrier = std::pin::pin!(pipeline.node.barrier());

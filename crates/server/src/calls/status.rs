@@ -24,8 +24,8 @@ impl Call for pb::StatusRequest {
         let role = match pipeline.stopping.is_cancelled() {
             true if pipeline.node.was_removed() => pb::NodeRole::Removed,
             true => pb::NodeRole::Stopping,
-            // A leader that has lost its majority can grant nothing. Its status names no leader, so
-            // its role is reported as candidate.
+            // A leader that has lost its majority cannot grant leases. Its status has no leader, so
+            // report it as a candidate.
             false if status.role == Role::Leader && status.leader.is_none() => {
                 pb::NodeRole::Candidate
             }

@@ -4,12 +4,12 @@
 //! fast as its client reads, so a slow client costs no memory. If events that it still needs were
 //! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
-//! Watches take turns. Each has a task of its own, because a stream that its client does not read
-//! would keep its turn forever.
+//! Watches are scheduled fairly. Each runs in its own task, because a stream that its client does
+//! not read would otherwise hold its permit forever.
 //!
-//! A node that was removed or partitioned receives no events, and one with a hung disk applies
-//! none. So a watch ends with `NO_LEADER` if its node knows no leader for some time, or cannot
-//! confirm its progress. The client then resumes on another node.
+//! A node that was removed or partitioned does not receive events, and a node with a hung disk
+//! cannot apply them. So a watch ends with `NO_LEADER` if its node has no leader for some time, or
+//! cannot confirm its progress. The client then resumes on another node.
 
 use std::sync::Arc;
 
@@ -65,8 +65,8 @@ impl Call for pb::WatchRequest {
         if start > current {
             return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
         }
-        // Smaller revisions are those of a lost cluster, whose leases end without an event here.
-        // Revision 0 belongs to no cluster.
+        // Smaller revisions belong to a lost cluster, and this cluster has no end events for its
+        // leases. Revision 0 is not tied to a cluster.
         let oldest = node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
@@ -151,7 +151,8 @@ impl Cursor {
     /// has more to read.
     async fn is_behind(&mut self) -> Result<bool, Fault> {
         loop {
-            // Comes before the read, so that a batch that arrives during the read wakes this task.
+            // Mark the revision as seen before reading, so that a batch that arrives during the
+            // read wakes this task.
             let reached = *self.reached.borrow_and_update();
             match &self.next_event {
                 Some((after, next)) if *after <= self.read => {

@@ -111,7 +111,7 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
     Ok(settings)
 }
 
-/// Names a field as in the config file: `ended_memory` instead of the state machine's
+/// Renames a field to its config key: `ended_memory` instead of the state machine's
 /// `ended_memory_ms`.
 pub(super) fn with_config_key(bad: BadField) -> BadField {
     match bad.field.strip_suffix("_ms") {
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listening_address_is_an_ip_and_a_real_port() {
+    fn a_listen_address_needs_an_ip_and_a_valid_port() {
         assert!(listen("client_listen", "127.0.0.1:7100").is_ok());
         assert!(listen("client_listen", "[::1]:7100").is_ok());
         for bad in ["", "7100", "localhost:7100", "127.0.0.1", "127.0.0.1:0", "127.0.0.1:65536"] {

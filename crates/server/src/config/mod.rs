@@ -51,7 +51,7 @@ pub struct Config {
     pub runtime_threads: usize,
     /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
-    /// The file with the keys that prove grants to stores. `None`: no proofs.
+    /// The key file for signing grant proofs. `None` disables proofs.
     pub grant_keys: Option<PathBuf>,
     /// TLS settings of the client port.
     pub tls: PortSecurity,

@@ -67,31 +67,31 @@ impl From<&Config> for RawConfig {
 /// task. Many clients with unary calls gain from a second thread.
 pub(super) const RUNTIME_THREADS: usize = 1;
 
-/// Timeouts and intervals of one node. No decision about a lease depends on them.
+/// Timeouts and intervals of one node. Lease decisions do not depend on them.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TimingSection {
     /// Interval between the leader's heartbeats: 5 ms to a third of `election_min`.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
-    /// A follower that has lost its leader waits for a random time before it starts an election.
-    /// This is the minimum of that time: 15 ms or more.
+    /// The minimum randomized delay before a follower without a leader starts an election: 15 ms or
+    /// more.
     #[serde(with = "humantime_serde")]
     pub election_min: Duration,
-    /// The maximum of the random time before an election. Also how long a leader must be silent
-    /// before a follower considers it lost: above `election_min`, up to 60 s.
+    /// The maximum randomized delay before an election: above `election_min`, up to 60 s. A
+    /// follower also considers its leader lost after this long without contact.
     #[serde(with = "humantime_serde")]
     pub election_max: Duration,
-    /// The node probes a client connection after this much silence, and closes it if the probe goes
-    /// unanswered for as long. It is not a config key: only tests change it.
+    /// The node probes a client connection after this idle time, and closes it if the probe gets no
+    /// response within the same time. It is not a config key: only tests change it.
     #[serde(skip)]
     pub client_keepalive: Duration,
     /// How often a watch without events receives its current revision. The client libraries switch
-    /// nodes after 12 s of silence. It is not a config key: only tests change it.
+    /// nodes after 12 s without a message. It is not a config key: only tests change it.
     #[serde(skip)]
     pub watch_progress: Duration,
-    /// How long a member must be silent before the leader replaces it by a node on an empty disk
-    /// that has the same name and address: 1 s to 365 days. Zero: never.
+    /// How long a member must be unreachable before the leader replaces it by a node on an empty
+    /// disk that has the same name and address: 1 s to 365 days. Zero disables the replacement.
     #[serde(with = "humantime_serde")]
     pub replace_emptied: Duration,
 }
@@ -110,7 +110,7 @@ impl Default for TimingSection {
     }
 }
 
-/// The section `[cluster]`. A key that is not set is `None`.
+/// The `[cluster]` section. A key that is not set is `None`.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawCluster {
@@ -148,5 +148,5 @@ impl From<&Settings> for RawCluster {
 }
 
 /// The default log filter. It hides the consensus library, which logs its whole state at `info` and
-/// every unanswered message at `warn`. The node itself logs which peers are silent or refused.
+/// every unanswered message at `warn`. The node itself logs which peers are unreachable or refused.
 pub(super) const LOG_FILTER: &str = "info,openraft=error,openraft::raft=off";

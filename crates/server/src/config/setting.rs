@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_can_be_set_to_the_value_that_it_has() {
+    fn each_setting_accepts_its_current_value() {
         let settings = Settings::default();
         let settings_as_text = settings_as_text(&settings);
         assert_eq!(settings_as_text.len(), 10);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stamp_interval_follows_ttl_min() {
+    fn the_timestamp_interval_is_derived_from_ttl_min() {
         let mut settings = Settings::default();
         for (ttl_min, interval_ms) in [("400ms", 100), ("4ms", 1), ("10s", 250)] {
             settings = with_setting(&settings, "ttl_min", ttl_min).expect(ttl_min);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_setting_is_refused_with_what_is_allowed() {
+    fn an_invalid_setting_error_lists_the_allowed_values() {
         assert_eq!(set("claims_max", "7").map(|settings| settings.claims_max), Ok(7));
         for (name, value, says) in [
             (

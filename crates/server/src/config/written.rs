@@ -1,4 +1,4 @@
-//! Compares the section `[cluster]` of this node's config with the replicated settings.
+//! Compares the `[cluster]` section of this node's config with the replicated settings.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ impl WrittenSettings {
         }
     }
 
-    /// All configured keys, in an order in which a cluster with these settings accepts the changes.
+    /// All configured keys, ordered so that the cluster accepts each change in turn.
     fn compare_with(&self, mut settings: Settings) -> Vec<ConfiguredSetting> {
         let effective = settings_as_text(&settings);
         let mut written = Vec::from_iter(self.0.iter().map(|(name, value)| (name, text(value))));

@@ -1,7 +1,7 @@
 //! Converts lease time to the wall-clock time for display.
 //!
-//! Lease time stands still without a leader, so no single offset converts it. The calendar has a
-//! list of offsets, each for a range of lease time. It learns them from the arrival of batches.
+//! Lease time pauses without a leader, so no single offset converts it. The calendar has a list of
+//! offsets, each for a range of lease time. The offsets are derived from batch arrival times.
 //!
 //! A batch can arrive late, as in a replay, but never early. So a later batch with a smaller offset
 //! corrects the earlier ones.
@@ -37,7 +37,7 @@ pub(super) struct Range {
 pub(super) struct Calendar(pub(super) VecDeque<Range>);
 
 impl Calendar {
-    /// Records that the batch with this stamp has arrived now.
+    /// Records that the batch with this timestamp has arrived now.
     pub(super) fn note(&mut self, LeaseTime(until): LeaseTime, now_ms: u64) {
         let mut new = Range { until, offset_ms: now_ms as i64 - until as i64, opened_ms: now_ms };
         while let Some(last) = self.0.back() {
@@ -69,8 +69,8 @@ mod tests {
 
     const NOON: u64 = 1_800_000_000_000;
 
-    /// Builds a calendar with one batch per second of lease time. `arrival` maps a batch's stamp to
-    /// its arrival time, counted from noon.
+    /// Builds a calendar with one batch per second of lease time. `arrival` maps a batch's
+    /// timestamp to its arrival time, counted from noon.
     fn calendar(seconds: u64, arrival: impl Fn(u64) -> u64) -> impl Fn(u64) -> u64 {
         let mut calendar = Calendar::default();
         (0..=seconds * 1_000)
@@ -80,19 +80,19 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_a_leader_moves_only_the_later_events() {
+    fn a_leaderless_period_shifts_only_later_event_timestamps() {
         let time_of = calendar(300, |at| if at <= 100_000 { at } else { at + 3_600_000 });
         assert_eq!([5_000, 100_000, 101_000].map(time_of), [5_000, 100_000, 3_701_000]);
     }
 
     #[test]
-    fn replayed_batches_get_the_times_of_their_events() {
+    fn replayed_batches_get_their_original_timestamps() {
         let time_of = calendar(3_600, |at| 3_600_000 + at / 10_000);
         assert_eq!([0, 1_000_000].map(time_of), [360, 1_000_360]);
     }
 
     #[test]
-    fn the_next_batch_of_an_idle_cluster_corrects_a_replay_even_much_later() {
+    fn a_live_batch_corrects_replayed_timestamps_even_after_a_long_idle_period() {
         let mut calendar = Calendar::default();
         calendar.note(LeaseTime(1_000), NOON + 3_600_000);
         calendar.note(LeaseTime(7_200_000), NOON + 7_200_000);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_with_a_fast_clock_does_not_move_the_past() {
+    fn a_fast_leader_clock_does_not_shift_past_timestamps() {
         let time_of = calendar(86_400, |at| 1_000_000 + at - at / 100);
         assert!(time_of(0).abs_diff(1_000_000) < 1_000, "{}", time_of(0));
     }

@@ -1,8 +1,8 @@
-//! The file `history`. A node writes it when it stops, and reads it at its next start.
+//! The `history` file. A node writes it at shutdown, and reads it at startup.
 //!
-//! The file is kept after loading, so a crash loses only the records since the last stop. A node
-//! needs nothing in it, and starts without it if it is damaged. Its first item is a [`FileHeader`].
-//! One item for each record follows, with lease times.
+//! The file is kept after loading, so a crash loses only the records since the last clean shutdown.
+//! The file is optional, and is ignored if it is damaged. Its first item is a [`FileHeader`]. One
+//! item for each record follows, with lease times.
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1 as pb;
@@ -27,7 +27,7 @@ struct FileHeader {
     /// Here, `until_ms` and the gaps of missing leases are in lease time.
     #[prost(message, required, tag = 4)]
     history: pb::HistoryResponse,
-    /// For each resource group, its label and the end of its last dropped record.
+    /// For each resource group, its label and the end time of its last dropped record.
     #[prost(btree_map = "string, uint64", tag = 5)]
     dropped: std::collections::BTreeMap<String, u64>,
 }
@@ -38,7 +38,7 @@ impl History {
         let view = self.view();
         let (state, labels) = (&view.state, self.monitor.prefixes.labels());
         let mut records: Vec<_> = state.rings.iter().flat_map(|ring| &ring.records).collect();
-        // Sorts across groups, because the prefixes may differ after a restart.
+        // Sorts across resource groups, because the prefixes may differ after a restart.
         records.sort_by_key(|record| record.ended);
         let missing = state.missing.iter();
         let missing = missing.map(|(from, to)| pb::Gap {
@@ -99,7 +99,7 @@ impl History {
         let (from_ms, to_ms) = (history.now_ms, u64::MAX);
         push_bounded(&mut state.downtimes, pb::Gap { from_ms, to_ms, leases_missing: false });
         state.leaders = history.leaders.into();
-        // After a crash, the time since the last stop must not look like a time without a leader.
+        // After a crash, do not report the time since the last clean shutdown as leaderless.
         if saved.incarnation + 1 != incarnation {
             let to_ms = self.started_ms.max(from_ms);
             push_bounded(

@@ -1,7 +1,8 @@
 //! This node's history: one record for each ended lease, and the leaders that the node has known.
 //!
-//! The history is not replicated, and no decision reads it. Each node derives it from the events
-//! that it applies. Records have lease times, which the [`calendar`] converts for a response.
+//! The history is not replicated, and is used only for diagnostics. Each node derives it from the
+//! events that it applies. Records have lease times, which the [`calendar`] converts for a
+//! response.
 //!
 //! All other times are measured on `CLOCK_BOOTTIME`, anchored to the wall clock at startup. A
 //! response adds any wall-clock steps since then, so correcting the clock also corrects past
@@ -89,7 +90,7 @@ pub(crate) fn end_of_lease(event: &Event) -> Option<(FencingToken, ClaimState)> 
 struct Ring {
     records: VecDeque<Record>,
     records_max: usize,
-    /// The number of dropped records, and the end of the last one.
+    /// The number of dropped records, and the end time of the last one.
     dropped: (usize, LeaseTime),
 }
 
@@ -111,11 +112,11 @@ struct State {
     leaders: VecDeque<pb::LeaderSpan>,
     forced: VecDeque<pb::ForcedRelease>,
     slow: VecDeque<pb::SlowSpan>,
-    /// The last late renewal of some live leases, and the milliseconds since the one before.
+    /// The last late renewal of some live leases, and the milliseconds since the previous renewal.
     late: BTreeMap<RequestId, (LeaseTime, u64)>,
 }
 
-/// The history of one node. The hub writes it, and calls read it in short steps.
+/// The history of one node. The hub writes it, and request handlers read it in small chunks.
 #[derive(Debug)]
 pub(crate) struct History {
     monitor: Arc<Monitor>,
@@ -196,9 +197,9 @@ impl History {
         }
     }
 
-    /// Every node logs a lost lease, because the leader can crash before it has written its line.
-    /// Only the `leader`'s line is sure to have the correct timestamp, because other nodes may
-    /// replay the log.
+    /// Every node logs a lost lease, because the leader can crash before it has logged the loss.
+    /// Only the `leader`'s log line is guaranteed to have the correct timestamp, because other
+    /// nodes may replay the log.
     fn log(&self, record: &Record, leader: bool) {
         let (Record { names, ttl_ms, .. }, token) = (record, record.token.get());
         let (resource, holder) = (names.resource(), names.holder());
@@ -334,7 +335,7 @@ impl View<'_> {
             to_ms: self.to_unix_ms(gap.to_ms),
             leases_missing: false,
         };
-        // The node has missed nothing before the first event of its cluster.
+        // A history that starts with the cluster's first event is complete.
         let State { first, reached, downtimes, .. } = &*self.state;
         let unknown = if reached.1 == LeaseTime(0) { u64::MAX } else { 0 };
         let first_ms = first.map_or(unknown, |at| self.time_of(at) + calendar::JITTER_MS as u64);

@@ -4,7 +4,7 @@ use leasehold_api::pb::admin::v1::{self as pb, HistoryRequest};
 
 use super::{History, Ring};
 
-/// A search lets other tasks run after this many records, which take about 50 µs.
+/// A search yields to the scheduler after this many records, which take about 50 µs.
 const RECORDS_PER_TURN: usize = 1_024;
 const DAY_MS: u64 = 86_400_000;
 
@@ -14,7 +14,7 @@ impl History {
         let view = self.view();
         let state = &view.state;
         let dropped = self.rings_for(request).map(|ring| state.rings[ring].dropped.1);
-        // A history that begins with a snapshot knows nothing before it.
+        // A history that begins with a snapshot does not cover earlier events.
         let first = state.missing.front().filter(|(from, _)| from.0 == 0).map(|(_, to)| *to);
         let since_ms = view.time_of(dropped.chain(first).max().unwrap_or_default());
         let missing = state.missing.iter().map(|(from, to)| pb::Gap {

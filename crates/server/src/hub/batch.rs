@@ -50,9 +50,8 @@ impl IndexedBatch {
         })
     }
 
-    /// Whether the batch may have a wanted event of these claims. There are no false negatives. It
-    /// takes no more steps than the batch has events, because a session can ask for thousands of
-    /// claims.
+    /// Whether the batch may have a wanted event of these claims. There are no false negatives. The
+    /// cost is bounded by the batch size, because a session can ask for thousands of claims.
     fn may_have(&self, claims: &Claims) -> bool {
         let events = &self.batch.events;
         // A later event of a claim replaces the earlier one in the map.
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_read_once_for_more_claims_than_it_has_events() {
+    fn a_lookup_scans_the_batch_once_if_claims_outnumber_events() {
         let indexed = IndexedBatch::new(batch(40, (1..=40).map(|n| ended(n, "a", 7)).collect()));
         let after = |number| Revision(if number == 7 { 38 } else { 5 });
         let claims: Vec<_> = (0..200).map(|number| (request(number), after(number))).collect();

@@ -2,13 +2,13 @@
 //!
 //! One task owns the [`ring::Ring`] of recent events and the subscriptions ([`Subscribers`]).
 //!
-//! - Watches *read* the ring at their own pace. A slow watch delays nobody. If the ring has dropped
-//!   events that a watch still needs, the watch ends with an error.
+//! - Watches *read* the ring at their own pace. A slow watch does not delay other clients. If the
+//!   ring has dropped events that a watch still needs, the watch ends with an error.
 //! - Events are *pushed* to waiting calls and sessions.
 //!
 //! No event is lost between the response to a request and the subscription to its claim, because
-//! the subscription names the revision of the response. The hub first sends the events that the
-//! ring has after that revision.
+//! the subscription includes the response's revision. The hub first sends the events that the ring
+//! has after that revision.
 //!
 //! The hub subscribes before the node starts, so that the replayed log fills the ring and watches
 //! can resume after a restart. Events before the snapshot that the node starts from are gone.
@@ -40,8 +40,8 @@ pub(crate) use subscribers::{EventReceiver, Subscriber};
 /// Capacity of the hub's request queue. A short queue is enough, because the hub never blocks.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Gets each change before any watch or subscription does. If the hub has lost changes before this
-/// one, it also gets the revision up to which they are lost.
+/// A callback that receives each change before watches and subscribers do. After a gap, it also
+/// receives the last missed revision.
 pub(crate) type Observer = Box<dyn Fn(&Change, Option<Revision>) + Send>;
 
 /// The hub's state: recent events for watches, and the subscribers of each claim.
@@ -69,7 +69,7 @@ impl HubState {
     fn on_lag(&mut self, changes: u64) {
         tracing::warn!(
             changes,
-            "the hub fell behind and lost changes; clients must list and watch again"
+            "the event hub fell behind and lost changes; clients must list and watch again"
         );
         self.has_gap = true;
     }
@@ -167,8 +167,8 @@ impl Replay {
         Self { state: HubState { observer, ..HubState::new(events_max) }, feed }
     }
 
-    /// Runs `start`, and processes its changes whenever it yields. All events of a log would take
-    /// several times the memory of the log itself.
+    /// Runs `start`, and processes its changes whenever it yields. Buffering all replayed events
+    /// would take several times the memory of the log itself.
     pub(crate) async fn follow<T>(&mut self, start: impl Future<Output = T>) -> T {
         let mut start = pin!(start);
         poll_fn(|context| {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_between_the_response_and_the_subscription_is_delivered() {
+    fn an_end_event_between_the_response_and_the_subscription_is_delivered() {
         let mut state = HubState::new(100);
         state.on_change(batch(2, vec![ended(1, "a", 1), ended(2, "a", 2)]));
         let (subscriber, mut event_receiver) = Subscriber::new();
@@ -324,7 +324,7 @@ mod tests {
         assert!(state.ring.read(Revision(49)).is_err() && state.ring.read(Revision(50)).is_ok());
     }
 
-    /// The state of a new hub after these changes went through a feed with room for `room` of them.
+    /// The state of a new hub after these changes went through a feed of capacity `room`.
     fn replayed(room: usize, changes: Vec<Change>) -> HubState {
         let (feed, heard) = tokio::sync::broadcast::channel(room);
         for change in changes {

@@ -182,7 +182,7 @@ impl Model {
         self.hub.on_change(change);
     }
 
-    /// One of the last revisions. It can be older than what the hub knows.
+    /// Picks a recent revision, which the hub may no longer retain.
     fn recent(&self, index: &Index) -> Revision {
         let most = self.revision.0.min(2 * self.events_max as u64 + 20);
         Revision(self.revision.0 - index.index(most as usize + 1) as u64)

@@ -22,7 +22,7 @@ pub(super) struct Ring {
     events: usize,
     events_max: usize,
     /// The ring has every event after this revision, so a watch can resume here or later. It is the
-    /// revision of the last dropped event, or of the state that the ring started from.
+    /// revision of the last dropped event, or the ring's initial revision.
     oldest: Revision,
     /// The latest revision that the ring has received.
     reached: Revision,
@@ -162,7 +162,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A batch that ends at `revision`. Its events have earlier revisions or the same one.
+    /// A batch that ends at `revision`. Its events are at or before that revision.
     pub(crate) fn batch(revision: u64, events: Vec<Event>) -> Arc<AppliedBatch> {
         let (log_index, at) = (revision, LeaseTime(revision));
         let batch = AppliedBatch {
@@ -216,7 +216,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_just_met_loses_nothing_and_skips_nothing() {
+    fn a_read_that_exactly_reaches_the_limit_does_not_skip_events() {
         let ring = ring_of_three();
         let chunk = ring.read(Revision(10)).expect("retained");
         let (events, reached) = chunk.matching("", 4);
@@ -224,7 +224,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_oldest_batches_are_forgotten_first_and_a_watch_behind_them_is_refused() {
+    fn the_ring_evicts_the_oldest_batches_and_refuses_watches_that_need_them() {
         let mut ring = Ring::new(Revision(0), 2);
         for revision in 1..=5 {
             ring.push(batch(revision, vec![ended(revision, "a", 1)]));
@@ -235,7 +235,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_revision_without_an_event_is_as_good_as_the_event_before_it() {
+    fn a_watch_can_resume_from_a_revision_without_an_event() {
         let mut ring = Ring::new(Revision(0), 1);
         ring.push(batch(9, vec![ended(3, "a", 1)]));
         ring.push(batch(20, vec![]));
@@ -246,7 +246,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_batch_larger_than_the_ring_is_kept_until_the_next() {
+    fn an_oversized_batch_is_kept_until_the_next_batch_arrives() {
         let mut ring = Ring::new(Revision(0), 2);
         ring.push(batch(3, vec![ended(1, "a", 1), ended(2, "a", 1), ended(3, "a", 1)]));
         assert_eq!(revisions(&ring, 0, ""), (vec![1, 2, 3], 3));
@@ -265,7 +265,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn after_a_snapshot_only_what_follows_it_can_be_watched() {
+    fn a_watch_cannot_start_before_an_installed_snapshot() {
         let mut ring = ring_of_three();
         ring.restart(Revision(50));
         let refusal = ring.read(Revision(16)).expect_err("a gap");
@@ -275,12 +275,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_reader_ahead_of_the_feed_waits_where_it_is() {
+    fn a_reader_at_a_future_revision_keeps_its_position() {
         assert_eq!(revisions(&ring_of_three(), 20, ""), (vec![], 20));
     }
 
     #[test]
-    fn a_long_history_is_read_in_pieces_without_gaps() {
+    fn a_long_history_is_read_in_chunks_without_gaps() {
         let mut ring = Ring::new(Revision(0), 10_000);
         for revision in 1..=2_500 {
             ring.push(batch(revision, vec![ended(revision, "a", 1)]));

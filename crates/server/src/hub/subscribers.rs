@@ -1,8 +1,7 @@
 //! Subscriptions to the events of single claims.
 //!
 //! A subscriber is a waiting call or a session that receives events through a queue. The hub never
-//! waits for it. The queue has no limit of its own, because it gets at most three events of a
-//! claim.
+//! waits for it. The queue is unbounded, because it gets at most three events per claim.
 //!
 //! If the hub itself has lost events, each subscriber is notified. This is safe because events are
 //! only hints: the response to the next renewal has the claim's state.
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscriber_receives_only_its_own_claims_and_each_end_once() {
+    fn a_subscriber_receives_events_only_for_its_claims_and_each_end_event_once() {
         let (subscriber, mut event_receiver) = Subscriber::new();
         let mut subscribers = Subscribers::default();
         subscribers.add(request(1), Revision(0), &subscriber);

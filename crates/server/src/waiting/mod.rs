@@ -1,8 +1,8 @@
 //! Renews the claims of waiting unary Acquire calls while these calls are open.
 //!
-//! One task owns the [`schedule::Schedule`] and renews the claims of all calls together, in few
-//! `Renew` commands. The response to a renewal also replaces a lost event: if the claim is already
-//! held or gone, the call returns with that result.
+//! One task owns the [`schedule::Schedule`] and renews the claims of all calls together, in batched
+//! `Renew` commands. The response to a renewal also compensates for a lost event: if the claim is
+//! already held or gone, the call returns with that result.
 //!
 //! When the connection of a call breaks, this task stops renewing the claim, and
 //! [`disconnects`](crate::disconnects) takes over.
@@ -25,18 +25,18 @@ use tokio::sync::{mpsc, oneshot};
 
 use schedule::Schedule;
 
-/// Maximum number of claims that are renewed together, with one command for each caller.
-/// This many fill about one batch of the leader.
+/// Maximum number of claims that are renewed together, with one command for each caller. This is
+/// about one batch on the leader.
 const CLAIMS_PER_RENEWAL: usize = 4_000;
-/// While this many renewal commands are in flight, no others are sent. The leader proposes only a
-/// few batches at a time, so more commands would only wait in its queue.
+/// Maximum number of renewal commands in flight. The leader proposes only a few batches at a time,
+/// so more commands would only wait in its queue.
 const RENEWALS_MAX: usize = 8;
 const ARRIVALS_MAX: usize = 1_024;
 
-/// What a renewal found out about the claim of a waiting call. Each verdict ends the call.
+/// A renewal result that completes a waiting call.
 #[derive(Clone, Debug)]
 pub(crate) enum Verdict {
-    /// The claim is held. The event of its grant was lost or is late.
+    /// The claim is held. The grant event was lost or is late.
     Held {
         claim: ClaimAnswer,
         /// The lease time at which the claim expires.
@@ -185,7 +185,7 @@ mod tests {
         Acquire, Caller, FencingToken, Holder, LeaseTtl, ResourceName, WaitLimit,
     };
 
-    /// A cluster with one node. It opens no port, because the test calls it directly.
+    /// A cluster with one node. It does not open a port, because the test calls it directly.
     async fn node(directory: &std::path::Path) -> Node {
         let text = format!(
             r#"
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewal_reports_a_grant_or_an_end_whose_event_was_missed() {
+    async fn a_renewal_detects_a_missed_grant_or_end_event() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
         let (room, task) = WaitingRoom::new(node.clone(), Duration::from_secs(5));

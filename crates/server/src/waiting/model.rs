@@ -147,7 +147,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn waiting_claims_live_while_a_call_wants_them_and_their_renewals_succeed(
+    fn a_waiting_claim_stays_alive_while_its_call_is_open_and_renewals_succeed(
         steps in proptest::collection::vec(step(), 1..60),
     ) {
         let mut model = Model::new();

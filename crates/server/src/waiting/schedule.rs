@@ -1,4 +1,5 @@
-//! The schedule of renewals for waiting claims. It reads no clock: the time is an argument.
+//! The schedule of renewals for waiting claims. It does not read the clock: the time is an
+//! argument.
 //!
 //! A claim is renewed a third of its ttl after it was last known to be alive, together with all
 //! others that are due at about that time. It is dropped when no call waits for it any more, or
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_renewed_a_third_of_its_ttl_after_it_was_alive() {
+    fn a_waiting_claim_is_renewed_after_a_third_of_its_ttl() {
         let (now, mut schedule) = schedule_with_one_claim();
         assert_eq!(schedule.next_due(), Some(now + ms(1_000)));
         assert_eq!(take(&mut schedule, now + ms(900)), []);
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_not_taken_twice_while_its_renewal_is_under_way() {
+    fn a_claim_has_at_most_one_renewal_in_flight() {
         let (now, mut schedule) = schedule_with_one_claim();
         assert_eq!(take(&mut schedule, now + ms(1_000)).len(), 1);
         assert_eq!(take(&mut schedule, now + ms(9_000)), []);
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_about_a_claim_that_was_removed_meanwhile_changes_nothing() {
+    fn a_renewal_response_for_a_removed_claim_is_ignored() {
         let (now, mut schedule) = schedule_with_one_claim();
         take(&mut schedule, now + ms(1_000));
         schedule.remove(request(1));

@@ -8,7 +8,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_takes_any_call_and_reads_what_another_answered() {
+async fn every_node_serves_every_call_and_sees_writes_made_through_other_nodes() {
     let cluster = Cluster::start(3).await;
     let mut last = 0;
     for at in 0..3 {
@@ -56,7 +56,8 @@ async fn a_read_on_a_follower_is_never_stale() {
                 answer.revision
             }
         };
-        // All kinds of reads start concurrently, so that none benefits from another's wait.
+        // Start all kinds of reads concurrently, so that no read benefits from another read's
+        // barrier.
         let (resumed, from_now, state, list) = tokio::join!(
             start_of_watch(Some(revision)),
             start_of_watch(None),
@@ -71,7 +72,7 @@ async fn a_read_on_a_follower_is_never_stale() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_largest_renewal_passes_through_a_follower() {
+async fn a_follower_forwards_a_renewal_of_the_maximum_size() {
     use leasehold_api::pb::lease::v1::session_request::Command;
     const CLAIMS: u64 = 5_000;
     let cluster = Cluster::start(3).await;
@@ -151,7 +152,7 @@ async fn two_calls_with_one_id_through_two_nodes_get_one_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_waits_at_a_follower_outlives_the_leader() {
+async fn a_waiting_call_on_a_follower_survives_a_leader_failure() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let follower = cluster.follower().await;
@@ -178,7 +179,7 @@ async fn a_call_that_waits_at_a_follower_outlives_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_is_welcomed_again_when_the_leader_changes() {
+async fn a_session_gets_a_new_welcome_message_when_the_leader_changes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let follower = cluster.follower().await;
@@ -202,7 +203,7 @@ async fn a_session_is_welcomed_again_when_the_leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_ends_its_calls_and_streams_with_a_status() {
+async fn node_shutdown_ends_calls_and_streams_with_a_grpc_status() {
     let mut cluster = Cluster::start(3).await;
     let at = cluster.follower().await;
     let mut client = cluster.lease(at);
@@ -252,7 +253,7 @@ async fn leases_survive_a_restart_of_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_majority_says_so_and_is_not_healthy() {
+async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     let mut cluster = Cluster::start(3).await;
     let health = async |cluster: &Cluster| {
         let service = "leasehold.lease.v1.LeaseService".to_owned();
@@ -265,8 +266,8 @@ async fn a_node_without_a_majority_says_so_and_is_not_healthy() {
     })
     .await;
     cluster.stop(1).await.expect("a clean shutdown");
-    // The remaining node alone has no majority, so this node cannot hand over its leadership. It
-    // must stop anyway.
+    // The remaining node alone has no majority, so this node cannot transfer leadership. It must
+    // stop anyway.
     cluster.stop(2).await.expect("an end");
     eventually("unhealthy", async || {
         (health(&cluster).await? == ServingStatus::NotServing).then_some(())

@@ -36,7 +36,7 @@ fn refused_field(line: &str, other: &str) -> String {
 }
 
 #[test]
-fn the_example_spells_out_the_defaults() {
+fn the_example_config_matches_the_defaults() {
     let example = Config::parse(&example()).expect("the example is a good config");
     let short = Config::parse(SHORT).expect("the short one as well");
     assert_eq!(Config { written_settings: Default::default(), ..example }, short);
@@ -68,7 +68,7 @@ fn the_example_lists_every_key_and_fixed_limits_are_not_configurable() {
 }
 
 #[test]
-fn the_defaults_are_for_a_cluster_of_machines() {
+fn the_defaults_suit_a_multi_host_cluster() {
     let config = Config::parse(SHORT).expect("a valid config");
     let ms = Duration::from_millis;
     let timing = &config.timing;
@@ -81,7 +81,7 @@ fn the_defaults_are_for_a_cluster_of_machines() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_by_name_in_every_section() {
+fn an_unknown_key_is_reported_in_every_section() {
     for section in
         ["[timing]", "[limits]", "[snapshots]", "[cluster]", "[log]", "name = \"lease-1\""]
     {
@@ -93,7 +93,7 @@ fn an_unknown_key_is_refused_by_name_in_every_section() {
 }
 
 #[test]
-fn a_missing_key_is_named() {
+fn the_error_identifies_a_missing_key() {
     for key in ["cluster_name", "data_dir", "client_listen", "peer_listen"] {
         let short: String = SHORT
             .lines()
@@ -106,7 +106,7 @@ fn a_missing_key_is_named() {
 }
 
 #[test]
-fn a_value_of_the_wrong_type_is_named_by_its_line_and_key() {
+fn a_type_error_includes_the_line_and_key() {
     let cases = [
         ("heartbeat = \"50ms\"", "heartbeat = 100"),
         ("heartbeat = \"50ms\"", "heartbeat = \"a while\""),
@@ -123,7 +123,7 @@ fn a_value_of_the_wrong_type_is_named_by_its_line_and_key() {
 }
 
 #[test]
-fn a_value_out_of_its_bounds_is_named_by_its_key() {
+fn an_out_of_range_error_includes_the_key() {
     let cases = [
         ("cluster_name = \"example\"", "cluster_name = \"\"", "cluster_name"),
         ("cluster_name = \"example\"", "cluster_name = \"a\\u0007\"", "cluster_name"),
@@ -180,14 +180,14 @@ fn an_error_gives_the_actual_and_the_allowed_value() {
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn a_missing_file_error_includes_the_path() {
     let error = Config::load(&ConfigSources::file(Path::new("/nowhere/leasehold.toml")))
         .expect_err("not there");
     assert!(error.to_string().contains("/nowhere/leasehold.toml"));
 }
 
 #[test]
-fn a_config_error_names_the_file() {
+fn a_config_error_includes_the_file_path() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("leasehold.toml");
     for text in ["no_such_key = 1".to_owned(), example().replace("keep = 1000", "keep = 10001")] {
@@ -206,7 +206,7 @@ fn with_variables(variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
 }
 
 #[test]
-fn variables_alone_can_set_every_printed_key() {
+fn environment_variables_can_set_every_config_key() {
     let changed = example().replace("keep = 1000", "keep = 9").replace("= []", "= ['a/', 'b,']");
     let config = Config::parse(&changed).expect("a valid config");
     let printed: toml::Table = config.to_toml().parse().expect("TOML");
@@ -228,7 +228,7 @@ fn variables_alone_can_set_every_printed_key() {
 }
 
 #[test]
-fn the_printed_config_has_only_the_written_settings_of_the_cluster_and_their_commands() {
+fn the_printed_config_lists_only_explicit_cluster_settings_with_their_set_commands() {
     assert!(!with_variables(&[]).expect("a valid config").to_toml().contains("[cluster]"));
     let config = with_variables(&[("LEASEHOLD__CLUSTER__TTL_MAX", "90min")]).expect("a good value");
     let end = "only at `leasehold cluster init`. For an existing cluster, run:\n\
@@ -238,7 +238,7 @@ fn the_printed_config_has_only_the_written_settings_of_the_cluster_and_their_com
 }
 
 #[test]
-fn a_variable_replaces_only_its_key_and_gets_the_type_of_that_key() {
+fn an_environment_variable_overrides_one_key_and_is_parsed_as_its_type() {
     let config = with_variables(&[
         ("LEASEHOLD__NAME", "007"),
         ("LEASEHOLD__PREFIXES", "jobs/, 12"),
@@ -252,7 +252,7 @@ fn a_variable_replaces_only_its_key_and_gets_the_type_of_that_key() {
 }
 
 #[test]
-fn a_bad_variable_is_refused_with_its_name_and_what_is_allowed() {
+fn an_invalid_environment_variable_is_reported_with_the_allowed_values() {
     for (name, value, allowed) in [
         ("LEASEHOLD__TIMING__HEARBEAT", "s3cret", "`heartbeat`"),
         ("LEASEHOLD__TIMING_HEARTBEAT", "s3cret", "`timing`"),

@@ -18,7 +18,7 @@ async fn closed(mut stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_whole_preface_is_closed_on_both_ports() {
+async fn both_ports_close_a_connection_with_an_incomplete_http2_preface() {
     let cluster = Cluster::start(1).await;
     let mut idle_connections = Vec::new();
     for port in cluster.ports(0) {
@@ -40,7 +40,7 @@ async fn a_connection_to_the_peer_port_that_makes_no_call_is_closed() {
 }
 
 #[tokio::test]
-async fn idle_connections_at_the_limit_lock_out_neither_holders_nor_new_clients() {
+async fn idle_connections_at_the_limit_do_not_block_holders_or_new_clients() {
     let cluster = Cluster::start_with(1, |limits| limits.connections_max = 20).await;
     let [client_port, _] = cluster.ports(0);
     let mut holder = cluster.lease(0);

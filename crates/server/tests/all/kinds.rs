@@ -213,7 +213,7 @@ async fn follow(cluster: &Cluster, case: Case) {
 }
 
 #[tokio::test]
-async fn every_answer_and_event_has_the_terms_of_its_lease_on_every_path_and_after_every_end() {
+async fn every_response_and_event_includes_the_lease_options() {
     let cluster = Cluster::start(1).await;
     let mut cases = Vec::new();
     for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Slot] {
@@ -226,7 +226,7 @@ async fn every_answer_and_event_has_the_terms_of_its_lease_on_every_path_and_aft
             }
         }
     }
-    // The token of a shared lease does not say which reader is meant.
+    // The token of a shared lease does not identify a single reader.
     cases.retain(|case| (case.kind, case.end) != (LeaseKind::Shared, End::Release));
     futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, case))).await;
 }

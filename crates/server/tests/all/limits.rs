@@ -29,7 +29,7 @@ async fn revoke_hold(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn idle_sessions_give_way_to_a_holder_with_their_address() {
+async fn idle_sessions_are_evicted_before_a_holder_from_the_same_ip() {
     let cluster = Cluster::start_with(1, |limits| limits.sessions_max = 8).await;
     let lease = granted(&mut cluster.lease(0), acquire_long("r")).await;
     let open = async || Session::open(&mut cluster.lease(0)).await.0;
@@ -44,7 +44,7 @@ async fn idle_sessions_give_way_to_a_holder_with_their_address() {
 }
 
 #[tokio::test]
-async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_events() {
+async fn a_session_over_the_subscription_limit_keeps_its_leases_but_gets_no_events() {
     let cluster = Cluster::start_with(1, |limits| limits.subscriptions_max = 32).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let mut leases = Vec::new();
@@ -59,7 +59,7 @@ async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_eve
 }
 
 #[tokio::test]
-async fn a_client_that_has_lost_the_permission_to_hold_keeps_and_ends_its_leases() {
+async fn a_client_can_renew_and_release_after_its_hold_permission_is_revoked() {
     let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
     let (mut client, claim) = (cluster.lease(0), acquire_long("s"));
     let token = granted(&mut client, acquire_long("r")).await.token;
@@ -77,7 +77,7 @@ async fn a_client_that_has_lost_the_permission_to_hold_keeps_and_ends_its_leases
 }
 
 #[tokio::test]
-async fn watches_that_are_not_read_do_not_stop_another_watch() {
+async fn unread_watches_do_not_block_other_watches() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let watch = async || cluster.lease(0).watch(pb::WatchRequest::default()).await.unwrap();
@@ -91,7 +91,7 @@ async fn watches_that_are_not_read_do_not_stop_another_watch() {
 }
 
 #[tokio::test]
-async fn reflection_takes_only_small_requests_and_its_streams_count_as_memory() {
+async fn reflection_is_subject_to_request_size_and_memory_limits() {
     use futures_util::stream::{self, StreamExt};
     use tonic_reflection::pb::v1::ServerReflectionRequest;
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;

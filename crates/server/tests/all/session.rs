@@ -30,7 +30,7 @@ impl Session {
         (session, *welcome)
     }
 
-    /// Ends the requests, and waits until the node has ended the session.
+    /// Closes the request stream, and waits until the node has ended the session.
     pub(crate) async fn close(mut self) {
         self.sender = None;
         while self.next().await.expect("no error").is_some() {}
@@ -105,7 +105,7 @@ pub(crate) fn failure_of(message: Message) -> Problem {
 }
 
 #[tokio::test]
-async fn a_session_starts_with_a_welcome_that_has_the_leader_and_request_memory() {
+async fn the_welcome_message_includes_the_leader_and_the_request_id_retention() {
     let cluster = Cluster::start(1).await;
     let (_session, welcome) = Session::open(&mut cluster.lease(0)).await;
     let status = cluster.status(0).await.expect("a status");
@@ -138,7 +138,8 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     drop(old);
     call.abort();
 
-    // All claims have the same ttl, so an expiry would end the older ones before the call's.
+    // All claims have the same ttl, so an expiry would end the older claims before the unary call's
+    // claim.
     wait_for_queue_length(&client, "r", 2).await;
     let state = get(&mut client, "r").await;
     assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);
@@ -167,7 +168,7 @@ async fn every_response_carries_the_attempt_number_of_its_request() {
 }
 
 #[tokio::test]
-async fn a_waiting_claim_is_answered_at_once_and_its_grant_and_its_end_are_pushed() {
+async fn a_waiting_claim_gets_an_immediate_response_and_then_grant_and_end_events() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let held = granted(&mut client, acquire_long("r")).await;
@@ -224,7 +225,7 @@ async fn a_release_is_pushed_to_all_subscribed_sessions_except_its_sender() {
 }
 
 #[tokio::test]
-async fn right_after_a_grant_only_a_successful_release_on_the_session_ends_its_pushes() {
+async fn only_a_successful_release_unsubscribes_a_session_from_a_new_lease() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let release = |resource: &str, token| {
@@ -262,7 +263,7 @@ async fn a_lease_survives_a_broken_session() {
 }
 
 #[tokio::test]
-async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
+async fn a_refused_or_invalid_request_does_not_end_the_session() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
@@ -311,7 +312,7 @@ async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
 }
 
 #[tokio::test]
-async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earlier_answers() {
+async fn an_unnumbered_or_oversized_message_ends_the_stream_after_pending_responses() {
     let cluster = Cluster::start(1).await;
     let large = Some(Command::Acquire(Box::new(acquire(&"x".repeat(5 << 20)))));
     for (attempt, command, why) in [(0, None, "attempt"), (2, large, "message_bytes_max")] {
@@ -371,7 +372,7 @@ async fn attempts_above_the_limit_fail_immediately_but_renewals_succeed() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
+async fn renewals_from_a_client_that_stops_reading_apply_until_its_stream_is_closed() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
@@ -432,7 +433,7 @@ fn flood(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn twenty_thousand_tiny_attempts_at_once_are_all_answered() {
+async fn a_burst_of_20000_small_requests_gets_all_responses() {
     let cluster = Cluster::start(1).await;
     let attempts = flood(20_000, &Arc::default(), |attempt| {
         Command::Acquire(Box::new(acquire_long(&format!("r/{attempt}"))))
@@ -447,7 +448,7 @@ async fn twenty_thousand_tiny_attempts_at_once_are_all_answered() {
 }
 
 #[tokio::test]
-async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_connection() {
+async fn an_unread_session_does_not_block_other_streams_on_its_connection() {
     // The responses take about twice the memory that one connection may use.
     const ATTEMPTS: u64 = 200_000;
     let cluster = Cluster::start(1).await;
@@ -477,9 +478,9 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
     assert_eq!(reason(&end), "OUTCOME_UNKNOWN");
 }
 
-/// Each call has a connection of its own, because the limits apply per client, not per connection.
+/// Each call has its own connection, because the limits apply per client, not per connection.
 #[tokio::test]
-async fn each_kind_of_stream_has_its_limit_for_one_client() {
+async fn each_stream_type_has_a_per_client_limit() {
     let cluster = Cluster::start_with(1, |limits| limits.streams_per_client_max = 1).await;
     granted(&mut cluster.lease(0), acquire_long("r")).await;
     let (mut evicted, _) = Session::open(&mut cluster.lease(0)).await;

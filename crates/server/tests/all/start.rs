@@ -55,7 +55,7 @@ async fn open_when_unlocked(data_dir: &Path) -> MachineDisk {
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named_by_its_key_before_the_disk_is_touched() {
+async fn a_port_conflict_is_reported_with_its_config_key_before_any_disk_access() {
     let directory = tempfile::tempdir().expect("a directory");
     let data_dir = directory.path().join("data");
     for key in ["client_listen", "peer_listen"] {
@@ -108,7 +108,7 @@ impl Clock for PanickingClock {
 }
 
 #[tokio::test]
-async fn a_core_task_that_dies_ends_the_node_with_an_error_that_names_the_task() {
+async fn a_failed_core_task_stops_the_node_and_is_identified_in_the_error() {
     let mut died = BTreeSet::new();
     // Startup itself reads the clock twice.
     for readings in 2..8 {
@@ -133,6 +133,6 @@ async fn a_core_task_that_dies_ends_the_node_with_an_error_that_names_the_task()
         };
         died.insert(failure.task);
     }
-    // openraft's task applies the entries, and the proposer stamps them.
+    // openraft's task applies the entries, and the proposer timestamps them.
     assert!(died.contains("consensus") && died.contains("proposer"), "{died:?}");
 }

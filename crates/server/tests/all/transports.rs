@@ -52,7 +52,7 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
     }
 }
 
-/// Makes the unary call, and returns its response in the form of a session.
+/// Makes the unary call, and returns its response as a session message.
 async fn call(client: &mut Lease, request: Command) -> Message {
     let acquired = |answer: pb::AcquireResponse| {
         let claim = Some(pb::Claim { standing: answer.lease.map(Box::new).map(Standing::Lease) });
@@ -103,7 +103,7 @@ fn without_times(mut answer: Message) -> Message {
 }
 
 #[tokio::test]
-async fn the_same_random_requests_get_the_same_answers_over_unary_calls_and_a_session() {
+async fn unary_calls_and_sessions_return_the_same_responses_to_random_requests() {
     let start = || Cluster::start_with_access(ACCESS);
     let (one, other) = tokio::join!(start(), start());
     let (mut unary, (mut session, _)) = (one.lease(0), Session::open(&mut other.lease(0)).await);
@@ -130,9 +130,9 @@ async fn the_same_random_requests_get_the_same_answers_over_unary_calls_and_a_se
     assert!(missing.is_empty(), "never answered: {missing:?}, but {seen:?}");
 }
 
-/// If each withdrawn claim needed a commit of its own, renewals would wait for all these commits.
+/// If each withdrawn claim needed its own commit, renewals would wait for all these commits.
 #[tokio::test]
-async fn revoking_a_permission_ends_waiting_claims_together_but_keeps_leases() {
+async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
     const WAITING: u64 = 300;
     let cluster = Cluster::start_with_access(&ACCESS.replace("open/", "")).await;
     let mut client = cluster.lease(0);

@@ -57,7 +57,7 @@ async fn a_retried_acquire_returns_the_same_lease() {
 }
 
 #[tokio::test]
-async fn the_refusal_for_a_held_resource_names_the_holder() {
+async fn acquiring_a_held_resource_fails_and_reports_the_holder() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
@@ -93,7 +93,7 @@ async fn a_lease_that_is_not_renewed_expires() {
 }
 
 #[tokio::test]
-async fn a_token_is_refused_for_another_resource_and_when_it_was_never_issued() {
+async fn an_unknown_token_or_a_token_for_another_resource_is_refused() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
@@ -122,7 +122,7 @@ async fn a_cancel_ends_a_lease_and_blocks_an_acquire_that_arrives_after_it() {
 }
 
 #[tokio::test]
-async fn a_list_is_in_byte_order_and_in_pages() {
+async fn list_results_are_paginated_in_byte_order() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let names = ["a/b", "b", "b/1", "b/10", "b/2", "c"];
@@ -149,7 +149,7 @@ async fn a_list_is_in_byte_order_and_in_pages() {
 }
 
 #[tokio::test]
-async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound_bound() {
+async fn a_call_can_wait_longer_than_its_ttl_and_is_granted_with_a_safe_validity() {
     let cluster = Cluster::start(1).await;
     let mut holder = cluster.lease(0);
     let held = granted(&mut holder, acquire_long("r")).await;
@@ -178,7 +178,7 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
 }
 
 #[tokio::test]
-async fn a_call_that_waited_for_a_long_lease_gets_its_whole_ttl() {
+async fn a_long_lease_gets_its_full_ttl_after_waiting() {
     let cluster = Cluster::start(1).await;
     let mut holder = cluster.lease(0);
     let held = granted(&mut holder, acquire_long("r")).await;
@@ -221,7 +221,7 @@ async fn a_waiting_call_fails_when_its_claim_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_waiting_claim_whose_call_broke_drops_out_by_itself() {
+async fn a_waiting_claim_is_removed_after_its_call_disconnects() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
@@ -233,7 +233,7 @@ async fn a_waiting_claim_whose_call_broke_drops_out_by_itself() {
 }
 
 #[tokio::test]
-async fn a_call_that_does_not_wait_joins_the_waiting_claim_of_its_request_id() {
+async fn a_non_waiting_retry_attaches_to_the_waiting_claim_with_the_same_request_id() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let held = granted(&mut client, acquire_long("r")).await;
@@ -264,7 +264,7 @@ async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
 }
 
 #[tokio::test]
-async fn every_bad_field_is_named_and_changes_nothing() {
+async fn every_invalid_field_is_reported_without_side_effects() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let before = granted(&mut client, acquire_long("before")).await;
@@ -362,7 +362,7 @@ async fn a_revision_from_the_future_cannot_be_watched() {
 }
 
 #[tokio::test]
-async fn a_request_that_has_an_unknown_compression_or_is_too_large_is_refused_with_what_to_do() {
+async fn unknown_compression_and_oversized_requests_get_actionable_errors() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let encoded = |encoding: &str| {

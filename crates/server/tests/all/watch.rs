@@ -29,7 +29,7 @@ async fn events(stream: &mut Watch) -> Result<pb::WatchResponse, Status> {
     }
 }
 
-/// Omits the times, because each node has its own.
+/// Omits the timestamps, because they differ between nodes.
 async fn collect(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
@@ -44,7 +44,7 @@ fn kinds(events: &[pb::Event]) -> Vec<pb::EventKind> {
 }
 
 #[tokio::test]
-async fn a_watch_from_now_sees_everything_that_happens_to_its_prefix_in_order() {
+async fn a_new_watch_receives_all_later_events_for_its_prefix_in_order() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("a/before")).await;
@@ -138,7 +138,7 @@ async fn an_idle_watch_receives_progress_notifications() {
 }
 
 #[tokio::test]
-async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_limits() {
+async fn the_default_limits_allow_10000_watches_per_client() {
     let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 4).await;
     let mut client = cluster.lease(0);
     let request = pb::WatchRequest { prefix: "api".into(), after_revision: None, exact: true };
@@ -155,7 +155,7 @@ async fn ten_thousand_watches_of_one_client_get_their_event_with_the_default_lim
 }
 
 #[tokio::test]
-async fn a_compacted_revision_is_refused_with_the_oldest_retained_one() {
+async fn a_compacted_revision_error_includes_the_oldest_available_revision() {
     let cluster = Cluster::start_with(1, |limits| limits.events_retained_max = 2).await;
     let mut client = cluster.lease(0);
     let (mut slow, start) = watch(&mut client, "", None).await.expect("watching");
@@ -200,7 +200,7 @@ async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
     let (mut stream, _) = watch(&mut client, "", Some(0)).await.expect("from the beginning");
     let whole = collect(&mut stream, 3).await;
     drop(stream);
-    // Stamps increase the revision without an event.
+    // Committing lease time increases the revision without an event.
     let (_, later) = watch(&mut client, "", None).await.expect("watching");
 
     for at in 0..3 {
@@ -232,7 +232,7 @@ async fn a_watch_ends_when_its_node_loses_the_majority() {
 }
 
 #[tokio::test]
-async fn watches_are_bounded_and_the_end_of_one_makes_room() {
+async fn the_watch_limit_is_enforced_and_closing_a_watch_frees_capacity() {
     let cluster = Cluster::start_with(1, |limits| limits.watches_max = 1).await;
     let mut client = cluster.lease(0);
     let (stream, _) = watch(&mut client, "", None).await.expect("watching");

@@ -34,8 +34,8 @@ pub(super) struct Group<B> {
     /// The changed values, by resource and key.
     pub(super) values: BTreeMap<String, BTreeMap<String, Value>>,
     /// The resources whose high-water marks were reset, with their new tokens. Before it writes
-    /// `values`, the engine must lower the tokens of their stored values to these. So no value has
-    /// a larger token than the mark of its resource.
+    /// `values`, the engine must lower the stored values' tokens to match. A value's token must
+    /// never exceed its resource's mark.
     pub(super) resets: Vec<(String, u64)>,
     /// The number of accepted writes.
     pub(super) writes: u64,

@@ -1,8 +1,8 @@
 //! The [`Engine`]: the database that keeps a store's data, and what all engines share.
 //!
 //! Each engine has one writer, which commits requests in groups. It takes all waiting requests from
-//! the `queue`, applies them to a `group` in memory, commits the changes, and then answers.
-//! Meanwhile the next group gathers, so a busier store shares each fsync among more requests. The
+//! the `queue`, applies them to a `group` in memory, commits the changes, and then responds.
+//! Meanwhile new requests accumulate, so a busier store shares each fsync among more requests. The
 //! writer never waits for a group to fill.
 
 mod group;
@@ -28,12 +28,12 @@ use queue::{PendingOutcome, StreamState};
 
 /// The error message when a backup, restore or verification is requested for data in PostgreSQL.
 pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
-    tools of that database, such as pg_dump; after a restore, keep clients away until \
-    `select leasehold.raise_floor(TOKEN)` has run with a new token";
+    tools of that database, such as pg_dump; after a restore, block all clients until `select \
+    leasehold.raise_floor(TOKEN)` has run with a new token";
 
 pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A database that serves whole requests as [`crate::rules`] decides. No response depends on data
+/// A database that executes requests according to [`crate::rules`]. No response depends on data
 /// that is not yet durable. Requests are scheduled fairly by `source`.
 #[tonic::async_trait]
 pub(crate) trait Engine: Debug + Send + Sync {
@@ -44,7 +44,7 @@ pub(crate) trait Engine: Debug + Send + Sync {
     /// the future does not cancel the request.
     async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem>;
 
-    /// Queues a request of a stream, and waits for room instead of failing. The requests of one
+    /// Queues a streamed request, and waits for capacity instead of failing. The requests of one
     /// stream are applied in the order in which they were queued.
     async fn enqueue(
         &self,
@@ -115,7 +115,7 @@ pub struct Counters {
     pub keys: u64,
     /// The highest token seen on any resource.
     pub highest_token: u64,
-    /// How many marks were reset since the store was created.
+    /// How many high-water marks were reset since the store was created.
     pub mark_resets: u64,
     /// A random id, generated when the store was created.
     pub(crate) store_id: u64,
@@ -123,7 +123,7 @@ pub struct Counters {
     pub(crate) commits: u64,
 }
 
-/// The section `[postgres]` of the config. Every build can parse it.
+/// The `[postgres]` section of the config. Every build can parse it.
 #[derive(Clone, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PostgresConfig {

@@ -1,10 +1,10 @@
 //! The bounded queues in front of an engine's writer. Callers are served round-robin, and so are
 //! the connections of each caller: see [`FairQueue`].
 //!
-//! Single calls and the writes of streams have separate queues. If there is no room, a call is
-//! refused immediately, but a write of a stream waits. If it were refused and the next write
-//! accepted, the client could not retry it, because its sequence would be stale. Each stream may
-//! queue one write even if the queue is full, so that a flood of other writes cannot block it.
+//! Unary calls and streamed writes have separate queues. If its queue is full, a call is refused
+//! immediately, but a streamed write waits. If it were refused and the next write accepted, the
+//! client could not retry it, because its sequence would be stale. Each stream may queue one write
+//! even if the queue is full, so that a flood of other writes cannot block it.
 //!
 //! Large and small requests have separate queues too. One transaction takes only a few large
 //! requests, but up to a thousand small ones. So large requests hardly delay small ones.
@@ -61,7 +61,7 @@ impl Job {
         )
     }
 
-    /// If the client has gone, its write stays applied.
+    /// Sends the outcome. The write stays applied even if the client has disconnected.
     pub(super) fn answer(self, outcome: Outcome) {
         let _hung_up = self.reply.send(outcome.map_err(Problem::from));
     }
@@ -82,7 +82,7 @@ pub(crate) struct PendingOutcome(oneshot::Receiver<Result<WriteResult, Problem>>
 
 impl PendingOutcome {
     pub(crate) async fn outcome(self) -> Result<WriteResult, Problem> {
-        let why = "the writer stopped before it answered";
+        let why = "the writer stopped before it responded";
         self.0.await.unwrap_or_else(|_| Err(Fault::OutcomeUnknown { why: why.into() }.into()))
     }
 }
@@ -159,8 +159,8 @@ impl Sender {
         (STORE_QUEUE.with(self.jobs_max), longest.unwrap_or(0))
     }
 
-    /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
-    /// calls of a connection that has more bytes in the queue.
+    /// Queues a call. If the queue is full, either this call is refused, or the newest calls of a
+    /// connection with more queued bytes are evicted. Both fail with `QUEUE_FULL`.
     pub(super) fn call(&self, source: Source, request: Request) -> Result<PendingOutcome, Fault> {
         self.call_and_read(source, request, None)
     }
@@ -182,9 +182,9 @@ impl Sender {
         Ok(pending)
     }
 
-    /// Queues a write of a stream. Waits while there is no room. A stream changes between the
-    /// queues for small and large writes when all its writes are answered. It waits for that before
-    /// a large write, and after its last large write was answered.
+    /// Queues a streamed write, and waits while the queue is full. A stream switches between the
+    /// small-write and large-write queues only when it has no writes in flight. So it drains before
+    /// a large write, and again after its last large write has completed.
     pub(super) async fn stream(
         &self,
         source: Source,
@@ -288,7 +288,7 @@ impl Receiver {
         }
     }
 
-    /// Puts a job back in front of the others of its connection.
+    /// Requeues a job at the front of its connection's queue.
     pub(super) fn give_back(&self, job: Job) {
         let mut state = self.state.lock();
         let queue = state.queue(job.is_large, job.stream.is_some());
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_writes_of_many_streams_have_a_limit_that_spares_other_callers() {
+    fn the_queue_limit_for_new_streams_applies_per_caller() {
         let (sender, _receiver) = channel(100, &Health::default());
         let large = write("r", 1, 0, [put("k", &"x".repeat(1 << 20))]);
         let is_queued = |caller| {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn large_calls_and_large_writes_of_streams_take_turns_beside_small_writes() {
+    fn large_unary_and_streamed_writes_alternate_without_blocking_small_writes() {
         let (sender, receiver) = channel(100, &Health::default());
         let mut of_streams = 0;
         for _ in 0..10 {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_stream_returns_to_the_small_writes_after_its_last_large_one() {
+    fn a_stream_returns_to_the_small_write_queue_after_its_last_large_write() {
         let ((sender, receiver), stream) = (channel(100, &Health::default()), Arc::default());
         try_stream(&sender, true, &stream).expect("it is the first");
         try_stream(&sender, false, &stream).expect("it follows the large one");

@@ -27,7 +27,7 @@ use crate::store::Store;
 
 /// How long a client may take to read one part of a backup. Until then, the store keeps its
 /// snapshot. The limit is long, because the store sees no progress within a part. Keepalive pings
-/// find a dead client much sooner.
+/// detect a dead client much sooner.
 const UNREAD_MAX: Duration = Duration::from_secs(3_600);
 
 pub(crate) type DataServer = StoreServiceServer<Service>;

@@ -1,8 +1,8 @@
 //! The stream of writes. They are applied and answered in the order in which they arrive.
 //!
-//! A stream has no task and no channel, so an idle one is small, and all its memory goes with its
-//! call. It reads writes only while HTTP/2 asks for answers. So if the client does not read its
-//! responses, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
+//! A stream has no task and no channel, so an idle one is small, and its memory is freed when the
+//! call ends. It reads writes only while HTTP/2 polls for responses. So if the client does not read
+//! its responses, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ use crate::rules;
 const IN_FLIGHT_MAX: usize = 256;
 /// The memory charged to the connection for the response to each in-flight write.
 const ANSWER_BYTES: usize = 1 << 10;
-/// The maximum memory charged for a decoded write. Its values are in the stream's buffer, which the
-/// port counts.
+/// The maximum memory charged for a decoded write. Its values are in the stream's buffer, which is
+/// charged separately.
 const DECODED_BYTES_MAX: usize = 96 << 10;
 
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;

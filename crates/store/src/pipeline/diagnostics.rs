@@ -15,8 +15,8 @@ use super::{Answer, Call, Operation, Pipeline};
 
 /// The maximum number of refusals in the history.
 const REFUSALS_MAX: usize = 1_000;
-/// A refusal is merged with one for the same token among the last N, so that a retrying client does
-/// not push others out of the history.
+/// Refusals of the same token are deduplicated within this many recent records, so that a retrying
+/// client does not evict other records from the history.
 const REPEATS_WITHIN: usize = 32;
 /// How long a probe waits for the disk or the database.
 const PROBE_MAX: Duration = Duration::from_secs(2);
@@ -80,8 +80,8 @@ impl Pipeline {
         }
     }
 
-    /// Runs work of the engine on the store's own runtime, because a connection to the database
-    /// stays with the runtime that has opened it. `None` if the work takes too long.
+    /// Runs work of the engine on the store's own runtime, because a connection to the database is
+    /// tied to the runtime that has opened it. `None` if the work takes too long.
     async fn run_on_engine<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -103,7 +103,7 @@ impl Pipeline {
         match self.run_on_engine(async move { engine.probe(Source::NODE, for_writes).await }).await
         {
             Some(probed) => probed.map(|it| it.is_some()).map_err(|it| it.to_string()),
-            None => Err(format!("its disk or database has not answered within {PROBE_MAX:?}")),
+            None => Err(format!("its disk or database has not responded within {PROBE_MAX:?}")),
         }
     }
 }
@@ -235,7 +235,7 @@ impl Operation for pb::HistoryRequest {
             .call
             .keep_until_answered(context.call.acquire_response_permit(&pipeline.reads).await?);
         let (stale, now_ms) = (pipeline.stale.lock(), pipeline.monitor.clock.wall_clock_ms());
-        // A late write comes after its lease, so `to_ms` does not limit the refusals.
+        // A late write arrives after its lease has ended, so `to_ms` does not limit the refusals.
         let is_asked =
             |it: &&pb::StaleRefusal| it.time_ms >= self.from_ms && self.covers(&it.resource);
         Ok(pb::HistoryResponse {

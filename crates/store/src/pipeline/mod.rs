@@ -6,7 +6,7 @@
 //! ```
 //!
 //! [`Pipeline::prepare`] and [`Pipeline::finish`] are synchronous, so neither can wait for the
-//! disk. `calls` says what each step means for each call of the API.
+//! disk. `calls` implements the steps for each API call.
 
 mod calls;
 mod diagnostics;
@@ -73,7 +73,7 @@ pub(crate) type Answer<C> = <<C as Call>::Operation as Operation>::Answer;
 pub(crate) trait Operation {
     type Answer;
 
-    /// The audit record for this operation. `None` unless it needs the permission `admin`.
+    /// The audit record for this operation. `None` unless it needs the `admin` permission.
     fn audit(&self, _: &Context) -> Option<AuditGuard> {
         None
     }

@@ -1,38 +1,39 @@
-//! The stored answer to the last write of each resource, so that a retry of this write gets the
-//! same answer.
+//! The stored response to the last write of each resource, so that a retry of this write gets the
+//! same response.
 //!
 //! A refusal that depends on the data (a version mismatch, a value that would grow too long) is
 //! stored too. Otherwise a retry could succeed after the data has changed, although the client has
 //! already received the refusal.
 //!
-//! The answer has the checksum of its write, so that the store never mistakes a different write for
-//! a retry. Two writes can have the same token and sequence if the cluster was rolled back to a
+//! The response has the checksum of its write, so that the store never mistakes a different write
+//! for a retry. Two writes can have the same token and sequence if the cluster was rolled back to a
 //! snapshot.
 //!
-//! Encoding: one byte for the kind of answer, then the checksum and other numbers in little-endian
-//! order, then a text. The number of a kind never changes, because it is stored on disks.
+//! Encoding: one byte for the kind of response, then the checksum and other numbers in
+//! little-endian order, then a text. The kind tags must never change, because they are persisted.
 
 use bytes::Buf;
 use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
 use leasehold_types::{CheckedMutation, MutationKind, StoreRefusal};
 use ring::digest::{Context, SHA256};
 
-/// The stored answer to the write that set the resource's high-water mark.
+/// The stored response to the write that set the resource's high-water mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StoredAnswer {
-    /// No answer is stored: the mark was set by a read, or by a write without a sequence.
+    /// No response is stored: the high-water mark was set by a read, or by a write without a
+    /// sequence.
     #[default]
     Nothing,
     /// The write was applied, with this revision.
     Written { checksum: u64, revision: u64 },
-    /// The write was refused. It still raised the mark, because its token is valid.
+    /// The write was refused. It still raised the high-water mark, because its token is valid.
     Refused { checksum: u64, refusal: DataRefusal },
 }
 
 /// The first 64 bits of the SHA-256 of the mutations of a write, with their expected versions.
 ///
-/// A CRC is not enough, because it is the same for all values of one length that end in their own
-/// CRC, as the records of many file formats do.
+/// A CRC is not enough, because equal-length values that end in their own CRC all collide. Many
+/// file formats have such records.
 pub(crate) fn checksum(mutations: &[CheckedMutation]) -> u64 {
     let mut hash = Context::new(&SHA256);
     for CheckedMutation { key, expected_version, kind } in mutations {

@@ -1,10 +1,10 @@
 //! The rules of the store, as a pure function. It takes the stored state and a request, and returns
-//! the answer and the changes to store. Every engine uses this function, so all engines give the
-//! same answers.
+//! the response and the changes to store. Every engine uses this function, so all engines give the
+//! same responses.
 //!
 //! Every read and write passes three checks: the store's cluster, the resource's [`Floor`], and its
-//! high-water [`Mark`]. Then all its mutations are checked before the first is applied.
-//! So a refused request leaves no change in the transaction that it shares with others.
+//! high-water [`Mark`]. Then all its mutations are checked before the first is applied. So a
+//! refused request does not modify the shared transaction.
 
 pub(crate) mod answer;
 pub(crate) mod mutations;
@@ -38,7 +38,7 @@ pub(crate) struct Metadata {
     pub(crate) floor: Floor,
     /// The highest floor of any prefix.
     pub(crate) highest_prefix_floor: Floor,
-    /// How many marks were reset since the store was created.
+    /// How many high-water marks were reset since the store was created.
     pub(crate) resets: u64,
 }
 
@@ -57,7 +57,7 @@ impl Metadata {
     }
 }
 
-/// The metadata of one resource, without its values. The default is that of an unknown resource.
+/// The metadata of one resource, without its values. The default represents an unknown resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) mark: Mark,
@@ -69,7 +69,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Decodes token, sequence, revision, creator and answer. `None` if they are damaged.
+    /// Decodes token, sequence, revision, creator and response. `None` if they are damaged.
     pub(crate) fn decode(row: (u64, u64, u64, u64, &[u8])) -> Option<Self> {
         let (token, sequence, revision, creator, answer) = row;
         let (mark, answer) =
@@ -171,12 +171,12 @@ pub(crate) fn decide<'a>(
             }
         };
         if write.sequence == 0 {
-            // A write without a sequence is never retried, so its answer is not kept.
+            // A write without a sequence is never retried, so its response is not kept.
             new.answer = StoredAnswer::Nothing;
         }
     }
     if mark == record.mark {
-        // The answer to the write that set the mark.
+        // The response to the write that set the high-water mark.
         new.answer = record.answer.clone();
     }
     let record = (new.mark != record.mark || values.is_some()).then_some(new);
@@ -199,8 +199,8 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
     })
 }
 
-/// Binds the store to a cluster. Existing marks stay, and are harmless because they are below the
-/// new floor.
+/// Binds the store to a cluster. Existing high-water marks stay, and are harmless because they are
+/// below the new floor.
 fn adopt<'a>(metadata: &Metadata, cluster: &ClusterId, first_token: FencingToken) -> Decision<'a> {
     let floor = metadata.floor.raised_to(Floor::new(first_token.get()));
     Decision::store_wide(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
@@ -222,7 +222,7 @@ fn decide_retry(
         StoredAnswer::Refused { checksum, refusal } => (checksum, Err(refusal.clone().into())),
         StoredAnswer::Nothing => {
             return Err(StorageFault::Damaged(format!(
-                "the row of {:?} lacks the answer to write {mark} (token, sequence)",
+                "the row of {:?} has no stored response for write {mark} (token, sequence)",
                 request.resource()
             )));
         }
@@ -232,7 +232,7 @@ fn decide_retry(
     Ok(if is_same { outcome } else { Err(StoreRefusal::SequenceReused { token, sequence }) })
 }
 
-/// Refuses every request to an unbound store, and one that names a cluster other than the store's.
+/// Fails if the store is unbound, or if the request specifies a different cluster.
 pub(crate) fn check_cluster(
     own: Option<&ClusterId>,
     presented: Option<&ClusterId>,

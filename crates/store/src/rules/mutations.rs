@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_compared_after_the_earlier_mutations() {
+    fn a_version_check_sees_earlier_mutations_in_the_same_write() {
         let cases = [
             (vec![at_version(10, put("a"))], Ok(())),
             (vec![at_version(0, put("new"))], Ok(())),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_add_up_to_the_longest_value_and_no_further() {
+    fn appends_cannot_exceed_the_maximum_value_size() {
         let limit = VALUE_BYTES_MAX as u64;
         let too_large =
             |key: &str, bytes| Err(DataRefusal::ValueTooLarge { key: key.into(), bytes, limit });

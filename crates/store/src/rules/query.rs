@@ -20,7 +20,7 @@ pub(crate) struct Query {
     pub(crate) page_size: usize,
 }
 
-/// The answer to a read.
+/// The response to a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The entries, in byte order of their keys.
@@ -45,7 +45,8 @@ pub struct Entry {
 }
 
 impl Query {
-    /// The request that raises the mark to this read's token. `None` for a read without a token.
+    /// The request that raises the high-water mark to this read's token. `None` for a read without
+    /// a token.
     pub(crate) fn raise(&self) -> Option<Request> {
         let (token, cluster_id) = (self.token?, self.cluster_id.clone());
         Some(Request::Raise { resource: self.resource.to_string(), token, cluster_id })
@@ -89,7 +90,7 @@ mod tests {
     use super::end_of;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn the_range_end_of_a_prefix_sorts_after_all_its_keys() {
         assert_eq!(end_of("jobs/"), "jobs0");
         assert_eq!(end_of("a\u{d7ff}"), "a\u{e000}");
         assert_eq!(end_of("a\u{10ffff}"), "b");

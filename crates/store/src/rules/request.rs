@@ -7,28 +7,28 @@ use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
-/// Bytes that are added to the size of each request and of each mutation, for their cost beyond
-/// keys and values.
+/// The fixed overhead that is added to the size of each request and mutation.
 const OVERHEAD_BYTES: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     /// Raise the high-water mark and change data.
     Write(CheckedWrite),
-    /// Raise the mark only. A read with a token needs this.
+    /// Raise the high-water mark only. A read with a token needs this.
     Raise { resource: String, token: FencingToken, cluster_id: Option<ClusterId> },
-    /// Bind the store to a lease cluster, and refuse all tokens before its first one.
+    /// Bind the store to a lease cluster, and refuse all tokens below the cluster's first token.
     Adopt { cluster_id: ClusterId, first_token: FencingToken },
-    /// Lower a mark that a forged token has set.
+    /// Lower a high-water mark that a forged token has set.
     Reset(Reset),
-    /// Raise the floor of a prefix, and delete marks below it. The engine fills in the result.
+    /// Raise the floor of a prefix, and delete high-water marks below it. The engine fills in the
+    /// result.
     Prune(Prune, Arc<OnceLock<PruneResult>>),
 }
 
 /// One step of a prune.
 ///
-/// A mark below a floor refuses no token that the floor accepts, so the engine can delete it. A
-/// resource with data keeps its mark, because the mark's row has the revision of that data.
+/// A high-water mark below the floor is redundant, so the engine can delete it. A resource with
+/// data keeps its mark, because the mark's row has the revision of that data.
 #[derive(Clone, Debug)]
 pub(crate) struct Prune {
     pub(crate) prefix: String,
@@ -39,7 +39,7 @@ pub(crate) struct Prune {
 }
 
 impl Prune {
-    /// How many marks one step examines. Bounded because other writes wait for it.
+    /// How many high-water marks one step examines. Bounded because other writes wait for it.
     pub(crate) const MARKS_MAX: usize = 1_000;
 }
 
@@ -70,9 +70,9 @@ pub(crate) struct Reset {
     pub(crate) resource: String,
     /// The forged high-water mark, which blocks all valid tokens.
     pub(crate) from: Mark,
-    /// The token that becomes the mark.
+    /// The token that becomes the high-water mark.
     pub(crate) to: FencingToken,
-    /// How many marks had been reset before `to` was granted.
+    /// How many high-water marks had been reset before `to` was granted.
     pub(crate) resets: u64,
 }
 
@@ -117,7 +117,7 @@ impl Request {
     }
 }
 
-/// The answer to an accepted request.
+/// The response to an accepted request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteResult {
     /// The resource's high-water mark after the request.

@@ -38,8 +38,8 @@ enum UnsyncedChange {
 }
 
 impl UnsyncedChange {
-    /// Skips a write beyond the end of the image: the power cut has undone the change of length
-    /// that made room for it.
+    /// Skips a write beyond the end of the image: the power cut has undone the preceding file
+    /// extension.
     fn apply(&self, image: &mut Vec<u8>) {
         match self {
             Self::SetLen(len) => image.resize(*len, 0),
@@ -89,7 +89,7 @@ impl Backend {
         self.0.1.notify_all();
     }
 
-    /// The bytes that remain when the process dies but the machine runs on.
+    /// The disk contents after a process crash without a power cut.
     pub(super) fn live(&self) -> Vec<u8> {
         self.0.0.lock().live.clone()
     }

@@ -50,7 +50,7 @@ fn input(file: &Path) -> fs::File {
 }
 
 #[test]
-fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
+fn restore_respects_the_backup_tokens_floors_and_revision_and_the_cluster_id() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let (file, revision) = (dir.path().join("backup"), 1 << 60);
     let [home, away] = ["home", "away"].map(|id| ClusterId::new(id).ok());
@@ -84,7 +84,7 @@ fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
         ));
         restore(&new, &mut input(&file), token(least), home.as_ref()).expect("restores");
 
-        // The old store may have had this resource, so its versions must not start again.
+        // The old store may have had this resource, so its versions must not be reused.
         let mut store = opened(&new.data_dir);
         assert_eq!(contents(&store).highest_token, highest_token);
         let first = apply(&mut store, write("r", least, 1, [put("k", "v")])).expect("accepted");
@@ -103,8 +103,8 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     for (resource, token, key) in [("a", 5, "1"), ("a", 7, "2"), ("b", 6, "1"), ("b", 6, "2")] {
         apply(&mut store, write(resource, token, 0, [put(key, &long)])).expect("accepted");
     }
-    // Parts end inside these resources, and the keys that come first have the newest tokens and
-    // versions.
+    // These resources span several backup parts, and the keys that come first have the newest
+    // tokens and versions.
     for (resource, token) in (1..=8).flat_map(|token| [("c", token), ("d", token)]) {
         let mut many = write(resource, token, 0, []);
         let Request::Write(CheckedWrite { mutations, .. }) = &mut many else { unreachable!() };
@@ -191,7 +191,7 @@ async fn a_damaged_truncated_or_foreign_backup_is_refused_and_leaves_the_store_u
 }
 
 #[test]
-fn a_store_bound_to_a_new_cluster_refuses_the_tokens_of_the_lost_one() {
+fn a_store_bound_to_a_new_cluster_refuses_tokens_from_the_old_cluster() {
     let (backend, mut store) = new_store();
     apply(&mut store, from_cluster("home", write("r", 7, 1, [put("k", "old")]))).expect("accepted");
     apply(&mut store, adopt("new", 100)).expect("accepted");
@@ -209,7 +209,7 @@ fn a_store_bound_to_a_new_cluster_refuses_the_tokens_of_the_lost_one() {
 }
 
 #[tokio::test]
-async fn restored_resources_count_for_their_creators() {
+async fn restored_resources_count_towards_the_quota_of_their_creator() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let ((_, mut store), file) = (new_store(), dir.path().join("backup"));
     assert_eq!(usage::create_all(&mut store, 1, 1), 500);

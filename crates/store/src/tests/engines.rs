@@ -65,7 +65,7 @@ async fn answers_as_the_model_does(store: &Store, scenario: Vec<Vec<Request>>) {
     assert_eq!(values, expected.values, "after {scenario:?}");
     let counters = store.counters().await.expect("reads");
     assert_eq!(counters.resources, expected.marks.len() as u64);
-    // PostgreSQL computes these from the marks that are left.
+    // PostgreSQL computes these from the high-water marks that are left.
     if !scenario.iter().flatten().any(|request| matches!(request, Request::Prune(..))) {
         let counted = (counters.revision, counters.highest_token);
         assert_eq!(counted, (expected.revision, expected.highest_token));
@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn the_embedded_engine_answers_as_the_model_does(scenario in scenario()) {
+    fn the_embedded_engine_matches_the_model(scenario in scenario()) {
         let (_, storage) = new_store();
         Runtime::new().expect("starts").block_on(async {
             let store = start(storage, 100);
@@ -115,7 +115,7 @@ mod postgres {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
         #[test]
-        fn postgresql_answers_as_the_model_does(scenario in scenario()) {
+        fn the_postgresql_engine_matches_the_model(scenario in scenario()) {
             Runtime::new().expect("starts").block_on(async {
                 let database = database();
                 empty(&database).await;

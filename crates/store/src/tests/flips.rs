@@ -80,11 +80,11 @@ fn check(closed: bool) {
 }
 
 #[test]
-fn a_flipped_bit_in_a_killed_store_is_found_or_harmless() {
+fn a_bit_flip_after_a_crash_is_detected_or_harmless() {
     check(false);
 }
 
 #[test]
-fn a_flipped_bit_in_a_stopped_store_is_found_or_harmless() {
+fn a_bit_flip_after_a_clean_shutdown_is_detected_or_harmless() {
     check(true);
 }

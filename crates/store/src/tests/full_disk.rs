@@ -19,7 +19,7 @@ fn value(database: &redb::Database, key: &str) -> Option<Entry> {
 
 #[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
+fn a_commit_waits_for_disk_space_without_blocking_reads() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
     let mut store = open_directory(&dir, &options()).expect("opens");
@@ -58,7 +58,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
 
 #[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_older_is_lost() {
+fn shutdown_on_a_full_disk_aborts_the_pending_commit_and_keeps_earlier_commits() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
     let mut store = open_directory(&dir, &options()).expect("opens");
@@ -94,7 +94,7 @@ fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_ol
 
 #[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-fn a_write_that_a_read_causes_leaves_the_reserve_alone() {
+fn disk_writes_during_a_read_do_not_use_the_reserved_space() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
     let store = open_directory(&dir, &options()).expect("opens");
@@ -107,7 +107,7 @@ fn a_write_that_a_read_causes_leaves_the_reserve_alone() {
 
 #[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-fn a_killed_store_is_verified_and_starts_again_and_again_on_a_full_disk() {
+fn a_killed_store_can_be_verified_and_restarted_repeatedly_on_a_full_disk() {
     let disk = SmallDisk::temporary(32);
     let dir = disk.path().join("store");
     let mut store = open_directory(&dir, &options()).expect("opens");

@@ -1,9 +1,9 @@
-//! Tests of values that the engine "embedded" keeps in pieces.
+//! Tests of values that the "embedded" engine keeps in pieces.
 
 use super::*;
 
 #[test]
-fn small_changes_of_long_values_and_of_their_neighbours_cost_little() {
+fn small_updates_in_or_next_to_large_values_have_low_write_amplification() {
     let (backend, mut store) = new_store();
     let keys: [String; 15] = std::array::from_fn(|number| number.to_string());
     for key in &keys {

@@ -14,22 +14,22 @@ struct ResourceModel {
     token: u64,
     sequence: u64,
     revision: u64,
-    /// The outcome of the write that set the mark.
+    /// The outcome of the write that set the high-water mark.
     outcome: Option<Outcome>,
-    /// The mutations of the write that set the mark.
+    /// The mutations of the write that set the high-water mark.
     mutations: Vec<CheckedMutation>,
     /// Version, token and bytes of every key.
     values: BTreeMap<String, (u64, u64, Vec<u8>)>,
 }
 
-/// A naive model. It copies everything before a request, and returns to the copy if the request is
+/// A naive model. It copies everything before a request, and restores the copy if the request is
 /// refused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     resources: BTreeMap<String, ResourceModel>,
     cluster_id: Option<ClusterId>,
     writes: u64,
-    /// The revision of a resource that is not known, or not any more.
+    /// The revision of an unknown or pruned resource.
     first_revision: u64,
     /// All floors that were ever set, each with its prefix.
     floors: Vec<(String, u64)>,
@@ -322,10 +322,10 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
 /// Random resets are nearly all refused. So this test takes a valid one, and corrupts each of its
 /// fields in turn.
 #[test]
-fn valid_and_nearly_valid_resets_match_the_model() {
+fn valid_and_invalid_mark_resets_match_the_model() {
     let (backend, mut store) = new_store();
     let (mut model, mut base) = (Model::new(), 0);
-    // The floor is at 2, an honest token at 3, and the forged one at 6.
+    // The floor is at 2, a valid token at 3, and the forged one at 6.
     for (to, sequence) in [1, 2, 4, 6, 7].into_iter().flat_map(|to| [(to, 0), (to, 1)]) {
         store = restarted(&backend, store);
         for wrong in [[0, 0, 0], [1, 0, 0], [0, 1, 0], [0, 0, 1], [0, 0, -1], [-1, 0, 0]] {
@@ -379,7 +379,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn a_store_answers_as_the_model_does_through_restarts_kills_and_power_cuts(
+    fn the_store_matches_the_model_across_restarts_crashes_and_power_cuts(
         scenario in prop::collection::vec(scenario_step(), 1..40)
     ) {
         let (mut backend, mut store) = new_store();

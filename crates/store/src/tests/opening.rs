@@ -27,7 +27,7 @@ fn with_floor(floor: u64) -> Options {
 }
 
 #[test]
-fn a_floor_outlives_the_setting_that_raised_it_and_is_never_lowered() {
+fn a_config_change_never_lowers_the_token_floor() {
     let (backend, store) = new_store();
     store.close().expect("closes");
     for (setting, in_force) in [(50, 50), (0, 50), (49, 50), (51, 51), (0, 51)] {
@@ -40,7 +40,7 @@ fn a_floor_outlives_the_setting_that_raised_it_and_is_never_lowered() {
 }
 
 #[test]
-fn an_empty_store_refuses_everything_until_it_is_bound_whatever_its_config_says() {
+fn an_empty_store_refuses_requests_until_it_is_bound_regardless_of_its_config() {
     let backend = Backend::default();
     let configured = Options { cluster_id: ClusterId::new("home").ok(), ..with_floor(5) };
     let start = || open_backend(backend.clone(), &configured, LastCommit::None).expect("opens");
@@ -60,7 +60,7 @@ fn an_empty_store_refuses_everything_until_it_is_bound_whatever_its_config_says(
 }
 
 #[test]
-fn a_configured_cluster_must_be_the_stored_one() {
+fn the_configured_cluster_id_must_match_the_stored_id() {
     let backend = Backend::default();
     let home = Options { cluster_id: ClusterId::new("home").ok(), ..options() };
     let mut store = open(&backend, &home).expect("opens");
@@ -112,7 +112,7 @@ fn a_missing_database_is_not_recreated() {
 }
 
 #[test]
-fn a_verified_store_reports_what_it_holds_and_is_unchanged() {
+fn verify_reports_the_store_contents_without_modifying_them() {
     let dir = temporary();
     let mut store = open_directory(dir.path(), &options()).expect("opens");
     apply(&mut store, from_cluster("home", write("r", 7, 1, [put("k", "v")]))).expect("accepted");
@@ -153,7 +153,7 @@ fn another_stores_database_is_refused_even_if_it_is_ahead() {
 }
 
 #[test]
-fn an_old_copy_of_the_database_is_refused_by_the_commit_marker() {
+fn the_commit_marker_detects_a_rolled_back_database() {
     let dir = temporary();
     let (database, copy) = (directory::database(dir.path()), dir.path().join("copy"));
     let mut store = open_directory(dir.path(), &options()).expect("opens");
@@ -223,7 +223,7 @@ fn open_error_after_damage(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError
 }
 
 #[test]
-fn inconsistent_rows_are_reported_as_damage() {
+fn inconsistent_rows_are_reported_as_corruption() {
     use crate::engine::redb::tables::{MARKS, VALUES};
     let mark = |row: (u64, u64, u64, &'static [u8])| {
         open_error_after_damage(move |txn| {
@@ -259,7 +259,7 @@ fn inconsistent_rows_are_reported_as_damage() {
 }
 
 #[test]
-fn a_retry_whose_stored_answer_is_missing_is_a_fault() {
+fn a_retry_fails_if_its_stored_response_is_missing() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
     let txn = store.database.read().begin_write().expect("begins");
@@ -269,11 +269,11 @@ fn a_retry_whose_stored_answer_is_missing_is_a_fault() {
     drop(marks);
     txn.commit().expect("commits");
     let fault = store.apply([&write("r", 7, 1, [])]).expect_err("cannot be answered");
-    assert!(fault.to_string().contains("lacks the answer"), "{fault}");
+    assert!(fault.to_string().contains("no stored response"), "{fault}");
 }
 
 #[test]
-fn a_running_store_under_an_old_copy_of_its_files_stops_and_does_not_start_again() {
+fn a_store_stops_and_cannot_restart_if_its_files_are_rolled_back_while_it_runs() {
     let dir = tempfile::tempdir().expect("a directory for the test");
     let mut store = open_directory(dir.path(), &options()).expect("opens");
     let files = ["store.redb", "store.commit-marker"].map(|name| dir.path().join(name));

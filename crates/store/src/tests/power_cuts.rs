@@ -1,5 +1,5 @@
-//! Cuts the power at every fsync of a scripted run. All acknowledged writes must survive, and a
-//! mark must never be separated from its data.
+//! Cuts the power at every fsync of a scripted run. All acknowledged writes must survive, and each
+//! high-water mark must stay consistent with its data.
 
 use super::model::Model;
 use super::random::Random;
@@ -47,7 +47,7 @@ fn run(store: &mut Storage) -> (Model, Option<Model>) {
 }
 
 #[test]
-fn a_power_cut_at_any_sync_loses_nothing_acknowledged_and_splits_no_group() {
+fn a_power_cut_at_any_fsync_keeps_acknowledged_writes_and_commits_stay_atomic() {
     let (backend, mut store) = new_store();
     let opened = backend.syncs();
     run(&mut store);
@@ -105,7 +105,7 @@ fn a_power_cut_at_the_first_start_leaves_a_store_that_opens() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_more_is_answered() {
+fn the_store_stops_serving_after_a_failed_fsync() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 1, 1, [put("k", "v")])).expect("accepted");
     backend.fail_at(backend.syncs() + 1);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::rules::PruneResult;
 
-/// Runs all steps of a prune. Returns the numbers of deleted and of kept marks.
+/// Runs all steps of a prune. Returns the numbers of deleted and of kept high-water marks.
 fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
     let Request::Prune(mut step, _) = prune(prefix, floor) else { unreachable!("it is a prune") };
     let mut sum = (0, 0);
@@ -19,7 +19,7 @@ fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_prune_deletes_only_old_marks_without_data_and_lets_no_token_or_version_come_back() {
+fn prune_deletes_only_old_empty_resources_and_never_allows_old_tokens_or_versions() {
     let (backend, mut store) = new_store();
     for request in [
         write("order/done", 8, 1, [put("k", "v")]),
@@ -45,7 +45,7 @@ fn a_prune_deletes_only_old_marks_without_data_and_lets_no_token_or_version_come
 }
 
 #[test]
-fn a_prune_keeps_a_resource_whose_first_value_is_in_the_same_transaction() {
+fn prune_keeps_a_resource_that_is_first_written_in_the_same_transaction() {
     let (backend, mut store) = new_store();
     apply(&mut store, raise("r", 7)).expect("accepted");
     let group = [write("r", 7, 1, [put("k", "v")]), prune("", 8), write("s", 7, 1, [])];
@@ -55,7 +55,7 @@ fn a_prune_keeps_a_resource_whose_first_value_is_in_the_same_transaction() {
 }
 
 #[test]
-fn a_prune_of_several_steps_returns_the_quota_of_the_creator() {
+fn a_multi_step_prune_frees_the_quota_of_the_creator() {
     let options = Options { resources_max: 5_000, ..options() };
     let mut store = open(&Backend::default(), &options).expect("opens");
     let create = |store: &mut Storage, token| {

@@ -23,7 +23,7 @@ fn a_smaller_token_is_refused_after_a_larger_one_was_seen() {
 }
 
 #[test]
-fn resources_do_not_see_each_others_keys_nor_marks() {
+fn keys_and_high_water_marks_are_isolated_per_resource() {
     let (_, mut store) = new_store();
     assert_eq!(apply(&mut store, write("a", 9, 1, [put("k", "of a")])), written(9, 1, 1));
     assert_eq!(apply(&mut store, write("b", 1, 1, [put("k", "of b")])), written(1, 1, 1));
@@ -48,7 +48,7 @@ fn every_operation(resource: &str, presented: u64, sequence: u64) -> Vec<(&'stat
 }
 
 #[test]
-fn every_operation_is_fenced_alike() {
+fn fencing_applies_equally_to_every_operation() {
     let (backend, mut store) = new_store();
     apply(&mut store, from_cluster("home", write("r", 34, 1, [put("k", "v")]))).expect("accepted");
     apply(&mut store, write("r", 34, 5, [put("k", "value")])).expect("accepted");
@@ -99,7 +99,7 @@ fn a_retry_gets_the_original_response_and_is_not_applied_again() {
 }
 
 #[test]
-fn another_write_with_the_same_token_and_sequence_is_refused_and_not_taken_for_a_repeat() {
+fn a_different_write_that_reuses_a_token_and_sequence_is_refused() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let mut store = restarted(&backend, store);
@@ -121,7 +121,7 @@ fn another_write_with_the_same_token_and_sequence_is_refused_and_not_taken_for_a
 }
 
 #[test]
-fn two_values_that_end_in_their_own_crc_are_different_writes() {
+fn writes_with_colliding_crcs_are_not_treated_as_duplicates() {
     let (_, mut store) = new_store();
     let outcomes = [b"100", b"999"].map(|value| {
         let value = [&value[..], &crc32c::crc32c(value).to_le_bytes()].concat();
@@ -133,7 +133,7 @@ fn two_values_that_end_in_their_own_crc_are_different_writes() {
 }
 
 #[test]
-fn two_copies_of_a_write_in_one_group_are_applied_once() {
+fn duplicate_writes_in_one_group_commit_are_applied_once() {
     let (_, mut store) = new_store();
     let request = write("r", 7, 1, [append("log", "x")]);
     let outcomes = store.apply([&request, &request]).expect("the disk is healthy");
@@ -153,7 +153,7 @@ fn a_late_duplicate_does_not_undo_the_holders_later_write() {
 }
 
 #[test]
-fn a_version_mismatch_is_remembered_even_when_the_version_would_match_later() {
+fn a_retry_returns_the_original_version_mismatch_even_if_the_version_now_matches() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 0, [put("k", "one")])).expect("accepted");
     let refused = write("r", 7, 1, [at_version(2, put("k", "mine"))]);
@@ -167,7 +167,7 @@ fn a_version_mismatch_is_remembered_even_when_the_version_would_match_later() {
 }
 
 #[test]
-fn a_refused_write_raises_the_mark_and_leaves_no_data() {
+fn a_refused_write_raises_the_high_water_mark_but_does_not_change_data() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("a", "1")])).expect("accepted");
     let refused = write("r", 8, 1, [delete("a"), put("b", "2"), at_version(9, put("c", "3"))]);
@@ -179,7 +179,7 @@ fn a_refused_write_raises_the_mark_and_leaves_no_data() {
 }
 
 #[test]
-fn a_refused_write_leaves_nothing_in_the_transaction_it_shares() {
+fn a_refused_write_leaves_no_partial_changes_in_a_group_commit() {
     let (_, mut store) = new_store();
     let requests = [
         write("r", 7, 1, [put("a", "1")]),
@@ -196,7 +196,7 @@ fn a_refused_write_leaves_nothing_in_the_transaction_it_shares() {
 }
 
 #[test]
-fn an_append_that_would_grow_too_long_is_refused_and_remembered() {
+fn an_oversized_append_and_its_retry_are_both_refused() {
     let (_, mut store) = new_store();
     let whole = "x".repeat(leasehold_types::VALUE_BYTES_MAX);
     apply(&mut store, write("r", 7, 1, [put("k", &whole)])).expect("accepted");
@@ -214,7 +214,7 @@ fn an_append_that_would_grow_too_long_is_refused_and_remembered() {
 }
 
 #[test]
-fn a_write_that_changes_several_keys_gives_them_one_version_and_its_token() {
+fn all_keys_in_a_write_get_the_same_version_and_token() {
     let (_, mut store) = new_store();
     let request = write("r", 7, 1, [put("a", "1"), append("b", "2"), put("a", "3")]);
     assert_eq!(apply(&mut store, request), written(7, 1, 1));
@@ -226,7 +226,7 @@ fn a_write_that_changes_several_keys_gives_them_one_version_and_its_token() {
 }
 
 #[test]
-fn deleting_every_key_keeps_the_mark() {
+fn deleting_every_key_keeps_the_high_water_mark() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     apply(&mut store, write("r", 7, 2, [delete("k")])).expect("accepted");
@@ -235,7 +235,7 @@ fn deleting_every_key_keeps_the_mark() {
 }
 
 #[test]
-fn an_empty_write_and_a_read_with_a_token_raise_the_mark() {
+fn empty_writes_and_fenced_reads_raise_the_high_water_mark() {
     let (_, mut store) = new_store();
     assert_eq!(apply(&mut store, write("w", 7, 1, [])), written(7, 1, 1));
     assert_eq!(apply(&mut store, write("w", 6, 1, [])), stale_token(6, 7, 1));
@@ -245,7 +245,7 @@ fn an_empty_write_and_a_read_with_a_token_raise_the_mark() {
 }
 
 #[test]
-fn a_write_without_a_sequence_keeps_the_stored_answer() {
+fn a_write_without_a_sequence_keeps_the_stored_response() {
     let (_, mut store) = new_store();
     assert_eq!(apply(&mut store, write("r", 7, 1, [put("k", "a")])), written(7, 1, 1));
     assert_eq!(apply(&mut store, write("r", 7, 0, [append("k", "b")])), written(7, 1, 2));
@@ -289,7 +289,7 @@ fn at_the_resource_limit_only_new_resources_are_refused() {
 }
 
 #[test]
-fn the_largest_token_and_sequence_are_a_mark_like_any_other() {
+fn fencing_works_with_the_maximum_token_and_sequence() {
     let (_, mut store) = new_store();
     let max = u64::MAX;
     assert_eq!(apply(&mut store, write("r", max, max, [])), written(max, max, 1));
@@ -299,7 +299,7 @@ fn the_largest_token_and_sequence_are_a_mark_like_any_other() {
 }
 
 #[test]
-fn a_thousand_appends_to_a_long_value_write_it_once() {
+fn batched_appends_write_a_large_value_only_once() {
     let (_, mut store) = new_store();
     let long = "x".repeat(500_000);
     apply(&mut store, write("r", 1, 1, [put("k", &long)])).expect("accepted");
@@ -355,7 +355,7 @@ fn a_forged_mark_is_reset_without_admitting_stale_tokens() {
 }
 
 #[test]
-fn a_mark_is_never_raised_by_a_reset_and_a_resource_without_one_gets_none() {
+fn reset_never_raises_or_creates_a_high_water_mark() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
     for wrong in [reset("r", (7, 1), 8, 0), reset("r", (7, 0), 6, 0), reset("s", (7, 1), 6, 0)] {

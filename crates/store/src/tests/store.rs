@@ -71,7 +71,7 @@ async fn fill(store: &Store) -> JoinSet<Result<WriteResult, Problem>> {
 }
 
 #[tokio::test]
-async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
+async fn a_full_queue_refuses_new_writes_immediately_and_applies_queued_writes() {
     let (backend, store) = store(4);
     backend.hold();
     let mut waiting = fill(&store).await;
@@ -112,7 +112,7 @@ async fn writes_queued_during_an_fsync_share_the_next_commit() {
 }
 
 #[tokio::test]
-async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
+async fn a_fenced_read_does_not_hold_a_permit_while_it_waits_for_fsync() {
     let (backend, store) = store(100);
     let (permits, (entered, mut count)) = (Semaphore::new(1), watch::channel(0));
     let enter = |_| async {
@@ -135,7 +135,7 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
 }
 
 #[tokio::test]
-async fn a_stop_drains_the_queue_and_refuses_new_requests() {
+async fn shutdown_drains_the_queue_and_refuses_new_requests() {
     let (backend, store) = store(100);
     let stream = Arc::default();
     backend.hold();
@@ -227,7 +227,7 @@ async fn served_before(honest: Source, large_on_streams: bool, small_on_stream: 
 }
 
 #[tokio::test]
-async fn small_writes_are_in_the_next_commit_however_many_large_ones_wait() {
+async fn queued_large_writes_do_not_delay_small_writes_past_the_next_commit() {
     for (caller, ways) in [1, 2].into_iter().flat_map(|caller| (0..4).map(move |n| (caller, n))) {
         let honest = Source { caller: Caller::from_number(caller), connection: 99 };
         let before = served_before(honest, ways & 1 != 0, ways & 2 != 0).await;
@@ -266,7 +266,7 @@ async fn a_queued_write_is_applied_even_if_its_call_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_read_with_a_token_raises_the_mark_once_and_then_costs_no_sync() {
+async fn only_the_first_read_with_a_new_token_needs_an_fsync() {
     let (backend, store) = store(100);
     store.write(checked("r", 5, 1, [put("k", "v")])).await.expect("accepted");
     let read = get(&store, "r", "k", Some(7)).await.expect("is the newest");
@@ -302,7 +302,7 @@ fn keys(page: &Page) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn pages_are_in_byte_order_and_stay_in_their_resource_and_prefix() {
+async fn list_pages_are_sorted_and_limited_to_the_resource_and_prefix() {
     let (_, store) = store(100);
     let own = ["a", "a/1", "a/10", "a/2", "a0", "b", "ba", "ä"];
     store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");
@@ -325,7 +325,7 @@ async fn pages_are_in_byte_order_and_stay_in_their_resource_and_prefix() {
 }
 
 #[tokio::test]
-async fn a_get_finds_only_its_own_key() {
+async fn get_matches_only_the_exact_key() {
     let (_, store) = store(100);
     let own = ["a", "a ", "a/1", "b"];
     store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");
@@ -336,7 +336,7 @@ async fn a_get_finds_only_its_own_key() {
 }
 
 #[tokio::test]
-async fn a_page_ends_early_before_it_outgrows_a_message() {
+async fn a_list_page_is_truncated_to_fit_the_message_size_limit() {
     let (_, store) = store(100);
     let value = "x".repeat(leasehold_types::VALUE_BYTES_MAX - 1);
     for number in 0..4 {

@@ -38,7 +38,7 @@ fn writes(store: &mut Storage, requests: &[(Caller, Request)]) -> Vec<bool> {
 }
 
 #[test]
-fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
+fn a_client_that_reaches_its_quota_does_not_affect_other_clients() {
     let backend = Backend::default();
     let mut store = opened(&backend, &options_with_byte_limit(10));
     let answers = writes(
@@ -58,7 +58,8 @@ fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
     assert_eq!(answers, [true, false, true, false, true, true, true, false]);
 }
 
-/// Creates resources in every way until the store refuses one. Returns their number.
+/// Creates resources with each kind of request until the store refuses one. Returns how many were
+/// created.
 pub(super) fn create_all(store: &mut Storage, caller: u64, token: u64) -> usize {
     let created = store.transact(|txn| {
         let mut is_refused = |number: usize| {
@@ -78,7 +79,7 @@ pub(super) fn create_all(store: &mut Storage, caller: u64, token: u64) -> usize 
 }
 
 #[test]
-fn eight_callers_leave_resources_for_a_ninth_also_after_a_restart() {
+fn eight_callers_cannot_exhaust_the_resource_limit_even_after_a_restart() {
     let (backend, mut store) = new_store();
     let created: Vec<_> = (1..=8).map(|caller| create_all(&mut store, caller, 1)).collect();
     assert_eq!(created, [500, 250, 16, 16, 16, 16, 16, 16]);
@@ -89,14 +90,13 @@ fn eight_callers_leave_resources_for_a_ninth_also_after_a_restart() {
 }
 
 #[test]
-fn with_a_limit_for_each_client_the_last_tenant_gets_as_many_resources_as_the_first() {
+fn a_per_client_quota_gives_every_tenant_the_same_number_of_resources() {
     let options = Options { resources_per_client_max: 80, ..options() };
     let mut store = opened(&Backend::default(), &options);
     assert!((1..=9).all(|caller| create_all(&mut store, caller, 1) == 80));
 }
 
-/// The lengths of all values, and the owners of resources. It adds everything up again for each
-/// write.
+/// The lengths of all values, and the owners of resources. It recomputes all totals for each write.
 #[derive(Clone, Default)]
 struct Model {
     values: BTreeMap<(&'static str, &'static str), usize>,
@@ -143,7 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn data_counts_for_its_first_writer_under_a_limit_until_all_of_it_is_deleted(runs in runs()) {
+    fn a_resource_uses_the_byte_quota_of_its_first_writer_until_it_is_empty(runs in runs()) {
         let (mut backend, mut model) = (Backend::default(), Model::default());
         for (run, (has_limit, transactions)) in runs.into_iter().enumerate() {
             let limits = if has_limit { options_with_byte_limit(10) } else { options() };

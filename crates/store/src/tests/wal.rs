@@ -17,7 +17,7 @@ fn small_write(sequence: u64) -> Request {
 }
 
 #[test]
-fn small_commits_take_one_sync_each_and_a_checkpoint_comes_rarely() {
+fn small_commits_need_one_fsync_each_and_rarely_a_checkpoint() {
     let (backend, mut store) = new_store();
     let before = backend.syncs();
     for sequence in 1..=500 {
@@ -29,7 +29,7 @@ fn small_commits_take_one_sync_each_and_a_checkpoint_comes_rarely() {
 }
 
 #[test]
-fn a_commit_is_not_read_before_it_is_synced() {
+fn a_commit_is_not_visible_before_its_fsync() {
     let (backend, mut store) = new_store();
     apply(&mut store, small_write(1)).expect("accepted");
     let database = store.database.clone();
@@ -44,7 +44,7 @@ fn a_commit_is_not_read_before_it_is_synced() {
 }
 
 #[test]
-fn damage_to_a_record_is_found_by_a_later_one_or_by_the_commit_marker() {
+fn a_corrupt_record_is_detected_by_a_later_record_or_the_commit_marker() {
     let (backend, mut store) = new_store();
     for sequence in 1..=3 {
         apply(&mut store, small_write(sequence)).expect("accepted");
@@ -63,7 +63,8 @@ fn records_from_before_the_last_start_are_not_replayed() {
     let (backend, mut store) = new_store();
     let before = backend.live();
     (1..=3).for_each(|sequence| _ = apply(&mut store, small_write(sequence)).expect("accepted"));
-    // The same database is started once more, so its commit numbers repeat those of the records.
+    // Open the same image again, so that new commits reuse the commit numbers of the old log
+    // records.
     let other = Backend::from_image(before);
     let _running = open(&other, &options()).expect("opens");
     let mut image = other.live();

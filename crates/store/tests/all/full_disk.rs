@@ -33,7 +33,7 @@ async fn write_until_refused(store: &mut Store, mut sequence: u64) -> u64 {
 
 #[tokio::test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() {
+async fn a_full_disk_makes_the_store_read_only_until_space_is_freed() {
     let disk = SmallDisk::temporary(48);
     let mut store = start(config_on(&disk)).await;
     store.client.write(write("r", 7, 1, [put("k", "kept")])).await.expect("accepted");
@@ -66,7 +66,7 @@ async fn a_full_disk_refuses_writes_and_keeps_reads_until_there_is_room_again() 
 
 #[tokio::test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-async fn a_store_that_has_filled_its_own_disk_deletes_and_then_writes_again() {
+async fn a_store_with_a_full_disk_accepts_deletes_and_then_resumes_writes() {
     let disk = SmallDisk::temporary(32);
     let mut store = start(config_on(&disk)).await;
     let mut random = fastrand::Rng::with_seed(1);

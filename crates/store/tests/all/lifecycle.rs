@@ -11,7 +11,7 @@ use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
 #[tokio::test]
-async fn a_store_remembers_everything_over_a_restart() {
+async fn store_state_survives_a_restart() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let request = write("r", 7, 1, [append("log", "once")]);
@@ -61,7 +61,7 @@ async fn a_port_or_directory_in_use_is_reported_and_the_directory_is_unlocked() 
 }
 
 #[tokio::test]
-async fn a_configuration_that_contradicts_the_directory_is_a_bad_configuration() {
+async fn a_config_that_conflicts_with_the_data_directory_is_refused() {
     let dir = temporary();
     let with = |id: &str| Config { cluster_id: ClusterId::new(id).ok(), ..config(&dir) };
     start(with("home")).await.stop().await.expect("stops");
@@ -70,7 +70,7 @@ async fn a_configuration_that_contradicts_the_directory_is_a_bad_configuration()
 }
 
 #[tokio::test]
-async fn an_unbound_store_gives_no_data_and_is_bound_only_by_a_call_that_is_meant_for_it() {
+async fn an_unbound_store_serves_no_data_and_refuses_bind_requests_for_other_stores() {
     let dir = temporary();
     let cluster_id = ClusterId::new("home").ok();
     let mut store = start_unbound(Config { cluster_id, ..config(&dir) }).await;
@@ -92,7 +92,7 @@ async fn an_unbound_store_gives_no_data_and_is_bound_only_by_a_call_that_is_mean
 }
 
 #[tokio::test]
-async fn a_store_whose_file_is_gone_acknowledges_nothing_and_stops() {
+async fn the_store_stops_without_acknowledging_writes_if_its_file_is_deleted() {
     let slips: [fn(&std::path::Path) -> std::io::Result<()>; 3] = [
         |data| std::fs::remove_dir_all(data),
         |data| std::fs::rename(data, data.with_extension("old")),
@@ -116,7 +116,7 @@ async fn a_store_whose_file_is_gone_acknowledges_nothing_and_stops() {
 }
 
 #[tokio::test]
-async fn every_call_whose_header_names_another_cluster_is_refused() {
+async fn every_call_with_a_wrong_cluster_id_header_is_refused() {
     fn request_for_cluster<T>(cluster: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert("leasehold-cluster-id", cluster.parse().expect("a header"));
@@ -164,7 +164,7 @@ async fn every_call_whose_header_names_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn health_and_reflection_are_on() {
+async fn grpc_health_and_reflection_are_enabled() {
     use tonic_health::pb::health_check_response::ServingStatus;
     use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
     use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -200,7 +200,7 @@ async fn health_and_reflection_are_on() {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_whole_preface_is_closed() {
+async fn a_connection_with_an_incomplete_http2_preface_is_closed() {
     let dir = temporary();
     let store = start(config(&dir)).await;
     let address = store.address.trim_start_matches("http://");

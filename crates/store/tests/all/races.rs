@@ -1,5 +1,5 @@
 //! Holders of old and new tokens read and write one resource at the same moment. The history
-//! checker judges the responses.
+//! checker verifies the responses.
 
 use std::sync::Arc;
 

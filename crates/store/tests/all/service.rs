@@ -6,7 +6,7 @@ use leasehold_store::Config;
 use tonic::{Code, Status};
 
 #[tokio::test]
-async fn what_is_written_is_read_back_with_its_version_and_token() {
+async fn a_read_returns_the_written_value_with_its_version_and_token() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let request = write("r", 7, 1, [put("k", "v"), append("log", "line")]);
@@ -26,7 +26,7 @@ async fn what_is_written_is_read_back_with_its_version_and_token() {
 }
 
 #[tokio::test]
-async fn every_refusal_is_a_status_with_its_reason_and_facts() {
+async fn every_refusal_is_a_grpc_status_with_a_reason_and_metadata() {
     let dir = temporary();
     let mut store = start(Config { resources_max: 1, ..config(&dir) }).await;
     let home = |request| pb::WriteRequest { cluster_id: "home".into(), ..request };
@@ -87,7 +87,7 @@ async fn every_refusal_is_a_status_with_its_reason_and_facts() {
 async fn the_longest_fully_escaped_key_fits_in_a_refusal() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
-    // Escaped, each of these characters takes eight characters.
+    // Each of these characters expands to eight characters when escaped.
     let key = "\u{e000}".repeat(341);
     let compare = pb::Mutation { expected_version: Some(5), ..put(&key, "v") };
     let status = store.client.write(write("r", 1, 1, [compare])).await.expect_err("is refused");
@@ -147,7 +147,7 @@ fn assert_names(status: &Status, field: &str) {
 }
 
 #[tokio::test]
-async fn bad_input_on_any_field_names_it_and_changes_nothing() {
+async fn every_invalid_request_field_is_reported_without_side_effects() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     store.client.write(write("r", 7, 1, [put("k", "v")])).await.expect("accepted");
@@ -178,7 +178,7 @@ async fn bad_input_on_any_field_names_it_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn page_tokens_lead_through_all_pages() {
+async fn pagination_returns_all_pages() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let keys: Vec<String> = (0..250).map(|number| format!("k{number:03}")).collect();

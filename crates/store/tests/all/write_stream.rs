@@ -79,7 +79,7 @@ fn reason(result: &Result<u64, Problem>) -> &str {
 }
 
 #[tokio::test]
-async fn a_stream_is_applied_and_answered_in_order_and_outlives_refusals() {
+async fn a_stream_processes_writes_in_order_and_stays_open_after_refusals() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let mut pipeline = pipeline(&mut store.client).await;
@@ -111,7 +111,7 @@ async fn a_stream_is_applied_and_answered_in_order_and_outlives_refusals() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_ends_the_stream_with_its_error_after_the_earlier_answers() {
+async fn an_oversized_message_fails_the_stream_after_pending_responses() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let mut pipeline = pipeline(&mut store.client).await;
@@ -140,7 +140,7 @@ async fn a_long_pipeline_gets_backpressure_instead_of_queue_full() {
 }
 
 #[tokio::test]
-async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
+async fn a_burst_of_20000_small_writes_gets_responses_in_order() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let requests = flood("r", 20_000, &Arc::default());
@@ -156,7 +156,7 @@ async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connection() {
+async fn unread_streams_do_not_block_other_streams_on_their_connection() {
     const STREAMS: usize = 8;
     // More writes than the store accepts while their responses are unread, but fewer than the
     // flow-control window of a stream holds.
@@ -187,7 +187,7 @@ async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connec
 }
 
 #[tokio::test]
-async fn a_stopping_store_ends_open_streams_after_answering_what_it_took() {
+async fn shutdown_closes_streams_after_responding_to_accepted_writes() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
     let mut pipeline = pipeline(&mut store.client).await;
@@ -204,7 +204,7 @@ async fn a_stopping_store_ends_open_streams_after_answering_what_it_took() {
 }
 
 #[tokio::test]
-async fn a_store_that_stops_in_the_middle_of_a_stream_has_answered_every_write_that_it_applied() {
+async fn shutdown_during_a_stream_acknowledges_every_applied_write() {
     for answered_before in [1, 10, 100] {
         let dir = temporary();
         let Store { mut client, stop, served, .. } = start(config(&dir)).await;

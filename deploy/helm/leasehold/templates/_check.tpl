@@ -1,4 +1,4 @@
-{{/* All keys of values.yaml with their types. A JSON schema could not say in its errors what is allowed. */}}
+{{/* All keys of values.yaml with their types. A JSON schema is not used, because its errors omit the allowed values. */}}
 {{- define "leasehold.types" -}}
 init: bool
 gracePeriod: string

@@ -83,7 +83,7 @@ readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, time
 {{- end }}
 
 {{/*
-The variables with which the CLI finds the servers. They name only three nodes, because otherwise scaling would
+The variables with which the CLI finds the servers. They list only three nodes, because otherwise scaling would
 restart all pods.
 */}}
 {{- define "leasehold.endpoints" -}}
@@ -133,7 +133,7 @@ tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
   {{- else if and (hasKey $own $key) (hasKey $users $key) }}
     {{- fail (printf "\n\n%s cannot be changed, because the chart sets it to %v. Remove it from your values." $name $value) }}
   {{- else if not (kindIs "invalid" $value) }}
-    {{- /* JSON has all digits of a large number, where Helm would print 1e+06. */}}
+    {{- /* Use JSON to keep all digits of a large number. Helm would print 1e+06. */}}
 - name: LEASEHOLD__{{ slice (splitList "." $name) 2 | join "__" | upper }}
   value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
   {{- end }}

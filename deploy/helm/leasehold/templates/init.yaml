@@ -35,7 +35,7 @@ spec:
             - configMapRef: {name: {{ $name }}-disabled, optional: true}
           env:
             {{- if .Values.store.enabled }}
-            # The command binds an empty store. Without a grace period, it creates no new cluster if the store has seen a
+            # The command binds an empty store. Without a grace period, it does not create a cluster if the store has seen a
             # token.
             - {name: LEASEHOLD_STORE, value: {{ include "leasehold.storeAddress" . | quote }}}
             {{- end }}

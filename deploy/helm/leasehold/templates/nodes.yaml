@@ -17,7 +17,7 @@ peer_tls: {{ include "leasehold.tls" (list "peer" .Values.tls.peerSecret) }}
 {{- $pod := list . "node" .Values.nodes (dict "server" .Values.tls.serverSecret "client" .Values.tls.clientSecret
   "peer" .Values.tls.peerSecret "access" .Values.accessSecret "grant" .Values.grantKeysSecret) }}
 {{- $defaults := dict "cluster_name" $name }}
-{{- /* Without TLS between the nodes, any program at a silent member's address could become a member. */}}
+{{- /* Without TLS between the nodes, any program at a dead member's address could become a member. */}}
 {{- if and .Values.tls.peerSecret (not (dig "peer_tls" "plain_text" false .Values.nodes.settings)) }}
   {{- $_ := set $defaults "timing" (dict "replace_emptied" "1m") }}
 {{- end }}
@@ -64,7 +64,7 @@ spec:
     - {name: client, port: 7100}
 {{- /*
 Each node has a Service with a fixed IP address. Behind a headless Service, DNS caches would keep the addresses of old pods,
-and leases would end while all pods restart. There are always five, so that `kubectl scale` works, too.
+and leases would end while all pods restart. There are always five Services, so that `kubectl scale` works, too.
 */}}
 {{- range until 5 }}
 ---

@@ -66,7 +66,7 @@ spec:
   {{- if $postgres }}
   selector: { {{- $labels }}}
   {{- else }}
-  # Only the first pod, because a second one from `kubectl scale` would have its own volume, and accept old tokens.
+  # Select only the first pod, because a second one from `kubectl scale` would have its own volume, and accept old tokens.
   selector: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
   publishNotReadyAddresses: true
   {{- end }}

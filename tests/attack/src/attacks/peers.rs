@@ -30,7 +30,7 @@ pub(super) struct SpoofedIdentity {
 impl SpoofedIdentity {
     pub(super) fn of(node_id: u64) -> Self {
         const INCARNATION: u64 = 1_000;
-        // Twelve bytes for each of the last 128 starts.
+        // Twelve bytes for each of the last 128 incarnations.
         let past = Bytes::from(vec![7; 128 * 12]);
         let random = || Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes());
         Self {
@@ -67,7 +67,7 @@ fn client(target: &Target, node: usize) -> PeerServiceClient<Channel> {
     )
 }
 
-/// Calls every node in the names of all others, and sends forged votes and entries.
+/// Impersonates each peer of every node, and sends forged votes and entries.
 pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
     while !target.is_over() {
         let nodes = node_infos(&target.cluster, &target).await;
@@ -124,7 +124,7 @@ async fn forge(
     let _ = client.append(identity.request(to, append)).await;
 }
 
-/// The id of each node, and that of its cluster.
+/// The node id and cluster id of each node.
 pub(super) async fn node_infos(cluster: &Cluster, target: &Target) -> Vec<(u64, String)> {
     let mut nodes = Vec::new();
     for at in &cluster.nodes {

@@ -11,8 +11,8 @@ use crate::honest;
 use crate::target::{Origin, Protocol, Target};
 use crate::wire::{self, ACQUIRE, CANCEL, Call, RELEASE, RawClient, SESSION, WATCH};
 
-/// The limit of ended ids in the attacked cluster. It is lower than by default, so that the attack
-/// takes only seconds.
+/// The maximum number of remembered request ids in the attacked cluster. It is lower than by
+/// default, so that the attack takes only seconds.
 pub(crate) const ENDED_IDS_MAX: usize = 5_000;
 /// The limit of claims that wait for one resource in the attacked cluster.
 pub(crate) const WAITERS_MAX: usize = 2_000;

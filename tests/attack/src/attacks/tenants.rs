@@ -26,7 +26,7 @@ async fn write(
     store.call(STORE_WRITE, &write).await
 }
 
-/// Each tenant creates resources until it is refused. Then a ninth one needs a new resource.
+/// Each tenant creates resources until it is refused. Then a ninth tenant requests a new resource.
 pub(crate) async fn exhaust_resources(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number: usize| async move {
         let mut store = client(&target, number % TENANTS).await?;

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn one_stall_does_not_count_and_slow_requests_in_every_window_do() {
+    fn the_latency_check_ignores_one_stall_but_detects_sustained_slowness() {
         let (stalled, end) = latencies_with_stalls(|number| (300..400).contains(&number));
         let began = end - Duration::from_secs(10);
         assert_eq!(stalled.p99(began..end), Duration::from_millis(1));

@@ -11,7 +11,7 @@ use leasehold_testkit::{Process, fill};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
-/// Where a daemon writes its log.
+/// The log destination of a daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stderr {
     /// Logs to an ordinary file.

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_of_injected_errors_are_read_and_no_others() {
+    fn only_timestamps_of_injected_errors_are_parsed() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let text = "71 1764334343.250000 fdatasync(9) = 0\n\

@@ -65,7 +65,8 @@ pub(super) async fn corrupt(testbed: &mut Testbed) -> Outcome<()> {
     if wait_for_exit(testbed, at, Duration::from_secs(3)).await? {
         testbed.tally.add("corrupted disks refused", 1);
         wait_for_other_leader(testbed, at).await?;
-        // The node has written nothing since, so the old bytes restore its disk.
+        // The node has not written since the corruption, so writing back the old bytes repairs its
+        // disk.
         OpenOptions::new().write(true).open(&file)?.write_all_at(&before, 0)?;
         testbed.cluster.nodes[at].start()?;
     }
@@ -111,7 +112,7 @@ async fn wait_for_exit(testbed: &mut Testbed, at: usize, timeout: Duration) -> O
     Ok(!testbed.cluster.nodes[at].is_up())
 }
 
-/// Waits until another node leads. The others are a majority, so this must happen.
+/// Waits until another node becomes the leader. The others are a majority, so this must happen.
 async fn wait_for_other_leader(testbed: &mut Testbed, without: usize) -> Outcome<()> {
     let deadline = Instant::now() + TIMEOUT;
     while testbed.observer.leader().is_none_or(|leader| leader == without) {

@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_read_with_all_its_bytes() {
+    fn a_syscall_is_parsed_with_its_full_payload() {
         let write = format!("pwrite64(4<{}>, \"\\x68\\x00\", 2, 512) = 2", hex("/data/log"));
         let name = "log".to_owned();
         assert_eq!(
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_elsewhere_and_calls_that_failed_are_left_out() {
+    fn failed_syscalls_and_syscalls_on_other_paths_are_ignored() {
         let elsewhere = format!("pwrite64(4<{}>, \"\\x68\", 1, 0) = 1", hex("/database/log"));
         assert_eq!(read_one(&elsewhere).unwrap(), []);
         let socket = "write(9<\\x73\\x6f\\x63\\x6b\\x65\\x74>, \"\\x2f\\x68\", 2) = 2";
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn interleaved_calls_are_ordered_by_start_time() {
+    fn interleaved_syscalls_are_ordered_by_start_time() {
         let (log, index) = (hex("/data/log"), hex("/data/index"));
         let text = format!(
             "71 1.000000 fdatasync(4<{log}> <unfinished ...>\n\
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_cannot_be_replayed_is_an_error() {
+    fn an_unsupported_syscall_is_an_error() {
         let log = hex("/data/log");
         for call in [
             format!("write(4<{log}>, \"\\x68\", 1) = 1"),

@@ -57,8 +57,8 @@ pub(super) fn cuts(calls: &[Syscall], seed: u64) -> Vec<PowerCut> {
     syncs
         .flat_map(|(sync, call)| {
             let random = CrashMode::Random(seed.wrapping_mul(1_000_003).wrapping_add(sync as u64));
-            // A response that came before the next call began can only depend on the calls up to
-            // this one.
+            // A response that arrived before the next system call cannot depend on that call or
+            // later calls.
             [
                 PowerCut { calls: sync, at: call.at, mode: random },
                 PowerCut { calls: sync + 1, at: begins(sync + 1), mode: CrashMode::DropUnsynced },
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_has_the_start_time_of_the_next_call() {
+    fn a_power_cut_is_timestamped_with_the_start_of_the_next_syscall() {
         let calls = written_and_synced();
         let at: Vec<_> = cuts(&calls, 1).iter().map(|cut| cut.at).collect();
         assert_eq!(at[..2], [Duration::from_secs(3), Duration::from_secs(4)]);

@@ -34,7 +34,8 @@ pub(crate) struct ClientPool {
 }
 
 impl ClientPool {
-    /// Starts no client yet. The last slot is for a watcher, and the two before it are for probers.
+    /// Creates the slots without starting any client. The last slot is for a watcher, and the two
+    /// before it are for probers.
     pub(crate) fn new(
         size: ClusterSize,
         network: &Network,

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_sees_the_date_it_was_given_and_others_do_not() {
+    fn a_fake_date_affects_only_its_own_host() {
         let directory = tempfile::tempdir().expect("room");
         let host = |octet| Host { name: format!("host-{octet}"), octet };
         let (one, other) = (host(1), host(2));

@@ -1,7 +1,7 @@
 /* Moves the time of day of one process by the number of seconds in a file. Other clocks are unchanged.
  *
  * Linux has no namespace for the time of day, and changing the machine's clock would affect all processes. So
- * LD_PRELOAD loads this library before the C library; see dates.rs.
+ * LD_PRELOAD loads this library before the C library; see clocks.rs.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>

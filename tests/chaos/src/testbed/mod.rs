@@ -139,7 +139,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Waits until a node leads, and returns its index. After [`TIMEOUT`], adds a failure.
+    /// Waits for a leader, and returns its index. Records a failure after [`TIMEOUT`].
     pub(crate) async fn wait_for_leader(&mut self) -> Outcome<Option<usize>> {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {

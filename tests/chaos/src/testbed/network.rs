@@ -55,8 +55,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates the namespaces and moves this thread into that of the bridge. Threads started later
-    /// inherit it.
+    /// Creates the namespaces and moves this thread into the bridge's namespace. Threads started
+    /// later inherit it.
     pub(crate) fn create(hosts: Vec<Host>) -> Outcome<Self> {
         remove_stale_namespaces()?;
         let network =

@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_symmetric_cut_has_both_directions_of_every_pair() {
+    fn a_symmetric_partition_blocks_both_directions() {
         let pairs = between(&[host(1)], &[host(2), host(3)]);
         assert_eq!(pairs.len(), 4);
         assert!(pairs.contains(&(host(3), host(1))) && pairs.contains(&(host(1), host(3))));

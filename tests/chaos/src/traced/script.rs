@@ -172,7 +172,7 @@ fn acquire(number: u64) -> lease::AcquireRequest {
         resource: format!("r/{number}"),
         holder: "script".into(),
         request_id: vec![u8::try_from(number + 1).unwrap_or(u8::MAX); 16].into(),
-        // Lease time stands still while the daemon is down, so no lease expires.
+        // Lease time does not advance while the daemon is down, so no lease expires.
         ttl: Some(duration_from_std(Duration::from_secs(600))),
         wait: None,
         ..Default::default()

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_in_the_line_watches_the_one_right_before_it() {
+    fn a_waiter_watches_its_direct_predecessor() {
         let children: Vec<_> = [7, 3, 12, 5].map(|number| format!("lock-{number:010}")).into();
         let before = |own: u32| predecessor(&children, &format!("{own:010}")).map(String::as_str);
         assert_eq!(before(12), Some("lock-0000000007"));

@@ -2,10 +2,10 @@
 //! locks need.
 //!
 //! The maintained Rust client is not used, because it leaves Nagle's algorithm on. A small request
-//! would then wait for the response to the previous one, and hand-overs would look slower than they
-//! are. ZooKeeper's own clients turn the algorithm off. Requests that several clients send at the
-//! same time are written together. Not implemented: reconnecting, authentication, and everything
-//! that locks do not need.
+//! would then wait for the response to the previous one, and lock handoffs would look slower than
+//! they are. ZooKeeper's own clients turn the algorithm off. Requests that several clients send at
+//! the same time are written together. Not implemented: reconnecting, authentication, and
+//! everything that locks do not need.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -127,7 +127,7 @@ impl Session {
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Code> {
         let mut body = BytesMut::with_capacity(path.len() + 8);
         put_bytes(&mut body, path.as_bytes());
-        // This accepts any version of the node.
+        // Version -1 matches any version of the znode.
         body.put_i32(-1);
         self.send_request(DELETE, body).await.map(drop)
     }

@@ -33,7 +33,7 @@ pub struct Acquire {
     pub outcome: Outcome<ClaimState>,
 }
 
-/// The state of a live claim: held with a token, or waiting with a place.
+/// The state of a live claim: held with a token, or waiting with a queue position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimState {
@@ -43,7 +43,7 @@ pub struct ClaimState {
     /// The slot, if the claim holds one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<u32>,
-    /// The place in the queue, if the claim waits. The next claim has place 1.
+    /// The queue position, if the claim waits. The head of the queue has position 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u64>,
     /// How long the claim is valid, counted from the invocation.

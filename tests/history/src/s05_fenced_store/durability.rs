@@ -2,8 +2,8 @@
 //! read.
 //!
 //! The versions of a key are revisions of its resource, so they give the order of its writes and
-//! reads. A read is wrong if it finds an older version than an earlier call. A read that finds
-//! nothing has no version, so it has its own check.
+//! reads. A read is wrong if it finds a version older than one that an earlier call saw. A read
+//! that finds nothing has no version, so it has its own check.
 //!
 //! Rule (f) needs no times. A read with a token takes effect while the mark has this token. So it
 //! comes after every accepted write of a smaller token, even if that write was answered later, and
@@ -131,8 +131,8 @@ impl KeyHistory<'_> {
     }
 
     /// Checks a read that found nothing. Either the last write before it was a deletion, or a
-    /// deletion may have come later. `fenced_off` is the last version under a smaller token than
-    /// that of the read, with its line.
+    /// deletion may have come later. `fenced_off` is the last version written with a token below
+    /// the read's token, with its line.
     fn check_missing_key(
         &self,
         title: &str,

@@ -67,7 +67,8 @@ fn search_one(calls: &ResourceCalls) -> Verdict {
         if seen.contains(&here) {
             continue;
         }
-        // No call that was sent after the first outstanding response can take effect before it.
+        // Calls sent after the first outstanding response must be linearized after that response's
+        // call.
         let Some(horizon) = first_outstanding_answer(calls, &here) else {
             return Verdict::Linearizable;
         };

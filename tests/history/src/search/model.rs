@@ -238,7 +238,7 @@ impl Waiter {
         if let AcquireResult::Held(_) = answer {
             return false;
         }
-        // The call waited until the grant, so its promised validity is that of the lease.
+        // The call waited until the grant, so its promised validity applies to the lease.
         if let AcquireResult::Token(_) = answer {
             self.valid_until_ns = self.valid_until_ns.max(valid_until_ns);
         }

@@ -29,7 +29,7 @@ fn history_file(records: &[Record]) -> (TempDir, PathBuf) {
 }
 
 #[test]
-fn a_good_history_is_counted_and_exits_with_0() {
+fn a_valid_history_prints_its_counts_and_exits_with_0() {
     let (_folder, path) = history_file(&valid_history(1, HistorySize::LARGE));
     let (code, text) = check(&["--search", "--at-least", "grants=5,events=20"], &path);
     assert_eq!(code, Some(0), "{text}");
@@ -59,7 +59,7 @@ fn a_count_below_its_minimum_exits_with_1() {
 }
 
 #[test]
-fn a_malformed_file_exits_with_2_and_names_the_line() {
+fn a_malformed_file_exits_with_2_and_reports_the_line() {
     let (_folder, path) = history_file(&valid_history(1, HistorySize::SMALL)[..3]);
     let mut text = std::fs::read_to_string(&path).expect("written");
     text.push_str("{\"kind\":\"acquire\"}\n");
@@ -73,7 +73,7 @@ fn a_malformed_file_exits_with_2_and_names_the_line() {
 }
 
 #[test]
-fn a_count_that_does_not_exist_exits_with_2_and_names_those_that_do() {
+fn an_unknown_counter_name_exits_with_2_and_lists_the_valid_names() {
     let (_folder, path) = history_file(&[]);
     let (code, text) = check(&["--at-least", "grant=1"], &path);
     assert_eq!(code, Some(2), "{text}");
@@ -81,7 +81,7 @@ fn a_count_that_does_not_exist_exits_with_2_and_names_those_that_do() {
 }
 
 #[test]
-fn the_documented_lines_are_a_history() {
+fn the_documented_example_is_a_valid_history() {
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
     let document = std::fs::read_to_string(document).expect("the format is documented");
     let lines: Vec<&str> = document.lines().filter(|line| line.starts_with("{\"kind\"")).collect();

@@ -59,7 +59,7 @@ fn for_seeds(cases: u32, test: impl Fn(u64) -> Result<(), TestCaseError>) {
 }
 
 #[test]
-fn the_fast_checks_and_the_search_accept_valid_histories() {
+fn the_fast_checks_and_the_exhaustive_search_accept_valid_histories() {
     let cases = 2_000 * case_multiplier();
     let gave_up = Cell::new(0);
     for_seeds(cases, |seed| {
@@ -79,8 +79,8 @@ fn the_fast_checks_and_the_search_accept_valid_histories() {
     assert!(gave_up.get() * 100 <= cases, "{} of {cases} too large to search", gave_up.get());
 }
 
-/// The history without refusals that name neither revision nor holder. Only the search can detect
-/// that such a refusal is wrong.
+/// The history without refusals that contain neither revision nor holder. Only the search can
+/// detect that such a refusal is wrong.
 fn without_bare_refusals(records: &[Record]) -> History {
     let is_bare = |record: &&Record| {
         let Record::Acquire(call) = record else { return false };
@@ -121,7 +121,7 @@ fn compare(cases: u32, least_rejected: u32, change: impl Fn(&mut Vec<Record>, u6
 }
 
 #[test]
-fn the_fast_checks_reject_whatever_mutation_the_search_rejects() {
+fn the_fast_checks_reject_every_mutation_that_the_exhaustive_search_rejects() {
     let mutations = mutations::all();
     compare(2_500, 250, |records, seed| {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -131,6 +131,6 @@ fn the_fast_checks_reject_whatever_mutation_the_search_rejects() {
 }
 
 #[test]
-fn the_fast_checks_reject_every_perturbation_that_the_search_rejects() {
+fn the_fast_checks_reject_every_perturbation_that_the_exhaustive_search_rejects() {
     compare(5_000, 1_400, |records, seed| perturb(records, &mut fastrand::Rng::with_seed(seed)));
 }

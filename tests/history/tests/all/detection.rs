@@ -15,7 +15,7 @@ fn a_valid_history_has_no_violations() {
 }
 
 #[test]
-fn generated_histories_cover_every_count() {
+fn generated_histories_hit_every_coverage_counter() {
     let all = (0..40).flat_map(|seed| {
         let report = check(&History::from_records(valid_history(seed, HistorySize::LARGE)));
         Counts::NAMES.iter().map(move |name| (*name, report.counts.get(name)))
@@ -36,7 +36,7 @@ fn the_generator_is_deterministic() {
 }
 
 #[test]
-fn each_mutation_is_noticed_by_the_property_it_breaks() {
+fn each_mutation_violates_the_expected_property() {
     const TIMES: usize = 30;
     for mutation in mutations::all() {
         let (mut applied, mut seed) = (0, 1_000);
@@ -56,7 +56,7 @@ fn each_mutation_is_noticed_by_the_property_it_breaks() {
 }
 
 #[test]
-fn a_violation_names_lines_of_the_history() {
+fn a_violation_includes_history_line_numbers() {
     for mutation in mutations::all() {
         let mut records = valid_history(3, HistorySize::LARGE);
         if !(mutation.apply)(&mut records, &mut fastrand::Rng::with_seed(3)) {

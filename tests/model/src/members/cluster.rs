@@ -34,8 +34,8 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) disk: Disk,
-    /// Whether this node leads in the term of its disk. It may have been replaced without knowing
-    /// it.
+    /// Whether this node is the leader of its persisted term. It may have been replaced without
+    /// knowing it.
     pub(crate) leads: bool,
     /// As leader: how many entries each node has acknowledged.
     pub(crate) acks: [u8; NODES],

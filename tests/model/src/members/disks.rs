@@ -23,10 +23,10 @@ pub(crate) struct Disk {
     pub(crate) last_report: Option<DiskReport>,
 }
 
-/// What a node reports about its own disk: its latest start and its last synced record group.
+/// What a node reports about its own disk: its latest incarnation and its last synced record group.
 ///
-/// Both values are relative to the moment of the copy. All later writes count as one group, because
-/// only their existence matters.
+/// Both values are relative to the moment of the copy. All later writes count as one record group,
+/// because only their existence matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DiskReport {
     start: Arc<Start>,
@@ -80,7 +80,8 @@ impl DiskReport {
         key.extend(self.start.past.bytes());
     }
 
-    /// Whether a node that has received this report accepts the `presented` start of the same disk.
+    /// Whether a node that has received this report accepts the `presented` incarnation of the same
+    /// disk.
     fn accepts(&self, config: &Config, presented: &Start) -> bool {
         let check = |group, presented: &Start| {
             self.start.as_ref() == presented

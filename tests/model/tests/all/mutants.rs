@@ -23,7 +23,7 @@ fn at_least_forty_mutants_are_caught_and_each_has_one_case() {
 }
 
 #[test]
-fn fast_membership_and_kind_mutants_violate_their_properties() {
+fn quick_mutants_of_membership_and_lease_kinds_violate_the_expected_properties() {
     let is_small = |case: &MutantCase| {
         matches!(case.config, Configuration::Members(_) | Configuration::Kinds(_))
     };

@@ -38,7 +38,7 @@ fn expiring_claims_one_by_one_grants_to_an_expired_waiter() {
 }
 
 #[test]
-fn a_waiter_without_a_deadline_of_its_own_blocks_those_behind_it() {
+fn a_waiter_without_its_own_deadline_blocks_the_queue() {
     assert_violates(Mutant::WaitersNeverExpire, "L2");
 }
 

@@ -28,7 +28,7 @@ fn no_error_message_repeats_its_source() {
 }
 
 #[test]
-fn an_error_that_quotes_its_source_is_found() {
+fn an_error_message_that_repeats_its_source_is_detected() {
     let variant = "#[error(\"failed: {0}\")]\n    Failed(#[from] io::Error),\n";
     let field = "#[error(\"failed: {source}\")]\n    Failed { source: io::Error },\n";
     assert_eq!((quoting(variant).len(), quoting(field).len()), (1, 1));

@@ -42,7 +42,7 @@ fn simulated() -> BTreeSet<String> {
 }
 
 #[test]
-fn every_mutation_can_be_planted() {
+fn every_mutation_applies_to_the_current_source() {
     for mutation in mutations() {
         let source = read(&mutation.file);
         let planted = mutation.apply_to(&source).unwrap_or_else(|why| panic!("{why}"));
@@ -58,7 +58,7 @@ fn every_mutation_can_be_planted() {
 }
 
 #[test]
-fn every_test_that_kills_a_mutation_is_there() {
+fn every_mutation_refers_to_an_existing_test() {
     for mutation in mutations() {
         let target = TestTarget::of(&root(), &mutation.killed_by);
         assert!(target.has(&mutation.killed_by), "{}: {:?}", mutation.name, mutation.killed_by);
@@ -66,7 +66,7 @@ fn every_test_that_kills_a_mutation_is_there() {
 }
 
 #[test]
-fn every_mutation_breaks_a_rule_that_has_a_name() {
+fn every_mutation_refers_to_a_known_rule() {
     let numbered = |word: &str, most: u32, rule: &str| {
         rule.strip_prefix(word)
             .and_then(|n| n.parse().ok())
@@ -94,7 +94,7 @@ fn every_mutation_breaks_a_rule_that_has_a_name() {
 }
 
 #[test]
-fn there_are_enough_mutations() {
+fn the_mutation_count_meets_the_minimum() {
     let all = [mutations().len(), changed_protocols().len(), simulated().len()];
     assert!(all.iter().all(|kind| *kind > 0) && all.iter().sum::<usize>() >= AT_LEAST, "{all:?}");
 }

@@ -86,13 +86,13 @@ fn is_command(named: &str) -> bool {
 }
 
 #[test]
-fn every_scenario_has_one_row() {
+fn every_scenario_has_one_row_in_the_scenario_table() {
     let numbers: Vec<_> = rows().into_iter().map(|(number, _)| number).collect();
     assert_eq!(numbers, (1..=SCENARIOS).collect::<Vec<_>>());
 }
 
 #[test]
-fn every_test_named_in_a_row_exists_once() {
+fn every_test_in_the_scenario_table_exists_exactly_once() {
     let tests = all_tests();
     assert!(tests.len() > 300, "this test sees the sources: {}", tests.len());
     for (number, cell) in rows() {
@@ -107,7 +107,7 @@ fn every_test_named_in_a_row_exists_once() {
 }
 
 #[test]
-fn a_row_without_a_test_says_why() {
+fn an_untested_scenario_has_a_documented_reason() {
     for (number, cell) in rows() {
         let why = ["none: ", "not yet: "].iter().find_map(|word| cell.strip_prefix(*word));
         match why {
@@ -118,7 +118,7 @@ fn a_row_without_a_test_says_why() {
 }
 
 #[test]
-fn each_group_of_tests_starts_with_its_level() {
+fn each_test_list_in_the_scenario_table_starts_with_its_test_level() {
     for (number, cell) in rows() {
         for part in cell.split("; ").filter(|part| part.contains('`')) {
             let level = part.split_once(" `").map(|(level, _)| level);

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_stands_still_until_all_tasks_wait_and_then_jumps_to_the_next_timer() {
+    fn simulated_time_jumps_to_the_next_timer_only_when_all_tasks_are_idle() {
         let short = Duration::from_nanos(7);
         SimRuntime::with_seed(1).block_on(async {
             let later = SimRuntime::spawn(SimRuntime::sleep(short * 3));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_receivers_of_a_watch_wake_in_the_order_in_which_they_began_to_wait() {
+    fn watch_receivers_wake_in_fifo_order() {
         let (report, woken) = std::sync::mpsc::channel();
         SimRuntime::with_seed(1).block_on(async move {
             let (sender, receiver) = watch::OrderedWatch::channel(());

@@ -12,7 +12,7 @@ use leasehold_fake_disk::FakeDisk;
 pub(crate) enum FileKind {
     /// The owner of the disk, and how many times it was started.
     Identity,
-    /// What the node knows of its peers.
+    /// The node's records of its peers' disks.
     Peers,
     /// The list of the segments.
     Manifest,

@@ -19,7 +19,7 @@ pub(crate) enum Damage {
     Swap { one: String, other: String },
     /// A file is missing.
     Missing { file: String },
-    /// A file is replaced by that of another node.
+    /// A file is replaced by the same file from another node.
     Foreign { file: String, from: u64 },
     /// A file is replaced by its older version.
     Stale { file: String },

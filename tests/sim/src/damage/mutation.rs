@@ -25,7 +25,7 @@ pub enum Mutation {
     SnapshotUnchecked,
     /// A bit of a log entry flips, and its checksum is not verified.
     EntryUnchecked,
-    /// The last groups of the log are removed like a torn tail, although they were durable.
+    /// The last record groups of the log are removed like a torn tail, although they were durable.
     SealedTailCut,
     /// A wiped disk keeps its identity.
     WipedKeepsIdentity,
@@ -159,7 +159,7 @@ fn rewrite_log(
         stream.append_group(&group, Vec::new, false).expect("a fake disk works");
     }
     drop(stream);
-    // Restores the length of the log, because peers know it.
+    // Restores the length of the log, because peers would detect a shorter log.
     stale_copy::grow_to(&disk, disk_id(node), before);
     *image = DiskImage::of(&disk, &mut Interner::default());
     true

@@ -68,7 +68,7 @@ pub(crate) struct StateSummary {
     pub(crate) claims: usize,
     pub(crate) ended: usize,
     pub(crate) next_token: FencingToken,
-    /// Whether the last entry left expired claims to the next one.
+    /// Whether the last entry deferred some expiries to the next entry.
     pub(crate) ends_left: bool,
 }
 

@@ -159,7 +159,8 @@ impl Network {
         self.state.lock().stats
     }
 
-    /// Gives rules and keys to the servers that start from now on, and checks all calls to them.
+    /// Sets the access rules and grant keys for the servers that start from now on, and checks all
+    /// calls to them.
     pub(crate) fn set_security(&self, security: Option<SecurityHarness>) {
         self.state.lock().security = security;
     }

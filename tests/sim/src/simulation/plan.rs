@@ -36,7 +36,7 @@ pub enum FaultClass {
     Freeze,
     /// All nodes lose power at once.
     Blackout,
-    /// A leader hands over its leadership.
+    /// A leader transfers its leadership.
     Transfer,
     /// A node takes a snapshot at an unplanned time, and may be killed while it does.
     Snapshot,

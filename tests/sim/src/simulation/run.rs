@@ -1,4 +1,4 @@
-//! Runs one seed, and finds out which faults a failure needs.
+//! Runs one seed, and finds out which fault classes are needed to reproduce a failure.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};

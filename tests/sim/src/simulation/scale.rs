@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn many_clients_share_entries_and_messages() {
+    fn concurrent_requests_are_batched_into_shared_entries_and_messages() {
         let (one, many) = (measure(config(3, 1)), measure(config(3, 64)));
         assert!(many.grants > 30 * one.grants, "{one:?} {many:?}");
         assert!(many.grants > 4 * many.entries, "{many:?}");

@@ -45,7 +45,7 @@ pub enum SlowScenario {
     LeaderCallsFew,
     /// All disks stall for 6 s, and the leader dies meanwhile.
     StalledDisks,
-    /// The leader hands over to a follower that has just been cut off.
+    /// The leader transfers leadership to a follower that has just been cut off.
     CutOffSuccessor,
     /// The leader's process dies, twenty times.
     CrashingLeaders,
@@ -189,8 +189,8 @@ impl Scenario<'_> {
             let slowness = self.world.random_slowness();
             self.change(slowness);
         }
-        // Send no request yet, because the leader would then write pulses for a minute and not be
-        // idle.
+        // Do not send a request yet, because the leader would then write pulses for a minute and
+        // not be idle.
         self.leader().await?;
         let (slowness, fault) = match kind {
             SlowScenario::Random => return self.run_random().await,
@@ -210,7 +210,7 @@ impl Scenario<'_> {
         self.episode(Episode { slowness, holds, pause: ms(5_000), fault }).await
     }
 
-    /// Checks that a client has its next lease before any election timeout could pass.
+    /// Checks that a client gets its next lease before any election timeout could expire.
     async fn crash_leaders(&mut self) -> Result<(), Violation> {
         for _ in 0..20 {
             self.requests().await?;
@@ -235,7 +235,7 @@ impl Scenario<'_> {
     async fn refuse_follower(&mut self) -> Result<(), Violation> {
         self.world.run_until(self.stable_at).await?;
         for _ in 0..10 {
-            // In some rounds, another follower has just started and knows no leader yet.
+            // In some rounds, another follower has just started and does not know the leader yet.
             let id = self.world.rng.u64(1..=self.world.plan.nodes);
             if Host::Node(id) != self.leader().await? {
                 self.world.kill_node(id, false);
@@ -256,7 +256,8 @@ impl Scenario<'_> {
 
     /// Checks that a disk stall does not slow down the failover after it.
     async fn kill_leader_during_stall(&mut self) -> Result<(), Violation> {
-        // With a lease, the leader writes stamps, so all nodes notice the stall.
+        // While a lease is held, the leader keeps writing timestamp entries, so all nodes notice
+        // the stall.
         let _lease = self.acquire(self.holder.clone(), Duration::from_secs(30)).await?;
         let end = true_time() + Duration::from_secs(6);
         process::stall_disks(end);

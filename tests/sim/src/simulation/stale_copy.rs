@@ -26,13 +26,14 @@ pub(crate) fn is_refused(copy: &FakeDisk, disk_id: DiskId, by: &FakeDisk) -> boo
     matches!(memory.admit(disk_id.node_id(), claimed.start), Err(AdmitError::Refused(_)))
 }
 
-/// Number of synced groups that a start from this disk would find. Reads a copy of the disk.
+/// Number of synced record groups that a node would recover from this disk. Reads a copy of the
+/// disk.
 pub(crate) fn groups(disk: &FakeDisk, disk_id: DiskId) -> Result<u64, OpenError> {
     let (stream, _, _) = RecordStream::open(disk.image().mount(), options(disk_id))?;
     Ok(stream.synced_group())
 }
 
-/// Appends no-op records to the log, until it has as many groups as the peers expect.
+/// Appends no-op records to the log, until it has as many record groups as the peers expect.
 pub(crate) fn grow_to(disk: &FakeDisk, disk_id: DiskId, groups: u64) {
     /// The record says that no entry is known to be committed.
     const NOTHING: RecordRef<'static> = RecordRef { kind: 5, payload: &[] };

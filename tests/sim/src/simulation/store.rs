@@ -121,7 +121,7 @@ impl StoreFile {
         FileHandle { file: self.clone(), mount: disk.mounts }
     }
 
-    /// The power fails at this operation, counted from now.
+    /// Schedules a power failure at the n-th operation from now.
     pub(crate) fn lose_power_at(&self, operation: u64) {
         self.0.lock().operations_left = Some(operation);
     }

@@ -71,8 +71,8 @@ fn keep(sim_event: &SimEvent) -> TraceLine {
     }
 }
 
-/// Whether the event helps to understand a failure. Batches without lease events do not, nor do
-/// events that only the checks need.
+/// Whether the event helps to understand a failure. Returns false for batches without lease events,
+/// and for events that only the checks need.
 fn is_relevant(sim_event: &SimEvent) -> bool {
     match sim_event {
         SimEvent::State { .. }

@@ -38,7 +38,7 @@ use leasehold_history::record::Record;
 /// of the time of a run.
 const DISK_CHECK_INTERVAL: u64 = 64;
 
-/// What a power failure leaves of the unsynced writes.
+/// What happens to unsynced writes in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PowerCut {
     /// Each write survives, is lost, or survives partly.

@@ -11,7 +11,7 @@ use crate::plain::{acquire, fault, token};
 use crate::simulation::{Simulation, others};
 
 #[test]
-fn a_request_to_a_follower_is_forwarded_and_answered_though_the_leader_changes() {
+fn a_forwarded_request_completes_across_a_leader_change() {
     let mut simulation = Simulation::new(11);
     simulation.script("client", async move |handle| {
         let leader = handle.leader().await;

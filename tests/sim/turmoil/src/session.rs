@@ -63,7 +63,7 @@ fn a_lease_survives_a_partition_between_client_and_leader() {
 }
 
 #[test]
-fn a_lease_is_held_while_the_leader_does_not_hear_its_client() {
+fn a_lease_survives_a_one_way_partition_from_client_to_leader() {
     let stats = assert_lease_survives(
         2,
         async |handle, node| handle.cut_one_way("client", node),
@@ -73,7 +73,7 @@ fn a_lease_is_held_while_the_leader_does_not_hear_its_client() {
 }
 
 #[test]
-fn a_lease_is_held_while_its_client_does_not_hear_the_leader() {
+fn a_lease_survives_a_one_way_partition_from_leader_to_client() {
     let stats = assert_lease_survives(
         3,
         async |handle, node| handle.cut_one_way(node, "client"),
@@ -93,7 +93,7 @@ fn a_lease_survives_a_stalled_stream_and_its_late_delivery() {
 }
 
 #[test]
-fn a_lease_is_held_while_the_leader_crashes_and_comes_back() {
+fn a_lease_survives_a_leader_crash_and_restart() {
     let stats = assert_lease_survives(
         5,
         async |handle, node| handle.crash(node).await,

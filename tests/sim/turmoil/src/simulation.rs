@@ -341,7 +341,7 @@ impl SimHandle {
         Arc::new(SimConnector(self.0.lock().links.clone()))
     }
 
-    /// Waits until a node says that it leads, and returns its name.
+    /// Waits until a node reports that it is the leader, and returns its name.
     pub(crate) async fn leader(&self) -> &'static str {
         let admin =
             Admin::new(ClientConfig { connector: self.connector(), ..ClientConfig::default() });

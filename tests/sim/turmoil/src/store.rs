@@ -53,7 +53,7 @@ fn a_write_whose_reply_is_lost_is_retried_and_applied_once() {
 }
 
 #[test]
-fn a_write_of_a_holder_that_was_cut_off_is_refused_once_another_has_written() {
+fn a_write_from_a_partitioned_holder_is_refused_after_the_next_holder_writes() {
     let mut simulation = Simulation::new(32);
     simulation.script("first", async move |handle| {
         let lease = handle.client("first", &NODES).acquire("r").await.expect("granted");

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_replaces_the_record_from_before_the_call() {
+    fn the_outcome_of_a_call_replaces_its_pending_record() {
         let written = [
             increment("a", 1, Answer::Unknown),
             increment("b", 2, Answer::Unknown),

@@ -28,7 +28,7 @@ impl Checks<'_> {
             let (severity, fault) = match certificate.remaining_lifetime_ratio(now_ms) {
                 ..0.0 => (if_invalid.min(Degraded), describe_expiry(certificate, now_ms)),
                 _ if !missing_name.is_empty() => {
-                    (if_invalid, format!("does not name {missing_name}"))
+                    (if_invalid, format!("is not valid for {missing_name}"))
                 }
                 ..0.2 => (Warning, describe_expiry(certificate, now_ms)),
                 _ => continue,
@@ -47,8 +47,9 @@ impl Checks<'_> {
             outliers(clocks(ClockSamples::rate_ppm), 200.0)
         {
             let problem = format!(
-                "the clock of {name} runs {value:+.0} ± {uncertainty:.0} ppm against that of \
-                 {other}. Safety needs the clocks of nodes and holders within 1,000 ppm"
+                "the clock of {name} drifts {value:+.0} ± {uncertainty:.0} ppm relative to \
+                 {other}. For safety, the clock drift of nodes and holders must stay within 1,000 \
+                 ppm"
             );
             let remedy = "change the clock source of that machine, or replace the machine. NTP \
                 does not correct CLOCK_MONOTONIC_RAW";
@@ -59,9 +60,9 @@ impl Checks<'_> {
         for (name, other, apart) in outliers(clocks(ClockSamples::offset_ms), 1_000.0) {
             let seconds = apart.value / 1e3;
             let problem =
-                format!("the wall clock of {name} is {seconds:+.1} s from that of {other}");
-            let remedy = "run NTP there. Leases are safe, but certificates, the history and a \
-                restore need the time";
+                format!("the wall clock of {name} is offset by {seconds:+.1} s from {other}");
+            let remedy = "run NTP on that machine. Leases are safe, but certificates, the history \
+                and a restore need the correct time";
             self.add(Warning, "TIME_OF_DAY", [name, &problem, remedy]);
         }
     }
@@ -75,8 +76,8 @@ impl Checks<'_> {
             .flat_map(|it| it.answer.configured_settings.iter().zip(std::iter::repeat(&*it.name)));
         let settings = Vec::from_iter(settings);
         if let Some(seconds @ 1..) = grace_ms.map(|ms| ms.div_ceil(1_000)) {
-            let problem = format!("the new cluster grants nothing for another {seconds} s");
-            let remedy = "wait, because clients may still hold leases of the lost one";
+            let problem = format!("the new cluster does not grant leases for another {seconds} s");
+            let remedy = "wait, because clients may still hold leases of the lost cluster";
             self.add(Down, "GRACE_PERIOD", ["", &problem, remedy]);
         }
         for (ConfiguredSetting { name, configured, effective, refusal }, _) in &settings {
@@ -85,7 +86,7 @@ impl Checks<'_> {
                 group_by_value(values.map(|(it, node)| (it.configured.clone(), *node)));
             let remedy = match count {
                 _ if configured == effective => continue,
-                2.. => "give all nodes the same section [cluster]".to_owned(),
+                2.. => "use the same [cluster] section on all nodes".to_owned(),
                 _ if !refusal.is_empty() => format!("correct the config: {refusal}"),
                 _ => format!(
                     "run `leasehold cluster set {name} {configured}`, or correct the config"
@@ -128,8 +129,10 @@ impl Checks<'_> {
             raise + "reduce the clients' usage"
         };
         for (&(limit, is_store), (used, max, name)) in &fullest {
-            let problem =
-                format!("{name} uses {used} of {max} ({limit}), and one client gets half");
+            let problem = format!(
+                "{name} uses {used} of {max} ({limit}), and a single client may use half \
+                    of the limit"
+            );
             self.add(Warning, "NEAR_LIMIT", [name, &problem, &remedy(limit, is_store)]);
         }
         for ((name, is_store, client, limit), (count, last_ms)) in refusals {
@@ -145,8 +148,8 @@ impl Checks<'_> {
     pub(super) fn check_machine(&mut self, server: &Server) {
         let Server { name, answer, .. } = server;
         let limit_us = self.nodes().map(|it| it.answer.election_min_us / 3).min().unwrap_or(50_000);
-        let disk = "give it a faster disk, or one that no other program writes to";
-        let cpu = "give it more CPU time, without a quota, and keep it out of swap";
+        let disk = "use a faster disk, or one that no other program writes to";
+        let cpu = "give the process more CPU time, without a quota, and keep it out of swap";
         let network = "check the network. For distant nodes, raise the values in [timing]";
         let mut times = vec![
             ("SLOW_DISK", format!("fsync p99 of {name}"), server.sync_us(), disk),
@@ -176,7 +179,11 @@ impl Checks<'_> {
         }
         for (file, why) in BTreeMap::from_iter(&answer.invalid_files) {
             let problem = format!("{name} still uses the old {file}: {why}");
-            self.add(Warning, "INVALID_FILE", [name, &problem, "correct it before the next start"]);
+            self.add(
+                Warning,
+                "INVALID_FILE",
+                [name, &problem, "correct the file before the next restart"],
+            );
         }
         for it in &answer.client_certificates {
             let problem = format!(
@@ -202,7 +209,7 @@ impl Checks<'_> {
                     .map(|_| all.map(|us| format_duration(Duration::from_micros(us))).join("/"))
             },
         );
-        let copy = "copy one file to all servers";
+        let copy = "copy the same file to all servers";
         self.warn_if_different("access files", copy, |it| or_none(it.answer.access_digest.clone()));
         self.warn_if_different("grant keys", copy, |it| or_none(it.answer.grant_key_ids.join("+")));
         for Server { name, answer, .. } in self.responding_servers().filter(|it| it.is_store) {
@@ -212,7 +219,7 @@ impl Checks<'_> {
             let nodes = comma_separated(self.nodes().filter(is_refused).map(|node| &node.name));
             if !ids.is_empty() && !nodes.is_empty() {
                 let problem = format!("the store {name} cannot verify the grants of {nodes}");
-                let remedy = "give all servers one file `grant_keys` that has all their keys";
+                let remedy = "use the same `grant_keys` file, containing all keys, on all servers";
                 self.add(Down, "GRANT_KEY", [name, &problem, remedy]);
             }
         }

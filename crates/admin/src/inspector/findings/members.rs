@@ -17,7 +17,10 @@ impl Checks<'_> {
         let mut remedy = "correct --endpoints or --cluster-id".to_owned();
         if count > 1 {
             problem = format!("the endpoints belong to {count} clusters that grant leases: {each}");
-            remedy = format!("{MISTAKE}, {EMPTY}. Otherwise name only one cluster in --endpoints");
+            remedy = format!(
+                "{MISTAKE}, {EMPTY}. Otherwise list the nodes of only one cluster in \
+                --endpoints"
+            );
         }
         self.add(Down, "OTHER_CLUSTER", ["", &problem, &remedy]);
     }
@@ -28,25 +31,26 @@ impl Checks<'_> {
             (Vec::from_iter(others), comma_separated(self.nodes().map(|it| &it.name)));
         if empty.is_empty() {
             let all = Vec::from_iter(self.servers.iter().filter(|it| !it.is_store));
-            return self.report_unresponsive(Down, "no lease node answers", &all);
+            return self.report_unresponsive(Down, "no lease node responds", &all);
         } else if !silent.is_empty() {
             // The unresponsive nodes may belong to a cluster, so `init` could create a second one.
-            let lead = format!("the nodes that answer ({empty}) belong to no cluster. Silent");
+            let lead =
+                format!("the reachable nodes ({empty}) do not belong to a cluster. Unreachable");
             return self.report_unresponsive(Down, &lead, &silent);
         }
         // Never suggest --single, because one endpoint may be an emptied member of a live cluster.
         let remedy = format!(
             "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
-             them. Otherwise run `leasehold cluster init {} --grace-period DURATION`, or with a \
-             backup `restore FILE` in place of `init`. {GRACE}, or 0s for a first cluster",
+             them. Otherwise run `leasehold cluster init {} --grace-period DURATION` (if you have \
+             a backup, replace `init` with `restore FILE`). {GRACE}, or 0s for a first cluster",
             addresses(self.nodes())
         );
-        let problem = format!("the nodes belong to no cluster yet: {empty}");
+        let problem = format!("the nodes do not belong to a cluster yet: {empty}");
         self.add(Down, "NO_CLUSTER", ["", &problem, &remedy]);
     }
 
     pub(super) fn check_lost_disks(&mut self) {
-        // A replacement needs a quorum of the others.
+        // A replacement needs a quorum of the other voters.
         let working = self.voters().filter(|it| self.is_working(it.node_id)).count();
         let can_replace = self.serves && working >= self.quorum();
         let old = comma_separated(
@@ -56,7 +60,7 @@ impl Checks<'_> {
         // leases twice.
         if !old.is_empty() {
             let problem =
-                format!("a member refuses these nodes, whose disks are old copies: {old}");
+                format!("a member refuses these nodes because their disks are old copies: {old}");
             let remedy = format!(
                 "stop {old} now. For each, mount its current volume, or else {EMPTY}. Then run \
                  `leasehold status`"
@@ -70,7 +74,7 @@ impl Checks<'_> {
             let names = comma_separated(lost.iter().map(|(name, _)| name));
             let problem = format!("{names} have empty disks, so the majority is lost");
             let remedy = format!(
-                "mount their volumes. If those are lost, {}",
+                "mount their volumes. If the volumes are lost, {}",
                 self.rebuild_instructions("")
             );
             return self.add(Down, "MAJORITY_LOST", ["", &problem, &remedy]);
@@ -91,7 +95,7 @@ impl Checks<'_> {
         if own.any(|(id, address)| reports().any(|other| other.has_stale_address(*id, address))) {
             let present = addresses(self.nodes().filter(|it| it.member().is_some()));
             let remedy = format!("run `leasehold cluster readdress {present}`");
-            let problem = "nodes have new addresses that the others do not know";
+            let problem = "some nodes have new addresses that their peers do not know";
             self.add(self.impact(), "MOVED", ["", problem, &remedy]);
         }
         let (mut missing, mut unknown) = (Vec::new(), Vec::new());
@@ -103,7 +107,7 @@ impl Checks<'_> {
                 {
                     let severity =
                         if self.is_working(member.node_id) { Warning } else { self.impact() };
-                    let lead = format!("{name} runs, but cannot be checked from here");
+                    let lead = format!("{name} is running, but cannot be checked from here");
                     self.report_unresponsive(severity, &lead, &[server]);
                 }
                 (Some(_), Some(why)) if server.is_foreign => {
@@ -116,7 +120,7 @@ impl Checks<'_> {
                 }
                 (Some(Member { is_voter: false, node_id, .. }), Some(_)) => {
                     let remedy = format!("start it, or run `leasehold cluster remove {node_id}`");
-                    let problem = format!("the new member {name} does not answer");
+                    let problem = format!("the new member {name} does not respond");
                     self.add(Warning, "NOT_VOTING", [name, &problem, &remedy]);
                 }
                 (Some(member), Some(_)) if self.successor(member).is_none() => missing.push(server),
@@ -129,7 +133,7 @@ impl Checks<'_> {
                     self.add(
                         Warning,
                         "NOT_VOTING",
-                        [name, &format!("{name} does not vote"), &remedy],
+                        [name, &format!("{name} is not a voter"), &remedy],
                     );
                 }
                 _ => {}
@@ -142,16 +146,16 @@ impl Checks<'_> {
                 .map(|it| format!("{} at {} ({})", it.name, it.address, it.failure_reason()));
             let verb = if count == 1 { "does" } else { "do" };
             let problem =
-                format!("{count} of {size} nodes {verb} not answer: {}", comma_separated(each));
+                format!("{count} of {size} nodes {verb} not respond: {}", comma_separated(each));
             let remedy = format!(
                 "start or resume {}, or repair the network. A node's log says why it has stopped. \
-                 Only if its disk is lost forever, start a node with its name on an empty disk, \
-                 and run `leasehold status` with that node in --endpoints",
+                 Only if its disk is permanently lost, start a node with the same name on an empty \
+                 disk, and run `leasehold status` with that node in --endpoints",
                 comma_separated(missing.iter().map(|it| &it.name))
             );
             self.add(self.impact(), "MEMBER_MISSING", ["", &problem, &remedy]);
         }
-        self.report_unresponsive(Warning, "some endpoints lead to no member", &unknown);
+        self.report_unresponsive(Warning, "some endpoints do not reach a cluster member", &unknown);
     }
 
     pub(super) fn check_links_and_commits(&mut self) {
@@ -165,16 +169,17 @@ impl Checks<'_> {
         if let [(from, to, why), others @ ..] = &self.broken_links()[..] {
             let address =
                 newest_report(self.servers).map_or("", |it| &it.peer_addresses[&to.node_id]);
-            let mut problem = format!("{} cannot call {} at {address} ({why})", from.name, to.name);
+            let mut problem =
+                format!("{} cannot reach {} at {address} ({why})", from.name, to.name);
             for (from, to, _) in others {
-                problem += &format!(", nor can {} call {}", from.name, to.name);
+                problem += &format!(", and {} cannot reach {}", from.name, to.name);
             }
             let advice = match self.server(from.node_id).is_some_and(|it| it.reaches(to.node_id)) {
                 true => "Only large messages or new connections fail, so check the MTU",
                 false => "Check the routes",
             };
             let remedy = format!(
-                "repair this link, and stop no node until then. {advice}, the firewall and \
+                "do not stop any node until this link is repaired. {advice}, the firewall and \
                  [peer_tls]"
             );
             self.add(impact, "BROKEN_LINK", [&from.name, &problem, &remedy]);
@@ -188,10 +193,14 @@ impl Checks<'_> {
             let remedy = "wait, because a node may be catching up or an election may be in \
                 progress. If this persists, read the logs of these nodes, and run `leasehold \
                 doctor --timeout 30s`";
-            self.add(impact, "NO_COMMIT", ["", &format!("a commit fails: {causes}"), remedy]);
+            self.add(impact, "NO_COMMIT", ["", &format!("a test commit failed: {causes}"), remedy]);
         } else if impact != Warning {
             let remedy = "start one more node, and run `leasehold cluster add HOST:PORT`";
-            self.add(impact, "TOO_FEW_VOTERS", ["", "the quorum needs every voter", remedy]);
+            self.add(
+                impact,
+                "TOO_FEW_VOTERS",
+                ["", "the cluster cannot tolerate the failure of a voter", remedy],
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The health checks, shared by `status`, `doctor`, the web UI and the hints in errors.
 //!
-//! A cause comes before its effects, because operators act on the first finding. A remedy names a
-//! command only if that command can succeed now.
+//! Root causes are listed before their symptoms, because operators act on the first finding. A
+//! remedy suggests a command only if that command can succeed now.
 
 mod machines;
 mod members;
@@ -139,7 +139,7 @@ impl<'a> Checks<'a> {
         self.servers.iter().filter_map(move |server| server.pings.get(&id))
     }
 
-    /// Whether this node answers this machine or another member.
+    /// Whether this node is reachable from this machine or from another member.
     pub(super) fn is_up(&self, id: u64) -> bool {
         self.nodes().any(|node| node.node_id == Some(id) || node.reaches(id))
     }
@@ -212,7 +212,7 @@ impl<'a> Checks<'a> {
         )
     }
 
-    /// Reports nodes or stores that do not answer this machine. Each cause is named once.
+    /// Reports nodes or stores that are unreachable from this machine. Each cause is reported once.
     fn report_unresponsive(&mut self, severity: Severity, lead: &str, silent: &[&Server]) {
         let Some(first) = silent.first() else { return };
         let option = if first.is_store { "--store" } else { "--endpoints" };
@@ -226,10 +226,10 @@ impl<'a> Checks<'a> {
         let remedy = match of_error {
             Some(remedy) => remedy.to_owned(),
             None if is_wrong || first.error.is_none() => format!("correct {option}"),
-            None if first.node_id.is_some() => format!("add an address that works to {option}"),
+            None if first.node_id.is_some() => format!("add a reachable address to {option}"),
             None if severity == Warning => format!("correct {option}"),
             None => format!(
-                "start or resume each server, whose log says why it has stopped. If it runs, check \
+                "start or resume each server; its log says why it stopped. If it is running, check \
                  {option} and the firewall"
             ),
         };
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_is_spare_only_if_the_others_keep_a_fully_linked_quorum() {
+    fn a_voter_failure_is_tolerated_only_if_a_fully_connected_quorum_remains() {
         for (working, quorum, broken, spare) in [
             (1, 1, &[][..], 0),
             (1, 2, &[], 0),

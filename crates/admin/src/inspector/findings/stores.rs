@@ -13,7 +13,7 @@ impl Checks<'_> {
         let has_writer = stores().any(|it| it.error.is_none() && it.answer.unready.is_empty());
         let impact = if has_writer { Degraded } else { Down };
         let silent = Vec::from_iter(stores().filter(|it| it.error.is_some()));
-        self.report_unresponsive(impact, "the store does not answer", &silent);
+        self.report_unresponsive(impact, "the store does not respond", &silent);
         let id = if self.cluster_id.is_empty() { pinned } else { self.cluster_id };
         let adopt =
             format!("`leasehold data adopt {}`", if id.is_empty() { "CLUSTER" } else { id });
@@ -47,11 +47,12 @@ impl Checks<'_> {
                 Ok(it) if last_token.is_some_and(|last| it.last_known_token() > last) => {
                     let token = it.last_known_token();
                     let remedy = self.remedy_for_unknown_token(token, last_token);
-                    let problem = format!("knows token {token}, which the cluster has not issued");
+                    let problem =
+                        format!("has seen token {token}, which the cluster has not issued");
                     (Down, "STORE_AHEAD", problem, remedy)
                 }
                 _ if !answer.unready.is_empty() => {
-                    let remedy = "make room on its disk, or repair the disk or the database";
+                    let remedy = "free some space on its disk, or repair the disk or the database";
                     (
                         impact,
                         "NO_WRITES",
@@ -62,7 +63,7 @@ impl Checks<'_> {
                 Err(why) => (
                     Warning,
                     "NO_ANSWER",
-                    format!("gives no status: {why}"),
+                    format!("did not report its status: {why}"),
                     "raise --timeout".into(),
                 ),
                 Ok(_) => continue,
@@ -73,17 +74,18 @@ impl Checks<'_> {
 
     fn remedy_for_unknown_token(&self, token: u64, last_token: Option<u64>) -> String {
         let reset = format!(
-            "run `leasehold data reset-mark RESOURCE`. The store's log names the resource beside \
-             mark={token}, once it has refused a holder"
+            "run `leasehold data reset-mark RESOURCE`. To find the resource, search the store's \
+             log for a refused request with mark={token}"
         );
-        // No real token is ahead of the clock: the first is derived from it, and later ones grow
-        // more slowly.
+        // A real token never exceeds the clock value: tokens start from the clock and grow more
+        // slowly.
         if (last_token..Some(token)).contains(&first_token_now()) {
             return format!("it is too large for a real token, so {reset}");
         }
         format!(
-            "the nodes may have gone back to snapshots, and would grant tokens twice. So {}. Only \
-             if you know that the token was forged or mistyped, instead {reset}",
+            "the nodes may have been rolled back to disk snapshots, and would grant tokens twice. \
+             To recover, {}. Exception: if you are sure that the token was forged or mistyped, \
+             {reset}",
             self.rebuild_instructions(&format!(" --above {token}"))
         )
     }

@@ -59,7 +59,7 @@ pub(super) enum Report {
     /// Why the lease is lost.
     Lost(String),
     Written,
-    /// The store refused the first token, because its high-water mark has the second.
+    /// The store refused the write. The fields are the stale token and the high-water mark.
     Stale(u64, u64),
     Released,
     Failed(String),

@@ -30,8 +30,7 @@ pub(crate) async fn play(format: Format, with_ui: bool) -> Result<(), Failure> {
         let (mut scenario, mut web_ui) = (Scenario::begin(Timeline::begin(format)).await?, None);
         if with_ui {
             let UiHandle { url, web_ui, .. } = web_ui.insert(scenario.cluster.web_ui().await?);
-            scenario
-                .show(Participant::Cluster, &format!("the story begins when you open {url}"))?;
+            scenario.show(Participant::Cluster, &format!("the demo begins when you open {url}"))?;
             web_ui.opened().await;
             scenario.pause = PAUSE_FOR_UI;
         }
@@ -48,7 +47,7 @@ pub(crate) async fn play(format: Format, with_ui: bool) -> Result<(), Failure> {
     if let Some(UiHandle { url, .. }) = &web_ui {
         let middle = rfc3339(wall_clock_time().as_millis() as u64 - 5_000);
         say(&format!(
-            "\nThe whole story is at {url}&time={middle}&range=12\nCtrl-C stops the web UI."
+            "\nThe full timeline is at {url}&time={middle}&range=12\nCtrl-C stops the web UI."
         ));
         signals.next().await;
     }
@@ -70,7 +69,7 @@ struct Scenario {
 impl Scenario {
     async fn begin(timeline: Timeline) -> Result<Self, Failure> {
         timeline
-            .print_heading("Three lease nodes and a fenced store, each a process of its own")?;
+            .print_heading("Three lease nodes and a fenced store, each in a separate process")?;
         // Tokens begin with 1, so that a reader can compare them at a glance.
         let init = InitOptions { ignores_clock: true, ..InitOptions::default() };
         let cluster = Cluster::start(None, Some(3), false, None, &init).await?;
@@ -110,7 +109,7 @@ impl Scenario {
         expect("B's write", self.b.ask(write("100, by B")).await?, Report::Written)?;
         self.show(Participant::B, "writes \"100, by B\" to the file")?;
         expect("A's late write", self.resume_a(write("7, by A")).await?, Report::Written)?;
-        self.show(Participant::A, "writes \"7, by A\", not knowing that two seconds are gone")?;
+        self.show(Participant::A, "writes \"7, by A\", not knowing that two seconds have passed")?;
         expect("what is in the file", std::fs::read_to_string(&path)?.as_str(), "7, by A")?;
         self.show(
             Participant::File,
@@ -196,7 +195,7 @@ impl Scenario {
         }
         self.show(
             Participant::B,
-            &format!("is granted the lease when A's has run out: token {token}"),
+            &format!("is granted the lease when A's lease expires: token {token}"),
         )?;
         Ok(token)
     }
@@ -206,10 +205,7 @@ impl Scenario {
         tokio::time::sleep(self.pause).await;
         self.a.send(write).await?;
         self.a.child.signal(Signal::CONT)?;
-        self.show(
-            Participant::Trouble,
-            "A wakes up (SIGCONT) and goes on where it was: it writes",
-        )?;
+        self.show(Participant::Trouble, "A wakes up (SIGCONT) and continues: it writes")?;
         self.a.receive().await
     }
 
@@ -219,7 +215,7 @@ impl Scenario {
         self.show(Participant::A, &format!("asks again: may I write? No: {why}"))?;
         tokio::time::sleep(self.pause).await;
         expect("B's release", self.b.ask(Instruction::Release).await?, Report::Released)?;
-        self.show(Participant::B, "gives the lease back")
+        self.show(Participant::B, "releases the lease")
     }
 
     async fn write_to_store(
@@ -261,7 +257,7 @@ impl Scenario {
             ),
             "Each grant came only after the previous lease had ended.",
             "A lease alone did not stop a client that was paused between asking and writing.",
-            "The store did: it refused the late write and kept the newer value.",
+            "The fenced store refused the late write and kept the newer value.",
         ])?;
         Ok(self.cluster)
     }

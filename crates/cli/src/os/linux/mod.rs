@@ -27,7 +27,7 @@ pub(crate) fn restore_name() -> io::Result<()> {
     Ok(())
 }
 
-/// Asks for SIGKILL at the death of the parent. The request stays in force after an exec.
+/// Requests SIGKILL when the parent dies. The setting survives an exec.
 pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
@@ -105,7 +105,7 @@ impl Descendants {
         for &signal in signals {
             is_refused |= has_group && !signal_group(group, signal);
             for process in &processes {
-                // No process gets a signal twice, because many programs then skip their cleanup.
+                // Never signal a process twice, because many programs then skip their cleanup.
                 if !process.is_in(group) && (signal == Signal::KILL || !process.is_nested) {
                     is_refused |= process.signal(signal) == Err(Errno::PERM) && !process.is_zombie;
                 }

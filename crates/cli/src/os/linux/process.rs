@@ -1,7 +1,7 @@
 //! Finds the descendants of this process in `/proc`, and sends signals to them.
 //!
-//! The ids in this module are those of `/proc`. They differ from the ids of system calls if `/proc`
-//! belongs to an outer pid namespace.
+//! This module uses pids as `/proc` shows them. They differ from the pids in system calls if
+//! `/proc` belongs to an outer pid namespace.
 
 use std::collections::HashSet;
 use std::fs;
@@ -57,7 +57,7 @@ pub(super) fn descendants(excluded: &[Process]) -> Option<Vec<Process>> {
             let unknown = Process { id, parent, session: own.session, ..Process::default() };
             let Some(process) = process.or((parent == own.id).then_some(unknown)) else { continue };
             let is_excluded = excluded.iter().any(|it| it.is_same(&process));
-            // If the parent is not a descendant, another process has taken the id.
+            // If the parent is not a descendant, the pid has been reused.
             if is_excluded || !seen.contains(&process.parent) || !seen.insert(id) {
                 continue;
             }
@@ -108,7 +108,7 @@ impl Process {
             group: number(2)?,
             session: number(3)?,
             started: Some(fields.get(19)?.parse().ok()?),
-            // The state is that of the main thread, which may end before the others.
+            // The state field describes the main thread, which may exit before the other threads.
             is_zombie: matches!(fields.first(), Some(&("Z" | "X"))) && threads <= 1,
             ..Self::default()
         })
@@ -137,7 +137,7 @@ impl Process {
         !self.is_zombie && self.pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::PERM))
     }
 
-    /// Sends a signal, but not to a later process with the same id.
+    /// Sends a signal, unless the pid has been reused.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), Errno> {
         // An open directory in `/proc` is a pidfd: it is immune to pid reuse.
         if self.started.is_some() {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn stat_is_parsed_for_any_process_name() {
+    fn proc_stat_is_parsed_for_any_process_name() {
         for name in [&b"sleep"[..], b"a) Z (b", b"cut \xc3", b""] {
             let Process { id, parent, group, session, started, .. } = parsed(name, "S", 1);
             assert_eq!((id, parent, group, session, started), (7, 1, 42, 43, Some(999)));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_does_not_reach_a_later_process_with_the_same_id() {
+    fn a_signal_is_not_sent_to_a_reused_pid() {
         use std::os::unix::process::ExitStatusExt;
         let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let later = Process::read(child.id()).unwrap();

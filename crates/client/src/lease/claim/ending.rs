@@ -9,7 +9,7 @@ use crate::error::{Error, LostReason};
 use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step};
 
 impl Claim {
-    /// Releases the lease, because the application has said that its work has stopped.
+    /// Releases the lease, because the application has confirmed that its work has stopped.
     pub(crate) fn finish(&mut self, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Held { .. }) {
             self.may_work = false;
@@ -109,8 +109,8 @@ impl Claim {
         self.backoff.reset();
     }
 
-    /// When the claim must have expired: after its ttl, plus the request timeout in case there is
-    /// no leader for a while.
+    /// The claim's latest possible expiry: its ttl, plus the request timeout in case there is no
+    /// leader for a while.
     fn latest_expiry(&self, step: &Step<'_>) -> Duration {
         let ttl = self.ttl().max(self.acquire.ttl.as_duration());
         step.at + ttl + step.settings.request_timeout

@@ -20,14 +20,14 @@
 //! * Renewals begin only after the Acquire was answered. Before that, the response "unknown id"
 //!   could also mean that the Acquire has not arrived yet.
 //! * A granted claim becomes `Held` only when a response shows that at least half of the ttl is
-//!   left. For a pushed grant, the last response received while queued counts. If less is left, the
-//!   claim is renewed first. If the cause is network delay, the claim is renewed only once, because
-//!   the link may always be this slow.
+//!   left. For a pushed grant, the validity comes from the last response received while queued. If
+//!   less is left, the claim is renewed first. If the cause is network delay, the claim is renewed
+//!   only once, because the link may always be this slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
 //!   acquire of this program need not wait for it to expire.
 //! * Only the application knows whether its work has stopped. So a lease that the client itself
-//!   gives up keeps its lock-delay, and one that the application never received has none.
+//!   gives up keeps its lock-delay, unless the application never received the lease.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
 //!   unanswered, the claim first cancels its request id.
 
@@ -47,11 +47,10 @@ use crate::lease::validity::{Moment, Validity};
 use crate::random::Random;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 
-/// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
-/// it.
+/// Minimum time between two messages of one claim. The first Release or Cancel is exempt.
 pub(crate) const GAP_MIN: Duration = Duration::from_millis(10);
 /// If a claim still waits this long after its wait limit, the client renews it to learn its state,
-/// because the event about its end may have been lost.
+/// because its end event may have been lost.
 const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
 
 /// Settings shared by all claims of a client.
@@ -88,7 +87,7 @@ pub enum ClaimEvent {
     Granted {
         /// The fencing token.
         token: FencingToken,
-        /// The number of the slot, if the lease is for one.
+        /// The slot number, if the lease is for one.
         slot: Option<u32>,
         /// The claim's request id.
         request: RequestId,
@@ -99,8 +98,8 @@ pub enum ClaimEvent {
     },
     /// The acquire has failed.
     Failed(Error),
-    /// The validity of the lease has changed: it was extended, a renewal went unanswered, or notice
-    /// is due.
+    /// The validity of the lease has changed: it was extended, a renewal went unanswered, or a stop
+    /// notice is due.
     Proven(Validity),
     /// The lease is lost.
     Lost(LostReason),
@@ -133,7 +132,7 @@ pub(crate) struct Claim {
     /// The ttl that the cluster applies. Until the first response, the requested one.
     ttl: LeaseTtl,
     validity: Option<Validity>,
-    /// How long before expiry the holder gets notice. Zero once notice was given.
+    /// How long before expiry the holder gets a stop notice. Zero after the notice.
     notice: Duration,
     renewals: Renewals,
     /// When a grant first arrived with less than half of its ttl left.
@@ -194,7 +193,7 @@ pub(super) struct Ending {
 
 #[derive(Debug)]
 pub(super) enum AfterEnd {
-    /// Remove the claim: the application has its result.
+    /// Remove the claim: its result has been reported.
     Forget,
     /// Report whether the release has ended the lease.
     Report,
@@ -296,8 +295,8 @@ impl Claim {
         }
     }
 
-    /// Records that the next message is now sent, with the number `attempt`. Returns the message,
-    /// or `None` for a renewal, because `Claims` combines the renewals of many claims into one
+    /// Marks the next message as sent, with attempt number `attempt`. Returns the message, or
+    /// `None` for a renewal, because `Claims` combines the renewals of many claims into one
     /// message.
     pub(crate) fn begin_attempt(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
@@ -434,7 +433,7 @@ impl Claim {
         self.renewals = Renewals::Until(end);
     }
 
-    /// Wakes the application if notice is due. The guard also checks this on every read.
+    /// Wakes the application if a stop notice is due. The guard also checks this on every read.
     fn report_notice(&mut self, step: &mut Step<'_>) {
         let Some(validity) = self.validity.filter(|_| self.is_held()) else { return };
         if matches!(self.renewals, Renewals::Until(end) if end.has_come(&step.now)) {

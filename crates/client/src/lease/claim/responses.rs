@@ -49,7 +49,7 @@ impl Claim {
             // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is
             // already ending.
             Problem::Refusal(_) if !matches!(self.phase, Phase::Acquiring) => {}
-            // A new cluster grants nothing during its grace period, so keep waiting.
+            // A new cluster does not grant leases during its grace period, so keep waiting.
             Problem::Refusal(Refusal::GracePeriod { .. })
                 if !self.acquire.wait.is_none() && !self.wait_is_over(step.at) =>
             {
@@ -107,7 +107,8 @@ impl Claim {
     ) {
         let awaited = self.clear_in_flight(attempt);
         match problem {
-            // Ignore earlier renewals: the response to the Release or Cancel decides.
+            // Ignore responses to earlier renewals. Only the Release or Cancel response matters
+            // now.
             _ if self.is_ending() && !awaited => {}
             Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
             Problem::Refusal(Refusal::NotHolder { .. }) => self.on_unknown_claim(step),
@@ -115,7 +116,7 @@ impl Claim {
                 self.mark_uncertain(step);
                 self.schedule_retry(retry_after, step);
             }
-            // A fault from an old attempt says nothing about newer attempts.
+            // Ignore faults from superseded attempts.
             _ => {}
         }
     }

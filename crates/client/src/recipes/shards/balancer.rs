@@ -1,4 +1,4 @@
-//! Acquires and stops shards, so that the worker has its share.
+//! Acquires and releases shards until the worker has its fair share.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use super::{Shard, ShardsBuilder};
 use crate::error::Error;
 use crate::lease::guard::LeaseGuard;
 
-/// Maximum number of queued claims per worker. A larger hand-over takes several rounds.
+/// Maximum number of queued claims per worker. A larger rebalance takes several rounds.
 const WAITING_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ pub(super) struct Balancer<'a> {
     failing_until: &'a watch::Sender<Instant>,
     /// The shards that were not asked to stop. Only these count towards the worker's share.
     active: BTreeMap<FencingToken, Arc<LeaseGuard>>,
-    /// One future per shard, which yields the token when the shard gets notice or ends.
+    /// One future per shard, which yields the token when the shard gets a stop notice or ends.
     notices: FuturesUnordered<BoxFuture<'static, FencingToken>>,
     /// Futures that wait for a shard's work or backoff. They yield the lease if a backoff is
     /// needed.
@@ -101,7 +101,7 @@ impl<'a> Balancer<'a> {
         while self.supervisors.next().await.is_some() {}
     }
 
-    /// Gives notice to the newest shards.
+    /// Gives a stop notice to the newest shards.
     fn stop_excess_shards(&mut self, share: usize) {
         while self.active.len() > share
             && let Some((_, lease)) = self.active.pop_last()
@@ -136,7 +136,8 @@ impl<'a> Balancer<'a> {
             self.failing_until.send_replace(counts_until);
         }
         tracing::warn!(
-            "the work on {} has failed, or returned without notice; it starts again in {backoff:?}",
+            "the work on {} failed, or returned without a stop notice; restarting it in \
+             {backoff:?}",
             lease.fenced_as()
         );
         self.supervisors.push(Box::pin(async move {
@@ -167,8 +168,8 @@ async fn supervise(
         result = &mut work => result.is_ok(),
         () = notice(&lease).then(|()| runtime.sleep(ttl)) => {
             tracing::warn!(
-                "the work on {name} still runs {ttl:?} after its notice; the shard is not released \
-                 until the work returns"
+                "the work on {name} is still running {ttl:?} after the stop notice; the shard is \
+                 not released until the work returns"
             );
             work.await.is_ok()
         }

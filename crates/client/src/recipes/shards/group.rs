@@ -47,8 +47,8 @@ impl fmt::Display for WorkerNote {
 
 /// A group, as one of its workers sees it.
 ///
-/// It damps flapping workers, because a worker in a crash loop would otherwise get its shards back
-/// at each expiry, and they would stay idle forever.
+/// Flapping workers are temporarily ignored. Otherwise a worker in a crash loop would keep getting
+/// its shards back, and they would never be processed.
 pub(super) struct Group {
     own: FencingToken,
     ttl: Duration,
@@ -98,7 +98,8 @@ impl Group {
     /// raises the share of another worker, and a departure never lowers it.
     pub(super) fn share(&self, now: Instant) -> usize {
         let Some(own) = self.workers.get(&self.own) else { return 0 };
-        // A failing worker includes other failing workers, so that shares stay even if all fail.
+        // A failing worker counts the other failing workers, so that shares stay even if all
+        // workers fail.
         let counted = self.workers.iter().filter(|(token, note)| {
             let is_damped = self.damped_until.get(token).is_some_and(|until| *until > now);
             note.count == own.count && !is_damped && (own.is_failing || !note.is_failing)
@@ -126,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn shares_match_a_round_robin_assignment(
+        fn shard_counts_per_worker_match_round_robin(
             count in 1..80_u32,
             workers in prop::collection::vec((prop::option::of(1..20_u32), 0..6), 1..9),
             own: prop::sample::Index,

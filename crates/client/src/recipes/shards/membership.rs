@@ -45,7 +45,10 @@ impl Membership<'_> {
             if options.client().is_closed() {
                 return Err(Error::Closed);
             }
-            tracing::warn!("{name} could not keep its lease; it stops its shards and joins again");
+            tracing::warn!(
+                "{name} could not keep its lease; the worker is stopping its shards and \
+                rejoining the group"
+            );
         }
     }
 
@@ -101,8 +104,8 @@ impl Membership<'_> {
         let counts = older.map(|(_, worker, note)| (worker, note.count));
         if let Some((worker, other)) = counts.chain(holders).find(|(_, other)| other != count) {
             let allowed = format!(
-                "{other}, because the worker {worker} of {} has that number of shards; use the \
-                 same count, or a group with a new name",
+                "{other}, because the worker {worker} of {} uses that shard count; use the same \
+                 count, or a group with a new name",
                 slot.target
             );
             return Err(BadField::new("count", count.to_string(), allowed).into());

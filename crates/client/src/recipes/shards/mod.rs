@@ -31,8 +31,8 @@ impl Client {
     /// Prepares a worker of `group`, which spreads `count` shards evenly over its workers. All of
     /// them must use the same count: 1 to 1,000,000.
     ///
-    /// `worker` must be unique in the group. It should stay the same after a restart, because a
-    /// dead worker's name keeps its share for a ttl. The client needs the permissions `hold` and
+    /// `worker` must be unique in the group. It should stay the same after a restart, because the
+    /// old name's share stays reserved for one ttl. The client needs the permissions `hold` and
     /// `inspect` for `GROUP` and `GROUP/workers/`.
     ///
     /// # Examples
@@ -77,7 +77,7 @@ pub struct ShardsBuilder {
     prefix: String,
     count: u32,
     at_most: Option<u32>,
-    /// When a retry was last logged. Many claims fail together, and one line is enough for them.
+    /// When a retry was last logged. Many claims fail together, and one log line is enough.
     warned_at: parking_lot::Mutex<Option<Instant>>,
 }
 
@@ -92,7 +92,8 @@ impl ShardsBuilder {
         Self { slot: self.slot.notice(notice), membership: self.membership.notice(notice), ..self }
     }
 
-    /// How long a shard stays closed after a loss or a failure. See [`AcquireBuilder::lock_delay`].
+    /// How long a shard stays unavailable after a loss or a failure. See
+    /// [`AcquireBuilder::lock_delay`].
     pub fn lock_delay(self, lock_delay: Duration) -> Self {
         Self { slot: self.slot.lock_delay(lock_delay), ..self }
     }
@@ -128,13 +129,13 @@ impl ShardsBuilder {
 
     fn validate(&self) -> Result<(), BadField> {
         if self.membership.target == self.prefix {
-            let allowed = "a name that stays the same after a restart, such as the host's";
+            let allowed = "a name that stays the same after a restart, such as the hostname";
             return Err(BadField::new("worker", "an empty name", allowed));
         }
         if self.at_most == Some(0) {
-            return Err(BadField::new("at_most", "0", "1 or more; for no limit, leave it out"));
+            return Err(BadField::new("at_most", "0", "1 or more; for no limit, omit it"));
         }
-        // The errors name the arguments of `shards`, not the fields of a request.
+        // The errors refer to the arguments of `shards`, not the fields of a request.
         let rename = |bad: BadField, resource: &'static str| match &*bad.field {
             "resource" => BadField { field: resource.into(), ..bad },
             "holder" => BadField { field: "worker".into(), ..bad },
@@ -215,7 +216,7 @@ impl ShardsBuilder {
 
 /// A running worker. Dropping it makes the worker [leave](Self::leave) in the background.
 #[derive(Debug)]
-#[must_use = "dropping it makes the worker leave"]
+#[must_use = "dropping the worker removes it from the group"]
 pub struct Shards {
     granted: Mutex<mpsc::UnboundedReceiver<Shard>>,
     leave: Arc<Notify>,
@@ -242,8 +243,8 @@ impl Shards {
         self.result.clone().await.unwrap_or_else(|_| Err(shutdown_error())).map(|()| None)
     }
 
-    /// Leaves the group: all shards get notice, and each is released when its work has ended.
-    /// Leaving starts immediately. The process may exit once the future completes.
+    /// Leaves the group: all shards get a stop notice, and each is released when its work has
+    /// ended. Leaving starts immediately. The process may exit once the future completes.
     ///
     /// # Errors
     /// If the worker had already failed, the same error as [`next`](Self::next).
@@ -271,21 +272,22 @@ impl Drop for Shards {
 
 /// One shard and its lease. The client renews the lease as long as this value exists.
 ///
-/// The lease gets [notice](LeaseGuard::notice) when the shard should move to another worker. Then
-/// save the state of the work, and call [`finish`](Self::finish). Dropping the shard signals that
-/// its work has failed, so the lock-delay applies.
+/// The lease gets a [stop notice](LeaseGuard::notice) when the shard should move to another worker.
+/// Then save the state of the work, and call [`finish`](Self::finish). Dropping the shard signals
+/// that its work has failed, so the lock-delay applies.
 ///
-/// If the work ends without notice, the worker keeps the lease for a backoff of 1 to 30 s, because
-/// it would get the same shard again immediately. If all its work fails, healthy workers take over.
+/// If the work ends without a stop notice, the worker keeps the lease for a backoff of 1 to 30 s,
+/// because it would get the same shard again immediately. If all its work fails, healthy workers
+/// take over.
 #[derive(Debug)]
-#[must_use = "dropping the shard says that its work has failed"]
+#[must_use = "dropping the shard signals that its work has failed"]
 pub struct Shard {
     lease: Arc<LeaseGuard>,
     finished: oneshot::Sender<()>,
 }
 
 impl Shard {
-    /// The number of the shard, from 0.
+    /// The shard number, from 0.
     pub fn number(&self) -> u32 {
         self.lease.slot().unwrap_or_default()
     }
@@ -295,8 +297,8 @@ impl Shard {
         &self.lease
     }
 
-    /// Signals that the work has stopped without an error. After notice, the client then releases
-    /// the lease in the background, without a lock-delay.
+    /// Signals that the work has stopped without an error. After a stop notice, the client then
+    /// releases the lease in the background, without a lock-delay.
     pub fn finish(self) {
         // Fails only if the runtime has shut down.
         _ = self.finished.send(());
@@ -323,7 +325,7 @@ mod tests {
     use crate::ClientConfig;
 
     #[test]
-    fn a_bad_argument_is_named_before_the_worker_starts() {
+    fn an_invalid_argument_is_reported_before_the_worker_starts() {
         let config = ClientConfig { endpoints: vec!["127.0.0.1:1".into()], ..Default::default() };
         let client = Client::new(config).expect("the config is valid");
         for (field, worker) in [

@@ -44,9 +44,9 @@ pub struct Faults {
     pub cut_off: bool,
     /// Sends every response twice.
     pub twice: bool,
-    /// Refuses requests if another node leads, and names that leader.
+    /// Redirects requests to the leader instead of forwarding them.
     pub does_not_forward: bool,
-    /// Sends no events about grants.
+    /// Does not push grant events.
     pub no_pushes: bool,
     /// Refuses new streams.
     pub down: bool,
@@ -95,7 +95,7 @@ impl FakeCluster {
         (Self::start_with_id(CLUSTER_ID, nodes, &clock).await, clock)
     }
 
-    /// Starts a cluster with this id. Node 1 leads.
+    /// Starts a cluster with this id. Node 1 is the leader.
     pub async fn start_with_id(cluster_id: &str, nodes: u64, clock: &Arc<ManualClock>) -> Self {
         let shared = Shared { leader: 1, ..Shared::default() };
         let cluster = Self {
@@ -248,7 +248,7 @@ impl FakeCluster {
         }
     }
 
-    /// Processes a command on a node. Returns `None` if the node does not answer.
+    /// Processes a command on a node. Returns `None` if the node does not respond.
     fn take(&self, node: u64, command: Command) -> Option<Reply> {
         let now = self.now();
         let mut shared = self.shared.lock();

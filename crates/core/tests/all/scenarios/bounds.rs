@@ -6,7 +6,7 @@ use leasehold_types::{LeaseTime, LockDelay};
 use crate::support::script::*;
 
 #[test]
-fn a_refusal_names_the_setting_for_one_client_if_that_is_the_smaller_limit() {
+fn a_limit_error_reports_the_per_client_setting_if_it_is_the_lower_limit() {
     let settings = Settings { claims_per_client_max: 2, waiters_per_client_max: 0, ..settings() };
     let refused = [
         "TOO_MANY_WAITERS 0 per caller of waiters_per_client_max",
@@ -37,7 +37,7 @@ fn a_retry_succeeds_when_a_new_claim_would_exceed_a_limit() {
 }
 
 #[test]
-fn one_caller_can_take_half_of_the_claims_and_others_find_room() {
+fn one_caller_is_limited_to_half_of_claims_max_and_others_can_still_acquire() {
     let bounds = Settings { claims_max: 3, ..settings() };
     check_from(
         LeaseState::new(bounds),
@@ -54,7 +54,7 @@ fn one_caller_can_take_half_of_the_claims_and_others_find_room() {
 }
 
 #[test]
-fn one_caller_can_take_half_of_a_queue_and_others_still_join_it() {
+fn one_caller_is_limited_to_half_of_a_wait_queue_and_others_can_still_join() {
     let bounds = Settings { waiters_per_resource_max: 4, ..settings() };
     check_from(
         LeaseState::new(bounds),
@@ -76,7 +76,7 @@ fn one_caller_can_take_half_of_a_queue_and_others_still_join_it() {
 }
 
 #[test]
-fn a_batch_that_could_exhaust_a_counter_is_refused_whole_and_changes_nothing() {
+fn a_batch_that_could_overflow_a_counter_is_refused_without_side_effects() {
     let state = LeaseState::after_lost_cluster(settings(), token(u64::MAX - 17), 60_000);
     let state = check_from(
         state,
@@ -127,7 +127,7 @@ fn a_restored_cluster_grants_nothing_during_its_grace_period() {
 }
 
 #[test]
-fn a_summary_names_the_longest_leases_and_a_token_above_all_others() {
+fn a_state_summary_contains_the_longest_leases_and_the_next_token() {
     let state = check(&[
         (0, &[acquire("ann@a")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[wait("bob@a", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -141,7 +141,7 @@ fn a_summary_names_the_longest_leases_and_a_token_above_all_others() {
 }
 
 #[test]
-fn a_lock_delay_above_the_limit_is_refused_and_an_accepted_one_is_never_shortened() {
+fn lock_delay_max_applies_to_new_claims_but_not_to_existing_ones() {
     let to = Settings { lock_delay_max: LockDelay::NONE, ..settings() };
     let lower = Command::Configure(Box::new(SettingsChange { from: settings(), to }));
     let ann = [with_lock_delay(3_600_000, acquire("ann"))];
@@ -159,7 +159,7 @@ fn a_lock_delay_above_the_limit_is_refused_and_an_accepted_one_is_never_shortene
 }
 
 #[test]
-fn eight_callers_cannot_take_all_claims_or_waiters_or_bytes() {
+fn eight_callers_cannot_exhaust_the_claim_waiter_or_byte_limits() {
     for settings in [
         Settings { claims_max: 128, ..settings() },
         Settings { waiters_per_resource_max: 128, ..settings() },

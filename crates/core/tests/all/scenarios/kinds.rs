@@ -64,7 +64,7 @@ fn a_reader_that_comes_after_a_waiting_writer_does_not_overtake_it() {
 }
 
 #[test]
-fn readers_of_a_new_group_have_a_new_token() {
+fn a_reader_gets_a_new_token_after_all_earlier_readers_have_released() {
     check(&[
         (
             0,
@@ -128,7 +128,7 @@ fn first_step(state: &mut LeaseState, release: &Command) -> (usize, Command) {
 }
 
 #[test]
-fn one_forced_release_ends_a_limited_number_of_readers_and_the_writer_waits_for_all() {
+fn a_forced_release_ends_readers_in_batches_before_the_writer_gets_the_lease() {
     let mut state = large_group();
     state.apply(LeaseTime(0), &[wait("cy", 60_000)]);
     let (ended, rest) = first_step(&mut state, &force("lock", 1));
@@ -158,7 +158,7 @@ fn a_reader_that_joins_during_a_forced_release_keeps_its_lease_and_its_lock_dela
 }
 
 #[test]
-fn each_holder_has_the_lowest_free_slot_and_the_next_waits() {
+fn a_semaphore_grants_the_lowest_free_slot_and_queues_claims_when_full() {
     let slot = |who| with_kind(slot_of(3), wait(who, 60_000));
     check(&[
         (
@@ -183,7 +183,7 @@ fn each_holder_has_the_lowest_free_slot_and_the_next_waits() {
 }
 
 #[test]
-fn a_claim_for_fewer_slots_waits_until_fewer_are_taken() {
+fn a_claim_with_a_lower_slot_count_waits_for_a_free_slot_in_its_range() {
     check(&[
         (
             0,
@@ -222,7 +222,7 @@ fn a_claim_for_fewer_slots_waits_until_fewer_are_taken() {
 }
 
 #[test]
-fn slots_never_mix_with_other_kinds_of_claims() {
+fn a_resource_cannot_be_used_as_a_semaphore_and_a_lock_at_the_same_time() {
     check(&[
         (
             0,
@@ -245,7 +245,7 @@ fn slots_never_mix_with_other_kinds_of_claims() {
 }
 
 #[test]
-fn the_lock_delay_applies_unless_the_work_has_stopped() {
+fn the_lock_delay_applies_unless_the_release_sets_work_stopped() {
     let lease = |who| with_lock_delay(5_000, acquire(who));
     check(&[
         (0, &[lease("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
@@ -268,7 +268,7 @@ fn the_lock_delay_applies_unless_the_work_has_stopped() {
 }
 
 #[test]
-fn hold_at_least_counts_from_the_grant_and_shortens_no_lock_delay() {
+fn hold_at_least_starts_at_the_grant_and_never_shortens_the_lock_delay() {
     let job = |who| with_hold_at_least(30_000, acquire(who));
     check(&[
         (0, &[with_hold_at_least(3_600_001, acquire("ann"))], &["LOCK_DELAY_TOO_LONG 3600000"]),
@@ -290,7 +290,7 @@ fn hold_at_least_counts_from_the_grant_and_shortens_no_lock_delay() {
 }
 
 #[test]
-fn the_end_of_a_lock_delay_is_a_deadline_even_if_the_lease_would_have_lasted_longer() {
+fn next_deadline_returns_the_lock_delay_end_after_an_early_cancel() {
     let state = check(&[
         (
             0,
@@ -355,7 +355,7 @@ fn a_retry_may_change_the_note_but_not_the_kind_or_lock_delay() {
 }
 
 #[test]
-fn a_note_is_replaced_with_the_request_id_and_everybody_sees_it() {
+fn set_note_replaces_the_note_and_emits_an_event_only_on_change() {
     let state = check(&[
         (
             0,
@@ -372,7 +372,7 @@ fn a_note_is_replaced_with_the_request_id_and_everybody_sees_it() {
 }
 
 #[test]
-fn a_delayed_note_does_not_replace_a_later_one() {
+fn a_delayed_note_update_does_not_overwrite_a_newer_note() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[set_note_numbered("ann", "", 2)], &["ann held #1 for 10000"]),
@@ -386,7 +386,7 @@ fn a_delayed_note_does_not_replace_a_later_one() {
 }
 
 #[test]
-fn a_backup_counts_the_lock_delay_as_time_in_which_a_holder_may_work() {
+fn lease_durations_in_a_backup_summary_include_the_lock_delay() {
     let mut state = leasehold_core::LeaseState::new(settings());
     let mut slow = acquire_request("bob@other");
     slow.terms.lock_delay = leasehold_types::LockDelay::from_ms(5_000).expect("a lock-delay");
@@ -398,7 +398,7 @@ fn a_backup_counts_the_lock_delay_as_time_in_which_a_holder_may_work() {
 }
 
 #[test]
-fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
+fn notes_count_towards_claim_bytes_max_and_one_caller_may_use_half_of_the_limit() {
     // Room for ten claims with a note, and for all but one byte of the next.
     const HALF: u64 = 10 * (2 + 32 + 1_024) + 64;
     let x = &"x".repeat(65 - 32 - "annlock".len());
@@ -427,7 +427,7 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
             (1, &[with_note(x, acquire("ann"))], &[refused]),
             (1, &[acquire("ann")], &["ann held #11 for 10000", "-> ann #11 until 10001"]),
             (1, &[set_note("ann", x)], &[refused]),
-            // A note of the same length needs no more room, and a shorter one makes room.
+            // A note of the same length needs no extra quota, and a shorter note frees quota.
             (
                 1,
                 &[set_note("7", &"y".repeat(1_023))],
@@ -444,7 +444,7 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
 }
 
 #[test]
-fn a_read_shows_all_readers_and_the_queue() {
+fn querying_a_resource_returns_all_readers_and_waiters() {
     let state = check(&[
         (
             0,
@@ -474,7 +474,7 @@ fn a_read_shows_all_readers_and_the_queue() {
 }
 
 #[test]
-fn a_writer_does_not_end_all_overdue_readers_within_one_entry() {
+fn an_exclusive_acquire_does_not_expire_all_overdue_readers_in_one_log_entry() {
     let settings = leasehold_core::Settings { ends_per_entry: 2, ..settings() };
     let mut state = leasehold_core::LeaseState::new(settings);
     let readers = (0..20).map(|number| {

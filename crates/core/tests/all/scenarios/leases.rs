@@ -6,7 +6,7 @@ use leasehold_types::LeaseTime;
 use crate::support::script::*;
 
 #[test]
-fn a_free_resource_is_granted_and_a_refusal_names_the_holder() {
+fn acquire_grants_a_free_resource_and_otherwise_reports_the_current_holder() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (3_000, &[acquire("bob")], &["HELD by ann #1 for 3000 and another 7000, 0 waiting"]),
@@ -16,7 +16,7 @@ fn a_free_resource_is_granted_and_a_refusal_names_the_holder() {
 }
 
 #[test]
-fn a_later_grant_has_a_larger_token_whatever_the_resource() {
+fn tokens_increase_across_all_resources() {
     check(&[
         (0, &[acquire("ann@a")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[acquire("bob@b")], &["bob held #2 for 10000", "-> bob #2 until 10000"]),
@@ -82,7 +82,7 @@ fn a_release_ends_only_the_lease_with_its_token() {
 }
 
 #[test]
-fn a_token_works_only_for_its_principal_but_a_request_id_for_anyone() {
+fn only_the_owner_may_use_a_token_but_any_caller_may_use_a_request_id() {
     const ANN: u64 = 0b01 << 62 | 1;
     const BOB: u64 = 0b01 << 62 | 2;
     const ADDRESS: u64 = 3;
@@ -105,7 +105,7 @@ fn a_token_works_only_for_its_principal_but_a_request_id_for_anyone() {
 }
 
 #[test]
-fn a_lease_ends_at_its_deadline_and_not_a_millisecond_before() {
+fn a_lease_expires_exactly_at_its_deadline() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (9_999, &[acquire("bob")], &["HELD by ann #1 for 9999 and another 1, 0 waiting"]),
@@ -118,11 +118,11 @@ fn a_lease_ends_at_its_deadline_and_not_a_millisecond_before() {
 }
 
 #[test]
-fn a_renewal_counts_its_ttl_from_now_and_never_moves_a_deadline_back() {
+fn a_renewal_restarts_the_ttl_and_never_shortens_the_lease() {
     check(&[
         (5_000, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 15000"]),
         (9_000, &[renew(&[1], &["ann"])], &["ann held #1 for 10000, ann held #1 for 10000"]),
-        // A new leader may send a smaller stamp. Lease time then stands still.
+        // A new leader may send a smaller timestamp. Lease time then does not advance.
         (4_000, &[renew(&[1], &[])], &["ann held #1 for 10000"]),
         (18_999, &[PULSE], &["pulsed"]),
         (19_000, &[PULSE], &["pulsed", "-> ann expired"]),
@@ -147,7 +147,7 @@ fn renewals_in_separate_batches_extend_every_deadline() {
 }
 
 #[test]
-fn an_old_stamp_does_not_move_lease_time_back() {
+fn an_old_timestamp_does_not_move_lease_time_back() {
     check(&[
         (3_000, &[PULSE], &["pulsed"]),
         (10, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 13000"]),
@@ -155,7 +155,7 @@ fn an_old_stamp_does_not_move_lease_time_back() {
 }
 
 #[test]
-fn a_slow_batch_does_not_expire_a_claim_that_it_renews() {
+fn renewals_are_applied_before_expiry_within_a_batch() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[wait("bob", 60_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -173,7 +173,7 @@ fn a_slow_batch_does_not_expire_a_claim_that_it_renews() {
 
 #[test]
 fn a_retry_reports_only_the_remaining_ttl() {
-    // The answer to the Acquire at 0 s was lost. The retry at 3 s finds seven of the ten seconds
+    // The response to the Acquire at 0 s was lost. The retry at 3 s finds seven of the ten seconds
     // left.
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
@@ -183,10 +183,10 @@ fn a_retry_reports_only_the_remaining_ttl() {
 }
 
 #[test]
-fn a_stamp_older_than_its_command_would_end_the_lease_early() {
-    // A batch is opened at 0, and ann's Acquire joins it at 200. So the stamp must be at least 200.
-    // With a stamp of 0, bob could get the resource at 10000, while ann relies on her lease until
-    // 10200.
+fn a_lease_deadline_is_computed_from_the_batch_timestamp() {
+    // A batch is opened at 0, and ann's Acquire joins it at 200. So the timestamp must be at least
+    // 200. With a timestamp of 0, bob could get the resource at 10000, while ann relies on her
+    // lease until 10200.
     let [opened, closed] = [0, 200].map(|stamp| {
         let mut state = LeaseState::new(settings());
         state.apply(LeaseTime(stamp), &[PULSE, acquire("ann")]);

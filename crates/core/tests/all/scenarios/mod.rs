@@ -1,4 +1,4 @@
-//! Scripted tests. Each step contains the commands, and one line of text for each expected answer
+//! Scripted tests. Each step contains the commands, and one line of text for each expected response
 //! and event.
 
 mod bounds;

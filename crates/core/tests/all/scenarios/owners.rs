@@ -12,7 +12,7 @@ fn owned(number: u64, command: Command) -> Command {
 }
 
 #[test]
-fn a_lock_delay_keeps_the_name_of_its_owner_in_a_snapshot() {
+fn a_snapshot_preserves_the_principal_of_a_claim_in_lock_delay() {
     let mut state = LeaseState::new(settings());
     state.apply(
         LeaseTime(0),
@@ -85,7 +85,7 @@ fn pagination_returns_each_claim_of_a_principal_once() {
 }
 
 #[test]
-fn only_an_owner_that_may_hold_the_resource_sets_its_note() {
+fn set_note_requires_ownership_and_the_hold_permission() {
     let note_by = |caller, rule: &str| {
         let author = Some(Author { caller, may_hold: vec!["x".into(), rule.into()] });
         let request = acquire_request("ann").request;

@@ -55,7 +55,7 @@ fn resources_are_listed_in_byte_order_by_prefix_and_page() {
 }
 
 #[test]
-fn stamps_are_needed_while_a_claim_lives_or_an_id_is_remembered() {
+fn pulses_are_needed_only_while_claims_or_ended_request_ids_exist() {
     let mut state = LeaseState::new(settings());
     let mut needed_after = |at, command: Command| {
         state.apply(LeaseTime(at), &[command]);
@@ -69,7 +69,7 @@ fn stamps_are_needed_while_a_claim_lives_or_an_id_is_remembered() {
 }
 
 #[test]
-fn a_snapshot_does_not_depend_on_which_handles_a_node_uses() {
+fn snapshot_bytes_do_not_depend_on_in_memory_handles() {
     let batches: Vec<Vec<Command>> = (0..200)
         .map(|number: u64| {
             let who = format!("h{number}@r{}", number % 7);

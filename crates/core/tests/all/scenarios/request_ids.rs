@@ -61,7 +61,7 @@ fn a_retry_is_compared_with_the_requested_ttl_not_the_clamped_one() {
 }
 
 #[test]
-fn a_ttl_above_the_limit_is_refused_but_the_retry_of_a_granted_one_is_answered() {
+fn ttl_max_applies_to_new_requests_but_not_to_retries_of_granted_ones() {
     let of = |who, ms| Command::Acquire(Acquire { ttl: ttl(ms), ..acquire_request(who) });
     let mut state = check(&[
         (0, &[of("ann", 60_001)], &["TTL_TOO_LONG 60000"]),
@@ -87,7 +87,7 @@ fn an_acquire_that_arrives_after_its_cancel_is_refused() {
 }
 
 #[test]
-fn a_cancel_of_a_claim_granted_meanwhile_releases_it_to_the_next() {
+fn cancelling_an_already_granted_claim_passes_the_lease_to_the_next_waiter() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[wait("bob", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -99,7 +99,7 @@ fn a_cancel_of_a_claim_granted_meanwhile_releases_it_to_the_next() {
 }
 
 #[test]
-fn a_refused_id_is_not_remembered_until_its_client_cancels_it() {
+fn a_refused_request_id_can_still_be_granted_until_the_client_cancels_it() {
     let refused = "HELD by ann #1 for 1000 and another 9000, 0 waiting";
     let until_release: [Step<'_>; 2] = [
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
@@ -126,7 +126,7 @@ fn a_renewal_reports_a_grant_whose_event_was_lost() {
 }
 
 #[test]
-fn ended_ids_are_remembered_for_the_configured_time() {
+fn ended_request_ids_are_retained_for_the_configured_time() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (5_000, &[release("lock", 1)], &["released", "-> ann released"]),
@@ -138,7 +138,7 @@ fn ended_ids_are_remembered_for_the_configured_time() {
 }
 
 #[test]
-fn the_oldest_ended_id_is_evicted_at_the_limit() {
+fn the_oldest_ended_request_id_is_evicted_at_the_limit() {
     let state = LeaseState::new(Settings { ended_memory_max: 2, ..settings() });
     let state = check_from(
         state,
@@ -153,7 +153,7 @@ fn the_oldest_ended_id_is_evicted_at_the_limit() {
 }
 
 #[test]
-fn a_flood_of_cancels_does_not_make_a_late_duplicate_a_new_claim() {
+fn a_late_duplicate_acquire_is_still_refused_after_a_flood_of_cancels() {
     let state = LeaseState::new(Settings { ended_memory_max: 4, ..settings() });
     let (ann, end) = ([acquire("ann")], release("lock", 1));
     let state = check_from(
@@ -174,7 +174,7 @@ fn a_flood_of_cancels_does_not_make_a_late_duplicate_a_new_claim() {
 }
 
 #[test]
-fn a_busy_caller_does_not_evict_the_ids_of_others() {
+fn a_busy_caller_does_not_evict_the_request_ids_of_other_callers() {
     let mut state = LeaseState::new(Settings { ended_memory_max: 4, ..settings() });
     state.apply(LeaseTime(0), &[acquire("ann"), cancel("ann"), cancel("bob")]);
     for number in 0..100 {
@@ -210,7 +210,7 @@ fn a_non_random_request_id_is_accepted() {
 }
 
 #[test]
-fn a_busy_connection_does_not_evict_the_ids_of_other_connections() {
+fn a_busy_connection_does_not_evict_the_request_ids_of_other_connections() {
     for connections in [1, 3, 100] {
         let mut state = LeaseState::new(Settings { ended_memory_max: 8, ..settings() });
         state.apply(LeaseTime(0), &[acquire("ann"), cancel("ann"), cancel("bob")]);

@@ -19,7 +19,7 @@ fn waiters_are_granted_in_order_of_arrival() {
 }
 
 #[test]
-fn a_grant_from_the_queue_does_not_move_the_deadline() {
+fn granting_a_waiting_claim_does_not_change_its_deadline() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (2_000, &[wait("bob", 60_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -30,7 +30,7 @@ fn a_grant_from_the_queue_does_not_move_the_deadline() {
 }
 
 #[test]
-fn a_waiter_that_nobody_renews_drops_out_and_is_granted_nothing() {
+fn an_unrenewed_waiter_expires_without_getting_the_lease() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[wait("bob", 60_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -80,7 +80,7 @@ fn state_with_one_expiry_per_entry() -> LeaseState {
 }
 
 #[test]
-fn an_overdue_waiter_is_not_granted_even_beyond_the_expiry_limit() {
+fn an_overdue_waiter_is_not_granted_even_after_the_expiry_batch_limit_is_reached() {
     let steps: &[Step<'_>] = &[
         (0, &[with_ttl("ann", 5_000)], &["ann held #1 for 5000", "-> ann #1 until 5000"]),
         (0, &[with_ttl("bob", 6_000)], &["bob waits at 1 for 6000", "-> bob queued at 1"]),
@@ -145,7 +145,7 @@ fn claims_expire_in_order_of_deadline_and_then_age() {
 }
 
 #[test]
-fn a_wait_times_out_by_lease_time() {
+fn the_wait_timeout_uses_lease_time_and_is_not_extended_by_renewals() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (1_000, &[wait("bob", 3_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
@@ -158,7 +158,7 @@ fn a_wait_times_out_by_lease_time() {
 }
 
 #[test]
-fn a_retried_acquire_can_extend_only_the_wait() {
+fn a_retried_acquire_can_extend_the_wait_limit_but_not_the_ttl() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (1_000, &[wait("bob", 3_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),

@@ -1,5 +1,5 @@
-//! Checks the invariants about history, which a single state cannot show. It uses the outcomes and
-//! events that clients and watches receive.
+//! Checks the invariants that span several states, using the outcomes and events that clients
+//! receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub(crate) struct History {
     settings: Option<Settings>,
     /// When the table of ended ids was last full.
     was_full: Option<LeaseTime>,
-    /// For each live claim, the latest deadline that an answer has promised.
+    /// For each live claim, the latest deadline that a response has promised.
     promised: BTreeMap<RequestId, LeaseTime>,
 }
 

@@ -214,8 +214,8 @@ impl Model {
         }
     }
 
-    /// Ends overdue claims that concern this command, in case the per-entry limit has left them to
-    /// a later entry.
+    /// Expires the overdue claims that this command affects, in case the per-entry limit deferred
+    /// them.
     fn expire_affected_claims(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),

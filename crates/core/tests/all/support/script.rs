@@ -1,4 +1,4 @@
-//! Scripts for the state machine. Commands are built from short names, and answers and events are
+//! Scripts for the state machine. Commands are built from short names, and responses and events are
 //! compared as lines of text.
 
 use leasehold_core::{
@@ -12,8 +12,8 @@ use leasehold_types::{
 
 use super::history::History;
 
-/// One log entry: the stamp in ms, the commands, and the expected lines. First comes one line per
-/// answer, and then one line per event, which begins with `->`.
+/// One log entry: the timestamp in ms, the commands, and the expected lines. First comes one line
+/// per response, and then one line per event, which begins with `->`.
 pub(crate) type Step<'a> = (u64, &'a [Command], &'a [&'a str]);
 
 /// Runs the steps on an empty state with a ttl range of 1 s to 60 s.

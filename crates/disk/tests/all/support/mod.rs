@@ -10,7 +10,7 @@ use leasehold_disk::{
 use leasehold_fake_disk::FakeDisk;
 
 pub(crate) const DISK_ID: DiskId = DiskId([5; 16]);
-/// The offset of the first group in a segment, after the head and two markers.
+/// The offset of the first group in a segment, after the header and two markers.
 pub(crate) const DATA_START: u64 = 12_288;
 
 /// Segments that hold only a few groups.

@@ -147,8 +147,8 @@ impl fmt::Debug for GrpcLink {
 }
 
 impl GrpcLink {
-    /// The connection for a call. An empty call only asks which node listens, so it gets an
-    /// unauthenticated connection of its own.
+    /// The connection for a call. An empty call only asks for the listener's identity, so it gets
+    /// an unauthenticated connection of its own.
     fn connection(&self, call: &pb::Call) -> Connecting {
         if call.from.is_none() {
             let (transport, to) = (self.transport.clone(), self.handshake.listener.clone());

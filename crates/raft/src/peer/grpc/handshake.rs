@@ -5,7 +5,8 @@
 //! on this connection. This prevents replay attacks.
 //!
 //! The key is the cluster's secret. A listener that belongs to no cluster yet uses its disk id,
-//! which an operator has given to the caller. It gets the secret with the log.
+//! which an operator has given to the caller. The listener later receives the secret through log
+//! replication.
 
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;

@@ -26,7 +26,7 @@ const GREETING: &str = "leasehold-greeting-bin";
 const PROOF: &str = "leasehold-proof-bin";
 /// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
 const CALL: &str = "leasehold-call-bin";
-/// Metadata key: the identity of the answering node.
+/// Metadata key: the identity of the responding node.
 const FACTS: &str = "leasehold-facts-bin";
 /// Metadata key: the fault that the peer's handler returned. Errors of the gRPC library itself do
 /// not have it.
@@ -34,7 +34,7 @@ const FAULT: &str = "leasehold-peer-fault";
 
 /// The error message for every caller without the cluster's secret. It gives no reason, because a
 /// reason would help an attacker.
-const REFUSAL: &str = "the call was refused; the reason is in the log of the node that was called";
+const REFUSAL: &str = "the call was refused; the reason is in the remote node's log";
 const REJECTED: &str = "NOT_BELIEVED";
 const MALFORMED: &str = "MALFORMED";
 const STOPPING: &str = "STOPPING";

@@ -36,7 +36,7 @@ pub fn peer_service(
     InterceptedService::new(service, peers)
 }
 
-/// Answers peers over gRPC.
+/// Responds to peers over gRPC.
 #[derive(Clone)]
 pub struct GrpcPeers {
     handler: Arc<dyn PeerHandler>,
@@ -54,7 +54,7 @@ struct PeerCall {
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Greets new callers, and refuses calls without a proof before their messages are read.
+/// Responds to handshakes, and refuses calls without a proof before their messages are read.
 impl Interceptor for GrpcPeers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let Source { caller, connection } = CallInfo::of(&request).source;

@@ -7,8 +7,8 @@ use leasehold_types::NodeId;
 
 use crate::peer::transport::PeerFault;
 
-/// Whether both messages come from the same start of a node, at the same addresses. They may differ
-/// in how far the log is synced.
+/// Whether both messages come from the same incarnation of a node, at the same addresses. They may
+/// differ in the synced log position.
 pub(crate) fn is_same_start(one: &pb::Facts, other: &pb::Facts) -> bool {
     let pb::Facts {
         node_id,

@@ -1,24 +1,24 @@
 //! Detects a node that runs on an old copy of its disk (a rollback).
 //!
 //! Such a node may have lost votes and log entries. It must not vote, and its log must not count
-//! towards a majority. So every call and every response names the sender's run (one execution of
-//! the process) and incarnation (how many times the disk has been started). The receiver compares
-//! them with the last start that it remembers ([`PeerMemory`]): an old copy has a smaller
-//! incarnation. If the copy was started so often that its incarnation caught up, its list of
-//! earlier runs differs. If the copy was made while the node ran, its log is shorter. A wiped disk
-//! is another node with another id, so it needs no check.
+//! towards a majority. So every call and every response contains the sender's boot id and
+//! incarnation (how many times the disk has been started). The receiver compares them with the
+//! stored boot record ([`PeerMemory`]): an old copy has a smaller incarnation. If the copy was
+//! started so often that its incarnation caught up, its boot history differs. If the copy was made
+//! while the node ran, its log is shorter. A wiped disk is another node with another id, so it
+//! needs no check.
 //!
-//! With its heartbeats, a leader sends the starts that it knows. So a follower can refuse an old
-//! copy even if it never talked to that node before. One gap remains: a node accepts an old copy of
-//! a disk until it learns of a start or a write that the copy lacks. This can happen right after a
-//! vote, or after the node was down. `PeerMemory` explains why.
+//! The leader includes the members' boot records in its heartbeats. So a follower can refuse an old
+//! copy even if it never talked to that node before. Known limitation: a node accepts an old copy
+//! of a disk until it learns of a restart or a write that the copy lacks. This can happen right
+//! after a vote, or after the node was down. `PeerMemory` explains why.
 //!
-//! How far a peer's log is synced grows with every sync, so an atomic counter holds this number. It
-//! is written to disk each time it has grown by [`crate::Limits::groups_unsaved_max`].
+//! A peer's synced log position changes with every fsync, so it is kept in an atomic counter. It is
+//! written to disk each time it has grown by [`crate::Limits::groups_unsaved_max`].
 //!
-//! Functions that may write to the disk say so. [`Peers`](super::calls::Peers) runs them on another
-//! thread. The other functions never wait for them, because a slow disk must not stop the
-//! heartbeats.
+//! Functions that may write to the disk are documented as such. [`Peers`](super::calls::Peers) runs
+//! them on another thread. The other functions never wait for them, because a slow disk must not
+//! stop the heartbeats.
 
 pub(crate) mod facts;
 
@@ -39,13 +39,13 @@ use super::transport::PeerFault;
 use crate::config::Member;
 use crate::status::{Failure, NodeFailure};
 
-/// Tracks the starts of the other nodes, and refuses a node whose disk was rolled back.
+/// Tracks the boot records of the other nodes, and refuses a node whose disk was rolled back.
 #[derive(Debug)]
 pub(crate) struct RollbackDetector {
     own: Member,
     known: Mutex<PeerStarts>,
-    /// The last accepted start of each peer, and how far its log is synced. It is a cache: while a
-    /// peer presents the same start, `known` need not check it again.
+    /// Caches the last accepted boot record and synced log position of each peer. A cache hit skips
+    /// the check against `known`.
     accepted: Mutex<BTreeMap<NodeId, (pb::Facts, SyncedGroup)>>,
     pub(super) directory: Directory,
     failure: Failure,
@@ -61,7 +61,7 @@ struct PeerStarts {
 }
 
 impl PeerStarts {
-    /// The latest start of each peer except `to`, and how far its log is synced.
+    /// The latest boot record of each peer except `to`, and its synced log position.
     fn others(&self, to: NodeId) -> impl Iterator<Item = (NodeId, &Start, u64)> {
         let others = self.memory.seen().filter(move |(id, _)| *id != to);
         others.map(|(id, start)| (id, start, self.memory.reached(id).map_or(0, SyncedGroup::get)))
@@ -81,12 +81,12 @@ impl RollbackDetector {
         Self { own, known, accepted: Mutex::default(), directory, failure, save_every }
     }
 
-    /// A counter that says how far the log of `peer` is synced. A stream of appends raises it.
+    /// The synced log position of `peer`. Responses on the append stream advance it.
     pub(crate) fn synced_group_counter(&self, peer: NodeId) -> SyncedGroup {
         self.accepted.lock().get(&peer).map(|(_, reached)| reached.clone()).unwrap_or_default()
     }
 
-    /// Whether this start of a peer was accepted before.
+    /// Whether this incarnation of a peer was accepted before.
     pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
         self.accepted
             .lock()
@@ -125,7 +125,8 @@ impl RollbackDetector {
         let member = self
             .advertised_member(facts)
             .map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
-        // If this start of the peer is new, `admit` writes a small file to disk before it returns.
+        // If this incarnation of the peer is new, `admit` writes a small file to disk before it
+        // returns.
         let admitted = known.memory.admit(node_id, start).map_err(|error| {
             let why = leasehold_types::with_causes(&error);
             if matches!(error, AdmitError::Fault(_)) {
@@ -177,15 +178,15 @@ impl RollbackDetector {
         PeerFault::Stopping { why }
     }
 
-    /// Drops the start history of nodes that are not members.
+    /// Drops the boot history of nodes that are not members.
     pub(crate) fn retain_members(&self, members: &BTreeSet<NodeId>) {
         let Some(mut known) = self.known.try_lock() else { return };
         known.memory.retain_members(members);
         self.accepted.lock().retain(|node_id, _| members.contains(node_id));
     }
 
-    /// The latest starts of the other members, for a heartbeat to the peer `to`, and the version of
-    /// this list. `None` if that peer has this version already (`sent`).
+    /// The latest boot records of the other members, for a heartbeat to the peer `to`, and the
+    /// version of this list. `None` if that peer has this version already (`sent`).
     pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::Facts>)> {
         let known = self.known.try_lock().filter(|known| known.starts_version != sent)?;
         let starts =
@@ -193,7 +194,7 @@ impl RollbackDetector {
         Some((known.starts_version, starts.collect()))
     }
 
-    /// How far the logs of the other members are synced, for a heartbeat to the peer `to`.
+    /// The synced log positions of the other members, for a heartbeat to the peer `to`.
     pub(crate) fn peer_positions(&self, to: NodeId) -> Vec<pb::PeerReach> {
         let Some(known) = self.known.try_lock() else { return Vec::new() };
         let reach = known.others(to).map(|(id, start, reached)| {
@@ -203,8 +204,8 @@ impl RollbackDetector {
         reach.collect()
     }
 
-    /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a
-    /// report about an unknown run, because that run may have used another disk.
+    /// Records the members' synced log positions that the leader reports. Ignores a position with
+    /// an unknown boot id, because it may refer to another disk.
     pub(crate) fn record_positions(&self, reported: &[pb::PeerReach]) {
         let Some(known) = self.known.try_lock() else { return };
         for pb::PeerReach { node_id, boot_id, reached } in reported {
@@ -227,8 +228,8 @@ impl RollbackDetector {
         })
     }
 
-    /// Writes to disk what a leader knows about the latest starts of the other members. So this
-    /// node can refuse an old copy of a member's disk even if it never talked to that member.
+    /// Persists the members' boot records that the leader reports. So this node can refuse an old
+    /// copy of a member's disk even if it never talked to that member.
     pub(crate) fn record_starts(&self, reported: &[pb::Facts]) -> Result<(), PeerFault> {
         for facts in reported.iter().filter(|facts| facts.node_id != self.own.node_id().0) {
             let start = parse_start(facts)?;

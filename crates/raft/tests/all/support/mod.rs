@@ -169,7 +169,7 @@ impl Cluster {
         &self.nodes[&id]
     }
 
-    /// A call from one node to another, as the first one would send it.
+    /// Builds the call metadata that node `from` would send to node `to`.
     pub fn call(&self, from: u64, to: u64) -> pb::Call {
         call(self.node(from), self.node(to).own())
     }
@@ -224,7 +224,7 @@ pub async fn init(nodes: impl Iterator<Item = &Node>) {
     nodes[0].init(members).await.expect("all are up, and on empty disks");
 }
 
-/// A call as `from` would send it to `to`.
+/// Builds the call metadata that `from` would send to `to`.
 pub fn call(from: &Node, to: &Member) -> pb::Call {
     pb::Call { from: Some(from.peer_handler().facts()), to_node_id: to.node_id().0 }
 }

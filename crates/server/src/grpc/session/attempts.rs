@@ -50,7 +50,7 @@ pub(super) type Completion = (Attempt, Result<Outcome, Fault>);
 
 /// The unanswered requests of one session, and their limits.
 pub(super) struct Attempts {
-    /// The slab has keys of its own, because a client may use a number twice.
+    /// Keyed by slab index, because a client may reuse an attempt number.
     in_flight: Slab<Attempt>,
     outcomes: Outcomes,
     renewals: usize,

@@ -1,5 +1,4 @@
-//! A backoff for reading: after it refused a request with `QUEUE_FULL`, a session reads nothing for
-//! a short time.
+//! Read backoff: a session briefly stops reading after it refuses a request with `QUEUE_FULL`.
 //!
 //! Refusing a request costs the node more than sending it costs the client. During the pause,
 //! HTTP/2 flow control stops a client that keeps sending. Responses and pushed events continue.
@@ -14,7 +13,7 @@ pub(super) const SHORTEST: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_millis(200);
 
 /// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a
-/// little. So a client that has every second request refused is slowed down too.
+/// little. So a client is throttled even if only half of its requests are refused.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     /// The end of the pause. `None` if there is none.
@@ -38,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_lengthen_the_pause_up_to_its_limit_and_accepted_requests_shorten_it() {
+    fn backoff_grows_on_refusals_up_to_a_limit_and_shrinks_on_success() {
         let (mut backoff, now) = (Backoff::default(), Instant::now());
         let mut pause_after = |successes| {
             (0..successes).for_each(|_| backoff.on_success());

@@ -4,11 +4,12 @@
 //! continue meanwhile.
 //!
 //! The task reads requests even while the client does not read its responses. After it has refused
-//! a request with `QUEUE_FULL`, it reads nothing for a moment ([`Backoff`]). When an error has
-//! ended the session, it discards the remaining requests.
+//! a request with `QUEUE_FULL`, it briefly stops reading ([`Backoff`]). When an error has ended the
+//! session, it discards the remaining requests.
 //!
-//! A full node refuses no session, because the new one may be a holder's. It evicts sessions
-//! without a live claim. An evicted session still answers the requests that it has read.
+//! A node at its session limit still accepts new sessions, because they may belong to lease
+//! holders. The node evicts sessions without a live claim. An evicted session still answers the
+//! requests that it has read.
 //!
 //! The client numbers its requests (`attempt`), and each response has the number of its request.
 //! The node does not check whether a number was used before.
@@ -52,8 +53,8 @@ use released_tokens::ReleasedTokens;
 use replies::Replies;
 pub(crate) use replies::ReplyStream;
 
-/// After this many commands and renewed claims, the session lets other tasks run, because a client
-/// that renews thousands of leases at a time must not delay other clients.
+/// After this many commands and renewed claims, the session yields to the scheduler, because a
+/// client that renews thousands of leases at a time must not delay other clients.
 const ITEMS_PER_TURN: usize = 256;
 
 /// A session takes this many subscriptions from the quota at a time. The first batch needs no
@@ -125,11 +126,11 @@ struct Session {
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
     permit: PoolPermit,
-    /// The bytes of `attempts` and `released_tokens` that the port has counted.
+    /// The bytes of `attempts` and `released_tokens` already charged to the memory limit.
     overhead: usize,
 }
 
-/// The claims whose events the client gets.
+/// The claims that the client is subscribed to.
 #[derive(Default)]
 struct Subscriptions {
     claims: HashMap<RequestId, Subscription>,
@@ -137,10 +138,10 @@ struct Subscriptions {
     permits: Vec<QuotaPermit>,
 }
 
-/// A claim whose events the client gets.
+/// A subscription to the events of one claim.
 #[derive(Debug, Default)]
 struct Subscription {
-    /// Whether the client has presented the request id on this stream. It has not if it only
+    /// Whether the client has presented the request id on this stream. False if the client only
     /// renewed the lease by its token.
     is_known: bool,
     /// The resource and the revision of the last response, as long as the claim waits.
@@ -148,7 +149,7 @@ struct Subscription {
 }
 
 impl Subscriptions {
-    /// Remembers a live claim. Returns true if it is new, so that the hub must learn of it.
+    /// Tracks a live claim. Returns true if it is new and must be registered with the hub.
     fn add(
         &mut self,
         context: &Context,
@@ -173,7 +174,7 @@ impl Subscriptions {
         self.claims.len() > before
     }
 
-    /// Forgets a claim that has ended. Gives memory and quota back when most of the map is empty.
+    /// Forgets a claim that has ended. Frees memory and quota when most of the map is empty.
     fn remove(&mut self, request: &RequestId) -> Option<Subscription> {
         let needed = self.claims.len().div_ceil(SUBSCRIPTIONS_PER_PERMIT) + 1;
         if self.permits.len() > 4 * needed {
@@ -244,15 +245,15 @@ impl Session {
         Ok(self.pipeline.admission.refuse_when_stopping()?)
     }
 
-    /// Whether the session must let other tasks run after `items`. It does so earlier while its
-    /// address is over its work budget, because thousands of sessions could each do
-    /// [`ITEMS_PER_TURN`] items at once.
+    /// Whether the session must yield after `items`. It yields earlier while its address is over
+    /// its work budget, because thousands of sessions could each do [`ITEMS_PER_TURN`] items at
+    /// once.
     fn should_yield(&self, items: usize) -> bool {
         items >= ITEMS_PER_TURN || items >= BURST_ITEMS.value && self.context.call.is_bursting()
     }
 
     /// Handles this request and others that have arrived, up to [`ITEMS_PER_TURN`] items. Returns
-    /// their number. `first` is an error if the message is too large or the connection broke.
+    /// the item count. `first` is an error if the message is too large or the connection broke.
     fn on_requests(
         &mut self,
         first: Result<Option<pb::SessionRequest>, Status>,
@@ -350,7 +351,7 @@ impl Session {
     }
 
     /// Answers this request and others that are complete, up to [`ITEMS_PER_TURN`] items. Returns
-    /// their number. Subscribes to their claims with one message to the hub.
+    /// the item count. Subscribes to their claims with one message to the hub.
     async fn on_completions(
         &mut self,
         first: Completion,
@@ -422,7 +423,7 @@ impl Session {
         (attempt.encode)(&outcome)
     }
 
-    /// Ends the claims that wait for a resource that the client may not hold any more.
+    /// Withdraws the waiting claims for which the client has lost the `hold` permission.
     fn withdraw_forbidden(&self) {
         for (request, (resource, _)) in self.subscriptions.waiting() {
             self.pipeline.withdraw_if_forbidden(&self.context, resource, request);
@@ -436,8 +437,8 @@ impl Session {
         }
     }
 
-    /// Handles this event and others that have arrived, up to [`ITEMS_PER_TURN`]. Returns their
-    /// number.
+    /// Handles this event and others that have arrived, up to [`ITEMS_PER_TURN`]. Returns the event
+    /// count.
     fn on_events(&mut self, first: &Event, replies: &Replies) -> Result<usize, Problem> {
         self.on_event(first, replies)?;
         let mut items = 1;
@@ -480,7 +481,7 @@ impl Session {
     }
 
     /// Sends the leader and the members to the client. Ends the session if this node is no longer a
-    /// member, so that the client goes to another one immediately.
+    /// member, so that the client switches nodes immediately.
     async fn welcome(&mut self, replies: &Replies) -> Result<(), Problem> {
         let Pipeline { node, settings, .. } = &*self.pipeline;
         let memory_ms = node.query(|state| state.settings().ended_memory_ms).await;

@@ -1,8 +1,8 @@
 //! The leases that a session released itself.
 //!
-//! Their end events are not pushed, because the response to the release says the same. Otherwise,
-//! every fifth message to a client that acquires and releases a lease would be redundant. If the
-//! response is lost, the client retries the release.
+//! The end events of these leases are not pushed, because the release response has the same
+//! information. Otherwise, every fifth message to a client that acquires and releases a lease would
+//! be redundant. If the response is lost, the client retries the release.
 
 use std::collections::VecDeque;
 

@@ -2,7 +2,7 @@
 //!
 //! Queued replies count against the memory limit of the connection. At the limit, the stream ends
 //! with an error, because a client that does not read must not fill this node's memory. The session
-//! never waits for room, because that would delay the client's renewals.
+//! never waits for queue capacity, because that would delay the client's renewals.
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_api::Problem;
@@ -42,7 +42,7 @@ pub(super) fn replies(call: CallInfo) -> (Replies, ReplyStream) {
 }
 
 impl Replies {
-    /// Adds a reply to the queue. `attempt` is 0 for a message that answers no request.
+    /// Adds a reply to the queue. `attempt` is 0 for a pushed message.
     ///
     /// # Errors
     /// Fails if the client does not read its responses. End the stream with the returned error.

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 
-/// The timeout of every wait in these tests. Only a bug takes this long.
+/// The timeout of every wait in these tests. Reaching it indicates a bug.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest ttl that these clusters allow.
@@ -112,8 +112,8 @@ impl Cluster {
         if self.access_file().exists() {
             text += &format!("access = {:?}\n", self.access_file());
         }
-        // The deadlines of calls follow from these times. A single node needs no quick election,
-        // and its tests rarely retry.
+        // Call deadlines are derived from these timings. A single node does not need fast
+        // elections, and its tests rarely retry.
         if self.nodes.len() == 1 {
             text += "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n";
         }
@@ -205,7 +205,7 @@ impl Cluster {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].running.is_some())
     }
 
-    /// Waits until all running nodes know the same leader and the leader answers. Returns the
+    /// Waits until all running nodes know the same leader and the leader responds. Returns the
     /// leader.
     pub(crate) async fn wait_for_leader(&self) -> usize {
         eventually("the nodes agree on a leader", async || {

@@ -10,18 +10,18 @@ use tokio_postgres::{Client, Error, Row, Statement};
 
 use super::error::{ConnectError, TransactionError, explain};
 
-/// The settings of each transaction. None outlives it, because a pooler can give the session to
-/// another application.
+/// The settings of each transaction. They are transaction-local, because a pooler can give the
+/// session to another application.
 ///
 /// * The owner of the database chooses the default search path, and its functions must not run with
 ///   the privileges of the store.
 /// * The wait for the standby must not depend on the user's settings, nor be cut short.
-/// * The tables have indexes for every statement, but the planner prefers to read small tables
-///   whole, and would keep this plan when they have grown. JIT is off, because the estimated cost
+/// * The tables have indexes for every statement, but the planner prefers sequential scans on small
+///   tables, and would keep this plan when they have grown. JIT is off, because the estimated cost
 ///   of a disabled plan would trigger it.
 /// * Each statement is planned once, because its best plan does not depend on its arguments.
-/// * A transaction waits for a lock only if another has just created the same resource, and must
-///   not hold up all others.
+/// * A transaction waits for a lock only if another transaction has just created the same resource.
+///   That wait must not block all other requests.
 /// * A frozen store must not keep its locks, because the other stores need them.
 pub(super) const SETTINGS: &str = "
     set local statement_timeout = 0;
@@ -43,11 +43,11 @@ pub(super) type Connection = Arc<Session>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) sql: Statements,
-    /// How many warnings the server has sent. They come before the response that they are about.
+    /// How many warnings the server has sent. A warning arrives before its statement's response.
     pub(super) warnings: Arc<AtomicU64>,
     /// Whether `wait_for_mark` has begun the next transaction.
     pub(super) holds_mark: AtomicBool,
-    /// The setting `postgres.single`.
+    /// The `postgres.single` setting.
     pub(super) single: bool,
     /// The server's `synchronous_standby_names` when the session began.
     pub(super) standbys: String,
@@ -55,7 +55,7 @@ pub(super) struct Session {
     pub(super) timeline: u64,
     /// Whether `default_transaction_read_only` was on when the session began.
     pub(super) is_read_only: bool,
-    /// The `database_id` of the statement `state` when the session began.
+    /// The `database_id` of the `state` statement when the session began.
     pub(super) database_id: u64,
 }
 
@@ -135,18 +135,18 @@ macro_rules! statements {
 }
 
 statements! {
-    /// Locks the high-water marks of resources, except those that others have locked.
+    /// Locks the high-water marks of resources, skipping locked rows.
     lock: "select resource, token, store_sequence, revision, answer from leasehold.mark
            where resource = any($1) order by resource for update skip locked";
-    /// Waits for the lock on one mark.
+    /// Waits for the lock on one high-water mark.
     lock_one: "select from leasehold.mark where resource = $1 for update";
-    /// Waits for a transaction that inserts the first mark of a resource.
+    /// Waits for a transaction that inserts the first high-water mark of a resource.
     lock_name: "select pg_advisory_xact_lock(hashtextextended($1, 7300))";
-    /// Reserves the names of new resources, and returns those that others have reserved. `fence`
-    /// does the same.
+    /// Reserves the names of new resources, and returns the names that other transactions have
+    /// reserved. `fence` does the same.
     locked_names: "select n.resource from unnest($1::text[]) as n(resource)
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
-    /// Which of these resources have a mark.
+    /// Which of these resources have a high-water mark.
     known: "select resource from leasehold.mark where resource = any($1)";
     /// Settings and counters of the whole store. A restored dump has the same id, but a new table.
     state: "select database_id # tableoid::bigint as database_id, cluster_id, resets,
@@ -164,11 +164,11 @@ statements! {
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
             from unnest($1::text[], $2::text[]) as u(resource, key), lateral (
               select * from leasehold.value where resource = u.resource and key = u.key limit 1) v";
-    /// Inserts new marks. Fails if another transaction has inserted one of them.
+    /// Inserts new high-water marks. Fails if another transaction has inserted one of them.
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
                 select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
-    /// Changes marks ($1 to $5) and sets values ($6 to $10). A new token resets the sequence of
-    /// `fence`.
+    /// Changes high-water marks ($1 to $5) and sets values ($6 to $10). A new token resets the
+    /// sequence of `fence`.
     ///
     /// It changes existing rows by upserts. An update would need a join, and the planner can choose
     /// a slow one.
@@ -191,8 +191,8 @@ statements! {
                lateral (select ctid from leasehold.value
                         where resource = d.resource and key = d.key limit 1) as found
              where v.ctid = found.ctid";
-    /// Reads a resource's mark and at most $5 keys that are >= $2, > $3 and < $4. Values beyond the
-    /// first $6 bytes are null.
+    /// Reads a resource's high-water mark and at most $5 keys that are >= $2, > $3 and < $4. Values
+    /// beyond the first $6 bytes are null.
     read: "select m.token, m.store_sequence, v.key, v.version, v.token,
                   case when v.total <= $6 then v.bytes end
            from (select) as one left join leasehold.mark m on m.resource = $1
@@ -211,7 +211,7 @@ statements! {
                    select from pg_proc where pronamespace = 'leasehold'::regnamespace
                    and proname = 'fence' and strpos(prosrc, 'leasehold.last_prune') > 0)
                  from leasehold.store for update";
-    /// Raises the floor of the prefix $1 to $3, in place of lower floors up to $2.
+    /// Raises the floor of the prefix $1 to $3, and replaces the lower floors of prefixes up to $2.
     raise_prefix_floor: "with replaced as (
                            delete from leasehold.prefix_floor
                            where prefix > $1 and prefix < $2 and floor <= $3),
@@ -224,11 +224,11 @@ statements! {
     /// The first $4 marks whose resource is >= $1, > $2 and < $3.
     examine: "select resource from leasehold.mark
               where resource >= $1 and resource > $2 and resource < $3 order by resource limit $4";
-    /// Locks the marks in $1 whose token is below $2, skipping locked rows.
+    /// Locks the high-water marks in $1 whose token is below $2, skipping locked rows.
     lock_old: "select resource from leasehold.mark where resource = any($1) and token < $2
                for update skip locked";
-    /// Deletes the locked marks whose resources have no values, and returns their count. Later
-    /// writes to these resources never reuse a version.
+    /// Deletes the locked high-water marks whose resources have no values, and returns their count.
+    /// Later writes to these resources never reuse a version.
     delete_marks: "with deleted as (
                      delete from leasehold.mark m where resource = any($1) and not exists (
                        select from leasehold.value v where v.resource = m.resource)
@@ -236,9 +236,10 @@ statements! {
                    update leasehold.store set first_revision =
                      greatest(first_revision, (select max(revision) from deleted))
                    returning (select count(*) from deleted)";
-    /// Keeps the invariant that no value has a larger token than its resource's mark.
+    /// Keeps the invariant that no value has a larger token than its resource's high-water mark.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
-    /// The transactions that lock or change marks now, and those of them that are still open.
+    /// Lists the transactions that lock or change high-water marks, and later checks which are
+    /// still open.
     writers: "select coalesce(array_agg(distinct virtualtransaction), '{}') from pg_locks
               where relation = 'leasehold.mark'::regclass and pid <> pg_backend_pid()
                 and database = (select oid from pg_database where datname = current_database())

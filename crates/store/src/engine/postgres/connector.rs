@@ -1,4 +1,4 @@
-//! Finds the server to use among those of `postgres.url`, and checks that it meets the store's
+//! Finds the server to use among the hosts in `postgres.url`, and checks that it meets the store's
 //! requirements.
 
 use std::future::poll_fn;
@@ -30,15 +30,15 @@ const CONNECT_MAX: Duration = Duration::from_secs(30);
 /// The shortest time between two attempts to connect to one server. A new attempt does not end the
 /// earlier ones.
 const ROUND: Duration = Duration::from_secs(3);
-/// After a primary has responded, how long other servers get to show that it is stale. A quarter of
-/// the primary's connection time is added.
+/// How long to wait for a newer primary after the first primary has responded. A quarter of the
+/// primary's connection time is added.
 const OTHERS_MAX: Duration = Duration::from_millis(300);
 /// After this time without a response, the store checks whether another server has taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Limits on the probes that detect a pooler. With high latency, the time limit skips most probes.
 const PROBES_MAX: usize = 20;
 const PROBING_MAX: Duration = Duration::from_millis(200);
-/// PostgreSQL 15 is the first that the statements are tested with.
+/// PostgreSQL 15 is the oldest tested version.
 const VERSION_MIN: i32 = 150_000;
 
 /// Opens connections to the configured database.
@@ -47,7 +47,7 @@ pub(super) struct Connector {
     servers: Arc<[Config]>,
     tls: Option<Tls>,
     single: bool,
-    /// The id that the first connection has found. Later ones must match.
+    /// The database id seen by the first connection. Later connections must see the same id.
     database_id: Arc<OnceLock<u64>>,
     /// The newest timeline of any connection.
     timeline: Arc<AtomicU64>,
@@ -68,11 +68,11 @@ impl Connector {
     }
 
     /// Returns `idle` if it can still be used. Otherwise connects to the server that accepts
-    /// writes. If there is none, a standby will do unless `for_writes`.
+    /// writes. If there is none, falls back to a standby unless `for_writes` is set.
     ///
     /// An old primary can wake up after a failover, and accept connections again. Each failover
-    /// begins a new timeline with a larger number, so the store uses the primary with the largest
-    /// one.
+    /// begins a new timeline with a larger number, so the store uses the primary with the highest
+    /// timeline.
     pub(super) async fn connect(
         &self,
         idle: Option<Connection>,
@@ -91,7 +91,7 @@ impl Connector {
         let (mut asked, mut open) = (FuturesUnordered::new(), vec![0; self.servers.len()]);
         let (mut best, mut failed) = (None::<Session>, None);
         for round in 1_u32.. {
-            // Each unanswered attempt doubles the time until the next one to its server.
+            // Each unanswered attempt doubles the retry delay for that server.
             for (at, open) in open.iter_mut().enumerate() {
                 if round.is_multiple_of(1 << *open) {
                     *open += 1;
@@ -123,7 +123,7 @@ impl Connector {
             if is_found || asked.is_empty() || began.elapsed() >= CONNECT_MAX {
                 break;
             }
-            warn!("a host in postgres.url has not answered for {:.1?}", began.elapsed());
+            warn!("a host in postgres.url has not responded for {:.1?}", began.elapsed());
         }
         let newest = self.timeline.load(Ordering::SeqCst);
         let Some(new) = best.filter(|new| !for_writes || new.timeline >= newest.max(1)) else {
@@ -230,7 +230,7 @@ impl Connector {
         sleep(ANSWER_MAX).await;
         warn!(
             waited = ?began.elapsed(),
-            "the database does not answer; if commits wait for a standby, start one (see \
+            "the database does not respond; if commits wait for a standby, start one (see \
              pg_stat_replication)"
         );
         let newest = self.connect_from(session.timeline + 1).await;
@@ -243,8 +243,9 @@ impl Connector {
     }
 }
 
-/// Asks for the server's version, its encoding, its timeline and a number that identifies the
-/// database. If the user is privileged, also asks for another role that owns a part of the fence.
+/// Queries the server's version, its encoding, its timeline and a number that identifies the
+/// database. If the user is privileged, also checks whether another role owns any of the fencing
+/// objects.
 fn server_info_query() -> String {
     let ownership = leasehold_fence::POSTGRESQL.split("-- <ownership query>").nth(1);
     let ownership = ownership.expect("the file has this line before and after the query");
@@ -270,8 +271,8 @@ async fn supports_prepared_statements(client: &Client, other: &Client) -> Result
     let (first, until) = (session_of(client).await?, Instant::now() + PROBING_MAX);
     for _ in 0..PROBES_MAX {
         if session_of(client).await? != first || session_of(other).await? == first {
-            // A pooler that manages statements gives them its own names. Those of the driver are
-            // s0, s1 and so on.
+            // A pooler that manages statements renames them. The driver's names are s0, s1 and so
+            // on.
             let is_renamed = "select exists (select from pg_prepared_statements
                               where statement = current_query() and name !~ '^s[0-9]+$')";
             begin(client, READ_ONLY).await?;

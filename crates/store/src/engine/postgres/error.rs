@@ -8,11 +8,11 @@ use tokio_postgres::error::{Severity, SqlState};
 
 use crate::fault::StorageFault;
 
-const POOLER: &str = "postgres.url names a connection pooler that does not keep prepared \
+const POOLER: &str = "postgres.url points to a connection pooler that does not keep prepared \
                       statements: connect to PostgreSQL directly, use `pool_mode = session`, or \
                       set `max_prepared_statements` in PgBouncer 1.21 or later";
-const READ_ONLY: &str = "the database is read-only, so the store accepts no writes; to allow them, \
-                         switch `default_transaction_read_only` off there";
+const READ_ONLY: &str = "the database is read-only, so the store cannot accept writes; to allow \
+                         them, switch `default_transaction_read_only` off there";
 const RESTORED: &str = "after a restore, the newest marks are lost: first run `select \
                         leasehold.raise_floor(TOKEN)` with the token of a new lease, and then \
                         restart the store";
@@ -27,7 +27,7 @@ pub(super) enum ConnectError {
     Standby,
     /// The primary has an older timeline than one that the store has used.
     #[error(
-        "a host in postgres.url was replaced in a failover, and its successor does not answer; \
+        "a host in postgres.url was replaced in a failover, and the new primary does not respond; \
          {RESTORED}"
     )]
     Replaced,
@@ -35,22 +35,23 @@ pub(super) enum ConnectError {
     Permissions(#[source] Error),
     #[error("no host in postgres.url can be used: {}", explain_connect(.0))]
     Connect(Error),
-    #[error("no host in postgres.url answers within {0:.1?}")]
+    #[error("no host in postgres.url responded within {0:.1?}")]
     Silence(Duration),
     #[error(
-        "the database lacks the tables of the store, or they are emptied or of another version: \
-         run `leasehold data install-sql URL` as their owner"
+        "the store's tables are missing, truncated or from another version: run `leasehold data \
+         install-sql URL` as their owner"
     )]
     Tables(#[source] Option<Error>),
     #[error(
-        "the database does not wait for a standby, so writes would be lost with the primary: set \
-         `synchronous_standby_names` there, or `postgres.single = true` here if it has no standby"
+        "the database does not wait for a standby, so writes would be lost if the primary fails: \
+         set `synchronous_standby_names` in PostgreSQL, or `postgres.single = true` in the store's \
+         config if there is no standby"
     )]
     Single,
     #[error("{READ_ONLY}")]
     ReadOnly,
     #[error(
-        "the servers of postgres.url do not have the same database: name only a primary and its \
+        "the servers in postgres.url do not have the same database: list only a primary and its \
          standbys; {RESTORED}"
     )]
     OtherDatabase,
@@ -89,7 +90,7 @@ fn is_from_pooler(error: &Error) -> bool {
     error.as_db_error().is_some_and(|error| match *error.code() {
         SqlState::DUPLICATE_PSTATEMENT | SqlState::INVALID_SQL_STATEMENT_NAME => true,
         // PgBouncer uses this one code for all of its own errors, so only the text tells them
-        // apart. It chooses only the advice, and nothing else depends on it.
+        // apart. The match affects only the advice in the error message.
         SqlState::PROTOCOL_VIOLATION => error.message().contains("pooling mode"),
         _ => false,
     })
@@ -131,8 +132,8 @@ pub(super) fn explain(error: &Error) -> String {
 /// Why a whole transaction failed.
 #[derive(Debug)]
 pub(super) enum TransactionError {
-    /// The database has refused the transaction. Nothing was applied. Another transaction can be
-    /// the cause, or one of the requests.
+    /// The database has refused the transaction. Nothing was applied. The cause can be a concurrent
+    /// transaction or one of the requests.
     RolledBack(String),
     /// The connection cannot be used any more.
     Lost(Fault),

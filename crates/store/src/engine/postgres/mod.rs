@@ -1,16 +1,16 @@
-//! The engine "postgres": the data lives in a PostgreSQL database, and the store is stateless. So
+//! The "postgres" engine: the data lives in a PostgreSQL database, and the store is stateless. So
 //! any number of stores can serve one database.
 //!
 //! `crates/fence/postgresql.sql` creates the tables. A transaction locks the high-water marks of
 //! its resources, then [`crate::rules`] evaluates the requests, as for every engine. No decision
-//! rests on what another transaction could still change or lose:
+//! depends on data that another transaction could still change or lose:
 //!
 //! * A mark is locked before anything else is read, and each statement sees what was committed
 //!   before it began.
-//! * Repeated writes and reads with a token lock the mark as well. So their answers wait until all
-//!   that they depend on is as durable as any commit.
-//! * A commit that raises a warning counts as unknown. PostgreSQL warns, but reports success, if
-//!   the wait for the standby was cancelled. The store itself never cancels anything.
+//! * Retried writes and reads with a token lock the high-water mark as well. So their responses
+//!   wait until the data that they depend on is durable.
+//! * A commit that raises a warning has an unknown outcome. PostgreSQL warns, but reports success,
+//!   if the wait for the standby was cancelled. The store itself never cancels anything.
 
 mod connection;
 mod connector;
@@ -55,7 +55,7 @@ const ADOPT_TRIES: u32 = 250;
 /// How long table sizes are cached, because computing them scans every row.
 const SIZES_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long a stopping store waits for the last commits. They can wait forever if no standby
-/// answers.
+/// responds.
 const STOP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -66,15 +66,16 @@ struct Postgres {
     reads: FairSemaphore,
     /// Reads with a token have their own limit, because they may wait for a standby.
     fenced_reads: FairSemaphore,
-    /// Half of these reads may wait for a locked mark, so that reads of other resources continue.
+    /// Half of these reads may wait for a locked high-water mark, so that reads of other resources
+    /// continue.
     lock_waits: Arc<Semaphore>,
     sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
 }
 
-/// The result of the statement `sizes`, with the time and the number of resets when it ran.
+/// The result of the `sizes` statement, with the time and the number of resets when it ran.
 type Sizes = (Instant, u64, [u64; 4]);
 
-/// Checks the section `[postgres]`, without a connection.
+/// Checks the `[postgres]` section, without a connection.
 pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
     servers::configure(config).map(drop)
 }
@@ -148,7 +149,8 @@ impl Engine for Postgres {
         Ok(Lookup::Page(page))
     }
 
-    /// In a transaction of its own, each read would lock the mark for a whole commit.
+    /// Batch the reads, because separate transactions would each lock the high-water mark for a
+    /// whole commit.
     async fn read_in_group(
         &self,
         source: Source,
@@ -224,13 +226,13 @@ impl Engine for Postgres {
 
     async fn stop(&self) {
         if tokio::time::timeout(STOP_MAX, self.queue.close()).await.is_err() {
-            warn!("the database does not answer; clients must retry their last writes");
+            warn!("the database does not respond; clients must retry their last writes");
         }
     }
 }
 
 impl Postgres {
-    /// Raises the mark and reads a large page, in a transaction of its own.
+    /// Raises the high-water mark and reads a large page, in its own transaction.
     async fn raise_and_read(
         &self,
         source: Source,
@@ -265,9 +267,9 @@ impl Postgres {
         Err(busy().into())
     }
 
-    /// Runs `work` on a connection, in a task of its own. A client can give up while a commit waits
-    /// for a standby, but its connection must not be closed then: the server would keep its
-    /// process, and repeated requests could exhaust its connection limit.
+    /// Runs `work` on a connection, in its own task. A client can give up while a commit waits for
+    /// a standby, but its connection must not be closed then: the server would keep its process,
+    /// and repeated requests could exhaust its connection limit.
     async fn run<T: Send + 'static, F>(
         &self,
         source: Source,
@@ -295,8 +297,8 @@ impl Postgres {
     }
 }
 
-/// Binds the store to another cluster. New transactions see the new floor immediately. This waits
-/// for those that have read the old one, without holding up others.
+/// Binds the store to another cluster. New transactions see the new floor immediately. This
+/// function waits for transactions that have read the old floor, without blocking new ones.
 async fn adopt(
     connection: Connection,
     request: Request,

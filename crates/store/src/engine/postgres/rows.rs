@@ -14,7 +14,7 @@ use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Entry, Metadata, Page, Query, Record};
 
-/// Reads the result of the statement `state`.
+/// Reads the result of the `state` statement.
 pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
     let cluster_id = state.get::<_, Option<&str>>("cluster_id").map(ClusterId::new).transpose();
     Ok(Metadata {
@@ -32,7 +32,7 @@ pub(super) type PageLimits = (usize, usize);
 /// The largest page that the API allows.
 pub(super) const WHOLE_PAGE: PageLimits = (usize::MAX, PAGE_BYTES_MAX);
 
-/// Reads a page, and the mark of its resource.
+/// Reads a page, and the high-water mark of its resource.
 pub(super) async fn read_page(
     session: &Session,
     query: &Query,
@@ -83,7 +83,7 @@ impl LockedRows {
             };
             rows.records.insert(resource, record);
         }
-        // A value without a locked mark is being deleted, or has been.
+        // Skip values without a locked high-water mark, because they are deleted or being deleted.
         for row in stats.iter().filter(|row| rows.records.contains_key::<str>(row.get(0))) {
             let stat = ValueStat { version: number(row, 2), bytes: number(row, 3) };
             rows.stats.entry(row.get(0)).or_default().insert(row.get(1), stat);
@@ -91,7 +91,7 @@ impl LockedRows {
         Ok(rows)
     }
 
-    /// Takes the result of the statement `floors`.
+    /// Takes the result of the `floors` statement.
     pub(super) fn set_floors(&mut self, floors: &[Row]) {
         self.floors = floors.iter().map(|row| (row.get(0), Floor::new(number(row, 1)))).collect();
     }
@@ -124,7 +124,7 @@ pub(super) struct Columns<'a> {
     deleted: Values<'a>,
 }
 
-/// Resources, tokens, sequences, revisions and answers.
+/// Resources, tokens, sequences, revisions and responses.
 type Marks<'a> = (Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<i64>, Vec<Vec<u8>>);
 /// Resources, keys, versions, tokens and bytes.
 type Values<'a> = (Vec<&'a str>, Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<&'a [u8]>);

@@ -1,4 +1,4 @@
-//! Checks the section `[postgres]`, and builds the driver's config for each server.
+//! Checks the `[postgres]` section, and builds the driver's config for each server.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,15 +12,15 @@ use super::tls::Tls;
 use super::url::{self, DRIVER_OPTIONS, Options, bad_url, not_a_url};
 use crate::engine::PostgresConfig;
 
-/// A connection that was silent for this long is probed, every second, and is closed after four
+/// A connection that was idle for this long is probed, every second, and is closed after four
 /// probes without a reply.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Where Debian, Red Hat and macOS keep the CAs of the system.
+/// Where Debian, Red Hat and macOS keep the system CA bundle.
 const SYSTEM_CAS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Returns one config for each server. With a shared config, a server that accepts a connection but
-/// does not answer would keep the driver from trying the next one.
+/// does not respond would keep the driver from trying the next one.
 pub(super) fn configure(config: &PostgresConfig) -> Result<(Vec<Config>, Option<Tls>), BadField> {
     let options = url::parse(config.url.as_deref().ok_or_else(|| not_a_url("nothing"))?)?;
     let hosts = options.get("host").or(options.get("hostaddr"));
@@ -82,7 +82,7 @@ fn choose_tls(
         "disable" => return Ok(None),
         "allow" | "prefer" if !needs_tls && servers.iter().all(is_local) => return Ok(None),
         "allow" | "prefer" | "require" | "verify-full" => true,
-        // An attacker can get a certificate for its own name from a CA of the system.
+        // An attacker can get a certificate for its own name from a public CA.
         "verify-ca" => ca.or(file).is_none(),
         _ => return Err(bad_url("an unknown sslmode", "verify-full, verify-ca or disable")),
     };
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms_give_the_same_servers() {
+    fn all_connection_string_formats_parse_to_the_same_servers() {
         for text in [
             r"postgresql://u%40x:a?b='%20\@db:7,[::1]/d?sslmode=disable&connect_timeout=1",
             r"postgres://old:1/e?host=db,::1&port=7,&dbname=d&sslmode=disable&user=u@x&password=a?b=' \",
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_that_the_store_cannot_follow_is_named_without_its_value() {
+    fn an_unsupported_option_is_reported_without_its_value() {
         for key in ["sslcert", "gssencmode", "target_session_attrs", "port", "sslmode", "novel"] {
             let refused = read(&format!("postgresql://u:secret@localhost?{key}=secret"));
             let said = refused.expect_err(key).to_string();

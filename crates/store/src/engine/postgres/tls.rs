@@ -63,15 +63,15 @@ impl Tls {
 /// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual
 /// relies on:
 ///
-/// * A certificate that is itself in the file of the CA needs no issuer. It may be a CA, or have
-///   X.509 version 1.
-/// * The common name counts if the certificate has no DNS name.
+/// * A certificate that is itself in the CA file needs no issuer. It may be a CA, or have X.509
+///   version 1.
+/// * The common name is used if the certificate has no DNS name.
 #[derive(Debug)]
 struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Whether the certificate must name the host.
+    /// Whether the certificate must match the host name.
     checks_name: bool,
 }
 
@@ -130,7 +130,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // rustls cannot take the key from a certificate of version 1.
+        // rustls cannot extract the public key from an X.509 v1 certificate.
         match CertificateFields::read(certificate).filter(|_| self.is_trusted(certificate)) {
             Some(CertificateFields { key, .. }) => {
                 verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms)
@@ -144,7 +144,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Whether a common name is that of the host. `*` stands for the first label of a DNS name.
+/// Whether a common name matches the host name. `*` stands for the first label of a DNS name.
 fn names_host(name: &str, host: &ServerName<'_>) -> bool {
     match (name.strip_prefix("*."), host) {
         (Some(domain), ServerName::DnsName(host)) => {

@@ -28,11 +28,11 @@ pub(super) const BACKOFF: Duration = Duration::from_millis(2);
 /// if the database is slow, after this time.
 pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
-/// A request that writes no more than this always fits in the transaction, so that large ones
-/// cannot hold it up.
+/// A request that writes no more than this always fits in the transaction, so that large requests
+/// cannot delay it.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// Limit on distinct reads in a transaction, because its writes wait for them. Further reads get no
-/// page.
+/// Limit on distinct reads in a transaction, because its writes wait for them. Further reads are
+/// not served by this transaction.
 const QUERIES_MAX: usize = 48;
 
 /// A request, and what to read at the end of the transaction if the request is accepted.
@@ -85,12 +85,12 @@ pub(super) async fn wait_for_mark(
     Ok(is_locked)
 }
 
-/// Returns false if the resource has no mark.
+/// Returns false if the resource has no high-water mark.
 async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Result<bool, Error> {
     if client.execute(&sql.lock_one, &[&resource]).await? == 1 {
         return Ok(true);
     }
-    // A newly inserted mark is invisible until its transaction commits.
+    // A newly inserted high-water mark is invisible until its transaction commits.
     client.execute(&sql.lock_name, &[&resource]).await?;
     Ok(client.execute(&sql.lock_one, &[&resource]).await? == 1)
 }
@@ -199,7 +199,8 @@ async fn lock(
     let new = Vec::from_iter(resources.iter().filter(|name| !rows.records.contains_key(**name)));
     let mut skips = BTreeMap::new();
     if !new.is_empty() {
-        // The state is read again, because a prune may have deleted one of these marks since.
+        // The state is read again, because a prune may have deleted one of these high-water marks
+        // since.
         let (locked, known, again) = future::join3(
             client.query(&sql.locked_names, &[&new]),
             client.query(&sql.known, &[&new]),
@@ -222,8 +223,7 @@ async fn lock(
     Ok((Group::new(rows, metadata, usize::MAX), skips))
 }
 
-/// Runs one step of a prune, in a transaction of its own. After an error, the connection must be
-/// closed.
+/// Runs one step of a prune, in its own transaction. After an error, the connection must be closed.
 pub(super) async fn prune(
     session: &Session,
     Prune { prefix, floor, cluster_id, after }: &Prune,
@@ -247,7 +247,7 @@ pub(super) async fn prune(
             .map_err(failed);
     }
     if !store.get::<_, bool>(1) {
-        let why = "leasehold.fence() is of an older version, which would accept old tokens after \
+        let why = "leasehold.fence() is from an older version, which would accept old tokens after \
                    a prune: run `leasehold data install-sql URL` as its owner";
         return Err(TransactionError::not_applied(why.into()));
     }
@@ -256,7 +256,8 @@ pub(super) async fn prune(
     let pruned = async {
         client.execute(&sql.raise_prefix_floor, &[prefix, &end, &floor]).await?;
         let examined = names(client.query(&sql.examine, &[prefix, after, &end, &limit]).await?);
-        // Two statements, because only the second one sees all values of the locked marks.
+        // Two statements, because only the second one sees all values of the locked high-water
+        // marks.
         let old = names(client.query(&sql.lock_old, &[&examined, &floor]).await?);
         let deleted = number(&client.query_one(&sql.delete_marks, &[&old]).await?, 0);
         Ok(PruneResult::new(&examined, deleted as usize))
@@ -272,8 +273,8 @@ async fn write_metadata(
     Group { before, metadata, resets, .. }: &Group<LockedRows>,
     adopts: bool,
 ) -> Result<bool, Error> {
-    // A repeated adoption changes nothing. It writes the row again, because only then does its
-    // commit wait for the standby.
+    // A repeated `adopt` rewrites the unchanged row, because a commit waits for the standby only if
+    // it has written something.
     if adopts || metadata.cluster_id != before.cluster_id {
         let [from, to] = [before, metadata].map(|it| it.cluster_id.as_ref().map(ClusterId::as_str));
         if client.execute(&sql.set_cluster, &[&to, &from]).await? == 0 {
@@ -314,8 +315,8 @@ async fn commit(
         all_read,
         session.client.batch_execute("commit"),
         // If an operator empties this setting, PostgreSQL ends the wait for a standby without a
-        // warning. So it is read again, in a message of its own, because a server process reloads
-        // its settings only between two messages.
+        // warning. So it is read again, in its own message, because a server process reloads its
+        // settings only between two messages.
         session.client.query_one(&session.sql.standbys, &[]),
     )
     .await;
@@ -327,7 +328,8 @@ async fn commit(
     let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
     let is_safe = session.waits_for_standby(standbys.get(0));
     if !is_safe || session.warnings.load(Ordering::SeqCst) != warnings {
-        let why = "the commit succeeded, but perhaps no standby has it; see the database log";
+        let why = "the commit succeeded, but may not be replicated to a standby; see the database \
+            log";
         return Err(TransactionError::unknown(why.into()));
     }
     Ok(pages)

@@ -1,7 +1,7 @@
-//! Reads the setting `postgres.url` into options with the names of libpq. The driver's own parser
+//! Reads the `postgres.url` setting into options with the names of libpq. The driver's own parser
 //! refuses many options found in the URLs of hosted databases.
 //!
-//! No error quotes a value, because a typo can move part of the password into any of them.
+//! Errors never include option values, because a typo can move part of the password into any value.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ const IGNORED: &str = "\
     sslcompression ssl_min_protocol_version ssl_max_protocol_version=TLSv1.3 \
     pgbouncer pool_mode supa schema connection_limit pool_timeout statement_cache_size \
     uselibpqcompat currentSchema prepareThreshold connectTimeout targetServerType=primary";
-/// The other options of libpq. An error can always name them, because they are not secret.
+/// The other options of libpq. Errors may include these names, because they are not secret.
 const UNSUPPORTED: &str = "\
     sslcert sslkey sslpassword sslcertmode sslcrl sslcrldir sslsni ssl_max_protocol_version \
     passfile service require_auth requirepeer gssencmode gsslib gssdelegation krbsrvname \
@@ -70,7 +70,8 @@ pub(super) fn parse(text: &str) -> Result<Options, BadField> {
                 return Err(not_a_url("an unknown option right after `password`"));
             }
             _ => {
-                let allowed = "a URL without it: the store does not support it, or not this value";
+                let allowed = "a URL without this option, because the store does not support the \
+                    option or its value";
                 return Err(bad_url(format!("the option `{key}`"), allowed));
             }
         }
@@ -79,8 +80,8 @@ pub(super) fn parse(text: &str) -> Result<Options, BadField> {
     Ok(options)
 }
 
-/// Whether a typo seems to have moved a part of the password here. Errors of the database quote
-/// values, and ours quote keys.
+/// Whether a typo seems to have moved a part of the password here. PostgreSQL's errors include
+/// values, and the store's errors include keys.
 fn may_show_password((key, value): &(String, String)) -> bool {
     let may_have_at = ["user", "options", "application_name", "sslrootcert"].contains(&&**key);
     let is_odd = value.to_lowercase().contains("password=") || value.contains('@') && !may_have_at;

@@ -1,7 +1,7 @@
 //! The writer: one task that applies queued requests in groups, each in one transaction.
 //!
-//! If the database refuses a transaction, the writer tries half of its requests, until it has
-//! isolated the one that fails. So one request cannot hold up all others.
+//! If the database refuses a transaction, the writer bisects the requests to isolate the failing
+//! one. So one request cannot block all others.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -29,8 +29,8 @@ struct Writer {
     connector: Connector,
     connection: Option<Connection>,
     queue: Receiver,
-    /// Each task waits for the mark of a busy resource. It returns the resource, and its connection
-    /// if that holds the lock.
+    /// Each task waits for the high-water mark of a busy resource. It returns the resource, and its
+    /// connection if that holds the lock.
     lock_waits: JoinSet<(String, Option<Connection>)>,
     /// The resources that the tasks in `lock_waits` wait for.
     awaited: BTreeSet<String>,
@@ -131,8 +131,8 @@ impl Writer {
         }
     }
 
-    /// Waits for a mark on an extra connection, because the writes to other resources must
-    /// continue.
+    /// Waits for a high-water mark on an extra connection, because the writes to other resources
+    /// must continue.
     fn start_lock_wait(&mut self, resource: &str) {
         if self.awaited.len() == LOCK_WAITS_MAX || !self.awaited.insert(resource.to_owned()) {
             return;

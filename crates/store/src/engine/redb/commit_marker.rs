@@ -2,8 +2,8 @@
 //! lost commits.
 //!
 //! One bit in redb's file says which of its last two commits is the current one. If that bit flips,
-//! the store goes back by one commit. All checksums are still right, but a high-water mark may have
-//! decreased. An old copy of the file has the same effect.
+//! the store rolls back by one commit. All checksums are still valid, but a high-water mark may
+//! have decreased. An old copy of the file has the same effect.
 //!
 //! So the store also writes the number of each commit to the marker, after the commit is durable
 //! and before its requests are answered. A database that is behind its marker is refused (F1). The
@@ -11,10 +11,10 @@
 //!
 //! Damage to the end of the write-ahead log loses commits, too, because it looks like a torn write.
 //!
-//! The marker is not synced before the responses, because that would cost as much as the commit. It
-//! still survives a crash of the process. The writer syncs it soon afterwards. So commits are lost
-//! unnoticed only if the power fails before that, and the file is damaged as well. A damaged marker
-//! is ignored and written again.
+//! The marker is not synced before responses are sent, because that would cost as much as the
+//! commit. It still survives a crash of the process. The writer syncs it soon afterwards. So
+//! commits are lost unnoticed only if the power fails before that, and the file is damaged as well.
+//! A damaged marker is ignored and written again.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_recorded_last_is_read_back() {
+    fn the_marker_returns_the_last_recorded_commit() {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let path = dir.path().join("marker");
         let (mut marker, nothing) = CommitMarker::open(&path).expect("opens");

@@ -61,7 +61,7 @@ impl DatabaseFile {
     pub(crate) fn on(file: impl StorageBackend, reserve: Arc<Reserve>) -> io::Result<Self> {
         if file.len()? == 0 {
             file.set_len(WAL_BYTES as u64)?;
-            // Zeros are written, because an fsync is slower if it must allocate space.
+            // Preallocate with zeros, because an fsync is slower if it must allocate space.
             file.write(0, &vec![0; WAL_BYTES])?;
         }
         let (file, start) = (Arc::new(file), WAL_BYTES as u64);

@@ -1,4 +1,4 @@
-//! The engine "embedded": redb, in the data directory.
+//! The "embedded" engine: redb, in the data directory.
 //!
 //! * `writer` is the one thread that changes the database, through `storage` and `transaction`.
 //! * `wal` makes small commits durable, until the next checkpoint of redb.
@@ -177,7 +177,7 @@ impl Reader {
         let (database, health) = (self.database.clone(), self.health.clone());
         let location = self.location.clone();
         let done = self.execution.run(move || {
-            // Dropped last: a stop waits for all permits, because the database can be closed only
+            // Dropped last: shutdown waits for all permits, because the database can be closed only
             // when no read uses it.
             let _permit = permit;
             let database = database.upgrade().ok_or_else(|| health.stopped())?;

@@ -82,8 +82,8 @@ pub(crate) fn open_backend(
     prepare(file, path, options, last)
 }
 
-/// Creates the directory if it is missing, and opens the commit marker. The marker's lock keeps
-/// other processes away.
+/// Creates the directory if it is missing, and opens the commit marker. The marker's lock excludes
+/// other processes.
 pub(super) fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
     let opened =
         make_directory(dir).and_then(|()| CommitMarker::open(&directory::commit_marker(dir)));
@@ -112,7 +112,8 @@ pub(super) fn finish_database(dir: &Path, database: Database) -> Result<(), Open
     renamed.and_then(|()| directory::sync(dir)).map_err(OpenError::directory(dir))
 }
 
-/// All checks come before the first transaction, so that a refused start changes nothing.
+/// All checks come before the first transaction, so that a failed startup does not modify the
+/// database.
 fn prepare(
     file: DatabaseFile,
     path: &Path,

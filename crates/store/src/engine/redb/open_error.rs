@@ -35,14 +35,14 @@ pub enum OpenError {
     NotAStore { path: PathBuf },
     #[error(
         "cluster_id: {configured:?} is not allowed: {path} belongs to cluster {pinned:?}; use that \
-         id or other data"
+         id or another data directory"
     )]
     WrongCluster { path: PathBuf, configured: ClusterId, pinned: ClusterId },
     #[error(
         "{path} ends at commit {found}, but it had reached commit {answered}: it is missing, \
-         damaged or an old copy. Put the current file back, or restore a backup. To go on without \
-         either, set `floor` above every token issued so far and delete {marker}; an empty store \
-         then needs `leasehold data adopt`"
+         damaged or an old copy. Put the current file back, or restore a backup. To continue \
+         without either, set `floor` above every token issued so far and delete {marker}; an empty \
+         store then needs `leasehold data adopt`"
     )]
     Behind { path: PathBuf, marker: PathBuf, found: u64, answered: u64 },
     #[error(

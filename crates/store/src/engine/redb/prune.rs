@@ -10,7 +10,8 @@ use crate::engine::group::Group;
 use crate::fault::StorageFault;
 use crate::rules::{Prune, PruneResult, end_of};
 
-/// Raises the floor of the prefix, and deletes marks. Also returns whether a table has changed.
+/// Raises the floor of the prefix, and deletes high-water marks. Also returns whether a table has
+/// changed.
 pub(super) fn prune(
     group: &mut Group<Tables<'_>>,
     creators: &mut Creators,
@@ -29,7 +30,7 @@ pub(super) fn prune(
     for row in group.base.marks.range::<&str>((start, Excluded(&*end)))?.take(Prune::MARKS_MAX) {
         let row = row?;
         let (resource, (token, _, revision, creator, _)) = (row.0.value(), row.1.value());
-        // The tables do not show the changes of this transaction yet.
+        // The tables do not yet contain this transaction's changes.
         if token < floor
             && !group.records.contains_key(resource)
             && rows_of(&group.base.values, resource)?.next().transpose()?.is_none()

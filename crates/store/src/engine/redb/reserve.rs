@@ -5,8 +5,8 @@
 //! reserve is made as large as the commit may need. If that fails, the request is refused. A commit
 //! that still finds the disk full empties the reserve and uses its space.
 //!
-//! Most of the reserve usually survives a full disk, because few commits need all of it. The
-//! remainder is used for deletes. The writer then compacts the database to reclaim their space.
+//! Most of the reserve usually remains after the disk fills up, because few commits need all of it.
+//! The remainder is used for deletes. The writer then compacts the database to reclaim their space.
 //!
 //! If another process takes that space first, the commit waits and retries. That is safe, because
 //! its data is still in memory. After a failed fsync, by contrast, written data may be lost, so the
@@ -75,7 +75,7 @@ impl Reserve {
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     warn!(
                         directory = %self.directory, needed,
-                        "the disk is full: refusing all writes but deletes until there is space"
+                        "the disk is full: refusing all writes except deletes until there is space"
                     );
                 }
                 return false;
@@ -85,7 +85,7 @@ impl Reserve {
             Err(error) => warn!(%error, "the file that reserves disk space cannot be written"),
         }
         if self.is_full.swap(false, Ordering::Relaxed) {
-            info!("the disk has room again: accepting writes");
+            info!("the disk has free space again: accepting writes");
         }
         true
     }
@@ -104,7 +104,7 @@ impl Reserve {
             let result = write();
             if !result.as_ref().is_err_and(is_disk_full) {
                 if self.is_waiting.swap(false, Ordering::Relaxed) {
-                    info!("the disk has room again: the commit continues");
+                    info!("the disk has free space again: the commit continues");
                 }
                 return result;
             }
@@ -123,7 +123,7 @@ impl Reserve {
         if self.is_waiting.load(Ordering::Relaxed) { Err(self.refusal(0)) } else { Ok(()) }
     }
 
-    /// Fails if the last write has found the disk full, unless the disk has room for one now.
+    /// Fails if the last write found the disk full and there is still no space.
     pub(super) fn check_room(&self) -> Result<(), StoreRefusal> {
         let has_room = |file| {
             rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail * it.f_frsize >= bytes_needed(0))
@@ -165,7 +165,7 @@ fn bytes_needed(bytes: u64) -> u64 {
 }
 
 /// Writes zeros to a part of the file. It is not enough to set a larger length, because some file
-/// systems then reserve no space.
+/// systems then create a sparse file.
 fn fill(mut file: &File, from: u64, to: u64) -> io::Result<()> {
     file.seek(SeekFrom::Start(from))?;
     (from..to).step_by(ZEROS.len()).try_for_each(|_| file.write_all(&ZEROS))

@@ -23,7 +23,7 @@ use crate::rules::mutations::ValueStat;
 /// A restore advances the revision by this much, so that the store never reuses a version that a
 /// client read after the backup. At a million writes a second, this is enough for twelve days.
 const REVISIONS_SKIPPED: u64 = 1 << 40;
-/// A restore also skips a random number of revisions below this one, because two restores of one
+/// A restore also skips a random number of revisions below this limit, because two restores of one
 /// backup must not give the same versions to different values. `raise_floor` in PostgreSQL does the
 /// same.
 const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
@@ -35,7 +35,8 @@ pub enum RestoreError {
     #[error("the backup cannot be restored")]
     Backup { source: AnyError },
     #[error(
-        "{path} is a store already; to replace it, move the files out of its data directory first"
+        "{path} already contains a store; to replace it, move the files out of its data directory \
+         first"
     )]
     NotEmpty { path: PathBuf },
     /// `highest` is the largest token that the store had seen, or refused because of its floor.
@@ -123,8 +124,8 @@ impl Drop for Cleanup<'_> {
     }
 }
 
-/// Stores values, and for each resource the high-water mark of its newest one. The last transaction
-/// makes them durable.
+/// Stores the values, and sets each resource's high-water mark from its newest value. The last
+/// transaction makes them durable.
 fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(), StorageFault> {
     let txn = database.begin_write()?;
     let (mut tables, answer) = (Tables::open(&txn)?, StoredAnswer::Nothing.to_bytes());

@@ -19,7 +19,7 @@ const PART_BYTES: usize = 1 << 20;
 /// The overhead of a backup entry, excluding its names and its value.
 const ROW_BYTES: usize = 32;
 
-/// A read transaction. It sees only durable data, because the writer shows a commit to readers only
+/// A read transaction. It sees only durable data, because the writer makes a commit visible only
 /// after its fsync.
 pub(crate) struct Snapshot {
     numbers: ReadOnlyTable<&'static str, u64>,
@@ -43,7 +43,7 @@ impl Snapshot {
     }
 
     /// Checks the token and the cluster id of a query, then reads. A token that equals the
-    /// high-water mark costs no fsync.
+    /// high-water mark does not need an fsync.
     pub(super) fn look_up(
         &self,
         query: &Query,
@@ -136,7 +136,7 @@ impl Snapshot {
             }
         }
         if value.len() as u64 != in_pieces {
-            return Err(StorageFault::Damaged("the pieces of a value have a wrong length".into()));
+            return Err(StorageFault::Damaged("the chunks of a value have a wrong length".into()));
         }
         value.extend_from_slice(tail);
         Ok(Entry { key: key.to_owned(), value: value.into(), version, token })

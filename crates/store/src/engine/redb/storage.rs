@@ -40,7 +40,7 @@ impl Storage {
     /// changes nothing needs no commit, because the data that its responses depend on is durable.
     ///
     /// # Errors
-    /// It is unknown whether the transaction was committed. Nothing more may be written.
+    /// After an error, the commit outcome is unknown. The caller must not write again.
     pub(crate) fn transact<T>(
         &mut self,
         fill: impl FnOnce(&mut Transaction<'_>) -> Result<T, StorageFault>,
@@ -122,7 +122,7 @@ impl Storage {
     }
 }
 
-/// Fails if the next start would not find the open database.
+/// Fails if the open database file is no longer at its path.
 pub(super) fn check_location(location: Option<&Location>) -> Result<(), StorageFault> {
     location.map_or(Ok(()), Location::check).map_err(StorageFault::Moved)
 }
@@ -147,7 +147,8 @@ pub(super) fn publish(mut txn: WriteTransaction) -> Result<(), StorageFault> {
 }
 
 /// Commits durably, in two phases with an fsync each. After a crash, redb decides only by checksums
-/// whether a one-phase commit is complete. So one flipped bit would silently undo it.
+/// whether a one-phase commit is complete. So one flipped bit would silently roll back such a
+/// commit.
 pub(crate) fn checkpoint(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     txn.set_durability(Durability::Immediate)?;
     txn.set_two_phase_commit(true);

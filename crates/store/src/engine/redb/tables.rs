@@ -11,10 +11,11 @@
 //! | `owners` | resource | the client that owns its data, and its bytes (only with a limit) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
-//! Every resource with a key also has a mark, so `marks` has one row for each resource.
+//! Every resource with a key also has a high-water mark, so `marks` has one row for each resource.
 //!
-//! redb reads and writes a row as a whole. So long values are in `pieces`, which never change. Then
-//! an append, a condition or a neighbouring key costs the same for values of any length.
+//! redb reads and writes a row as a whole. So long values are in `pieces`, which never change. So
+//! the cost of an append, a version check or access to a neighbouring key does not depend on the
+//! value's length.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -49,7 +50,7 @@ pub(crate) const PIECES: TableDefinition<PieceKey, &[u8]> = TableDefinition::new
 pub(crate) const FLOORS: TableDefinition<&str, u64> = TableDefinition::new("floors");
 pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new("owners");
 
-/// Keys of the table `numbers`. A missing key counts as 0.
+/// Keys of the `numbers` table. A missing key counts as 0.
 pub(crate) mod number {
     pub(crate) const FORMAT: &str = "format";
     /// A random id. The commit marker has it too, so that the store notices a replaced database.
@@ -67,13 +68,13 @@ pub(crate) mod number {
     pub(crate) const HIGHEST_TOKEN: &str = "highest_token";
     /// No token below this is accepted.
     pub(crate) const FLOOR: &str = "floor";
-    /// How many marks were reset.
+    /// How many high-water marks were reset.
     pub(crate) const MARK_RESETS: &str = "mark_resets";
     /// The highest value in `floors`.
     pub(crate) const HIGHEST_PREFIX_FLOOR: &str = "highest_prefix_floor";
 }
 
-/// Keys of the table `names`.
+/// Keys of the `names` table.
 pub(crate) mod name {
     /// The lease cluster that the store belongs to. Absent while the store is unbound.
     pub(crate) const CLUSTER_ID: &str = "cluster_id";

@@ -32,15 +32,16 @@ type LoggedRows = (
 pub(crate) struct Transaction<'txn> {
     group: Group<Tables<'txn>>,
     reserve: &'txn Reserve,
-    /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
+    /// The smallest size for which the disk had no space, in bytes of values. Requests that need as
     /// much or more are refused without another attempt.
     no_room_for: u64,
     needs_checkpoint: bool,
-    /// Whether a prune has changed a table. The group does not know these changes.
+    /// Whether a prune has changed a table. These changes bypass the group's buffer.
     has_pruned: bool,
-    /// Whether a request has deleted values or marks.
+    /// Whether a request has deleted values or high-water marks.
     pub(super) has_deleted: bool,
-    /// Whether a request was admitted although the disk is full. It must be the last one.
+    /// Whether a request was admitted although the disk is full. It must be the transaction's last
+    /// request.
     pub(super) is_full: bool,
     creators: &'txn mut Creators,
     usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
@@ -223,7 +224,7 @@ fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, Stor
     Ok(Some(commits))
 }
 
-/// Values that were written under a forged token stay, and count as written under `token`.
+/// Keeps the values that were written under a forged token, but changes their token to `token`.
 fn lower_tokens(
     values: &mut Table<'_, ValueKey, ValueRow>,
     resource: &str,

@@ -1,8 +1,8 @@
 //! Per-client quotas: a share of `resources_max`, and `bytes_per_client_max`.
 //!
-//! A resource's keys and values belong to the client that wrote the first of them, as a file
-//! belongs to the user who created it. Nothing is counted while there is no limit. So when a limit
-//! is set for a store with data, each resource belongs to the client that writes to it next.
+//! A resource's keys and values belong to the client that wrote its first key, as a file belongs to
+//! the user who created it. Nothing is counted while there is no limit. So when a limit is set for
+//! a store with data, each resource belongs to the client that writes to it next.
 
 use std::collections::HashMap;
 
@@ -57,7 +57,7 @@ impl Creators {
         *self.marks.entry(creator).or_default() += 1;
     }
 
-    /// Gives a deleted mark back to the quota of its creator.
+    /// Releases the creator's quota for a deleted high-water mark.
     pub(super) fn forget(&mut self, creator: u64) {
         if let Some(marks @ 2..) = self.marks.remove(&creator) {
             self.marks.insert(creator, marks - 1);

@@ -1,4 +1,5 @@
-//! The checks of a database, at each start and for `leasehold store --verify`. They change no data.
+//! The checks of a database, at each start and for `leasehold store --verify`. They do not modify
+//! data.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -102,8 +103,8 @@ fn format(database: &Database) -> Result<u64, StorageFault> {
     }
 }
 
-/// Refuses a database that has fewer commits than its commit marker records, or that belongs to
-/// another store than the marker. `store_id` is `None` for a new database.
+/// Refuses a database that has fewer commits than its commit marker records, or that belongs to a
+/// different store. `store_id` is `None` for a new database.
 pub(super) fn check_last_commit(
     path: &Path,
     store_id: Option<u64>,

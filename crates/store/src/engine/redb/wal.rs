@@ -4,16 +4,16 @@
 //! only appends its rows to this log, and redb keeps its pages in memory. A *checkpoint* is a
 //! durable commit of redb. After it, the log starts again at its first block.
 //!
-//! The log has a fixed size, and lies in front of the database in the same file. So it needs no
-//! new disk space, and no copy can separate the two. Each record begins at a block boundary,
+//! The log has a fixed size, and is stored before the database in the same file. So it needs no new
+//! disk space, and a file copy always contains both. Each record begins at a block boundary,
 //! because a torn write must not damage an earlier record:
 //!
 //! ```text
 //! checksum (4 bytes) | length of the rows (4) | number of the commit (8) | rows | zeros
 //! ```
 //!
-//! A bad record is either a write that a power cut has torn, or damage. It is damage if a later
-//! record exists, or if the commit marker has its number.
+//! An invalid record is either a torn write or corruption. It is corruption if a later record
+//! exists, or if the commit marker records that commit.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher, Hash};
@@ -35,8 +35,8 @@ const DIRTY_ROWS_MAX: usize = 512;
 #[derive(Debug)]
 pub(super) struct Wal {
     file: DatabaseFile,
-    /// The secret seed of the checksums, so that no stored value can imitate a record. Each start
-    /// of the store generates a new one.
+    /// The secret seed of the checksums, so that no stored value can imitate a record. It is
+    /// regenerated at each startup.
     salt: u32,
     end: usize,
     /// Hashes of the rows that have changed since the last checkpoint.

@@ -11,7 +11,7 @@ use crate::execution::Execution;
 use crate::fault::StorageFault;
 use crate::rules::Outcome;
 
-/// What a key adds to the size of a transaction: half a page, because some keys share one.
+/// What a key adds to the size of a transaction: half a page, because some keys share a page.
 const KEY_BYTES: u64 = 2 << 10;
 /// The writer syncs the commit marker when it has been idle for this long, or else after this many
 /// groups of requests.
@@ -24,7 +24,7 @@ pub(super) struct Writer {
     pub(super) queue: Receiver,
 }
 
-/// Whether the disk had no room for a request.
+/// Whether the disk had no space for a request.
 fn is_disk_full(outcome: &Result<Outcome, StorageFault>) -> bool {
     matches!(outcome, Ok(Err(StoreRefusal::DiskFull { .. })))
 }

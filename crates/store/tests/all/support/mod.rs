@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// The timeout of every wait in these tests. Only a bug takes this long.
+/// The timeout of every wait in these tests. Reaching it indicates a bug.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Client = StoreServiceClient<Channel>;

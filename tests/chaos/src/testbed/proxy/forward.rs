@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_pass_both_ways_and_a_close_is_passed_on() {
+    async fn the_proxy_forwards_data_in_both_directions_and_propagates_close() {
         let (mut near, mut far, _link) = proxied_connection().await;
         near.write_all(b"question").await.unwrap();
         assert_eq!(read(&mut far, 8).await, b"question");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn held_bytes_come_when_the_hold_is_over_and_not_before() {
+    async fn the_proxy_buffers_data_until_the_hold_ends() {
         let (mut near, mut far, link) = proxied_connection().await;
         link.outbound.send_replace(Fault::Hold);
         near.write_all(b"late").await.unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn delayed_bytes_come_in_order_and_whole() {
+    async fn delayed_data_arrives_complete_and_in_order() {
         let (mut near, mut far, link) = proxied_connection().await;
         link.outbound
             .send_replace(Fault::Delay(Duration::from_millis(1), Duration::from_millis(3)));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reset_in_the_middle_passes_half_and_breaks_both_ends() {
+    async fn a_mid_chunk_reset_forwards_half_of_the_data_and_closes_both_sides() {
         let (mut near, mut far, link) = proxied_connection().await;
         link.outbound.send_replace(Fault::Reset);
         near.write_all(b"cut here").await.unwrap();

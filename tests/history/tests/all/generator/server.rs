@@ -111,7 +111,7 @@ impl Simulation {
         }
     }
 
-    /// Applies one log entry. It is stamped with the current time.
+    /// Applies one log entry. Its timestamp is the current time.
     pub fn commit(&mut self) {
         self.server.is_due = false;
         let inbox = std::mem::take(&mut self.server.inbox);
@@ -138,7 +138,8 @@ impl Simulation {
         }
     }
 
-    /// Commits a pulse, which ends expired claims. Only the last scheduled pulse counts.
+    /// Commits a pulse (an entry with only a timestamp), which ends expired claims. Only the last
+    /// scheduled pulse counts.
     pub fn pulse(&mut self) {
         if self.now == self.server.next_pulse {
             self.commit();

@@ -125,7 +125,8 @@ fn name_holder(record: &mut Record, token: Token) -> bool {
     true
 }
 
-/// A refusal names a lease that had ended before the call. An earlier release had shown that.
+/// A refusal reports a lease that had ended before the call. An earlier release proves that it had
+/// ended.
 fn held_by_ended_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let over = records.iter().filter_map(|record| {
         let Record::Release(call) = record else { return None };
@@ -141,7 +142,7 @@ fn held_by_ended_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) ->
     name_holder(&mut records[refused.0], past.2)
 }
 
-/// A refusal names a lease that was requested only after the refusal.
+/// A refusal reports a lease that was requested only after the refusal.
 fn held_by_future_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let mut asked: BTreeMap<String, u64> = BTreeMap::new();
     for record in records.iter() {

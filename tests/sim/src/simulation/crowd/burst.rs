@@ -295,7 +295,7 @@ impl Scenario {
     }
 }
 
-/// Checks that the events are in revision order, and that each resource passed through all three
+/// Checks that the events are in revision order, and that each resource was granted to all three
 /// holders.
 fn check(events: &[WatchEvent], names: &[String]) -> Outcome<()> {
     use EventKind::{Granted, Queued, Released};

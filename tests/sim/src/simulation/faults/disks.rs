@@ -131,8 +131,8 @@ impl World {
             if self.plan.copies_disk_while_running() {
                 self.stats.count("live copies put back");
             }
-            // These restarts raise the copy's start count above the one that its peers remember.
-            // They must still refuse it.
+            // These restarts raise the copy's incarnation number above the one that its peers
+            // remember. They must still refuse it.
             for again in 1..=RESTARTS {
                 self.schedule_in(KILLED_AFTER * again, Action::KillNode(victim, false));
             }

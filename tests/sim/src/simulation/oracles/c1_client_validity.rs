@@ -1,4 +1,4 @@
-//! C1: while a client considers its lease valid, the cluster grants no lease that excludes it.
+//! C1: while a client considers its lease valid, the cluster does not grant a conflicting lease.
 //!
 //! At every grant, this oracle reads the state of all earlier leases of the resource, by the clocks
 //! of their clients. The [history](leasehold_history) cannot show this, because clients learn of a

@@ -1,4 +1,4 @@
-//! I1 to I7, as far as one state can show them: the state machine checks its own invariants.
+//! I1 to I7: the state machine checks the invariants that can be verified on a single state.
 
 use std::time::Duration;
 

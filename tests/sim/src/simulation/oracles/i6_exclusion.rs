@@ -1,4 +1,4 @@
-//! I6: at each point of the log, no two leases of a resource exclude each other.
+//! I6: at each point of the log, no two leases of a resource conflict.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

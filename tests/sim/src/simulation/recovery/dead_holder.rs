@@ -1,5 +1,5 @@
 //! L2 and L4: the resource of a dead holder becomes free after its ttl, plus the time without a
-//! leader, plus one stamp interval, plus one more for each leader change.
+//! leader, plus one timestamp interval, plus another interval for each leader change.
 //!
 //! The simulator acquires a lease and never renews it, while a second claim waits for the resource.
 //! The check measures true time. So its bound also includes clock drift, and the time to notice and
