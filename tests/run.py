@@ -101,7 +101,7 @@ def cpu_bound_suites(seed):
             f"{sim} damage --seed {seed}",
             {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7},
         ),
-        Suite("crowds", None, f"{sim} crowd", {"crowds": 7}),
+        Suite("sim-load", None, f"{sim} load", {"load_tests": 7}),
         Suite("slow-scenarios", f"{sim} sweep --slow --seeds 0..50", f"{sim} sweep --slow {seeds(500)}", {"seeds": 50}),
         Suite("replay", f"{sim} meta --seeds 0..10", f"{sim} meta {seeds(50)}", {"replayed_seeds": 10}),
         Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}),

@@ -342,9 +342,9 @@ class ZooKeeper(System):
         return int(self.wait_for(lambda: re.search(r"Node count: (\d+)", exchange_bytes(self.clients[0], b"srvr")), "the node count")[1])
 
     def version(self):
-        told = re.search(r"version: ([\d.]+)", exchange_bytes(self.clients[0], b"srvr"))
+        version_match = re.search(r"version: ([\d.]+)", exchange_bytes(self.clients[0], b"srvr"))
         java = re.search(r'"([^"]+)"', output_of("java", "-version"))
-        return f"ZooKeeper {told.group(1)} on Java {java.group(1)}"
+        return f"ZooKeeper {version_match.group(1)} on Java {java.group(1)}"
 
 
 class Redis(System):

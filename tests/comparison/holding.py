@@ -8,7 +8,12 @@ from testkit import Process, expect
 
 LOCKS_PER_CLIENT = 100
 # The system, its method in `leasehold-peers hold`, and the object that the ttl applies to.
-WAYS = [("leasehold", None, "lock"), ("etcd", "etcd-separate", "lock"), ("etcd", "etcd-shared", "client"), ("zookeeper", "zookeeper", "client")]
+HOLD_METHODS = [
+    ("leasehold", None, "lock"),
+    ("etcd", "etcd-separate", "lock"),
+    ("etcd", "etcd-shared", "client"),
+    ("zookeeper", "zookeeper", "client"),
+]
 
 
 def measure(start, systems, is_brief):
@@ -16,7 +21,7 @@ def measure(start, systems, is_brief):
     # In `period` seconds, each client sends one heartbeat.
     clients, period = (10, 1) if is_brief else (1000, 10)
     locks, rows = clients * LOCKS_PER_CLIENT, []
-    for system, way, unit in [it for it in WAYS if it[0] in systems]:
+    for system, way, unit in [it for it in HOLD_METHODS if it[0] in systems]:
         with start(system) as cluster:
             time.sleep(period / 2)
             idle = memory_of(cluster.processes)

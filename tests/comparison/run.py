@@ -79,7 +79,7 @@ NEEDED = {
 
 
 @contextlib.contextmanager
-def services_kept_from_starting():
+def service_autostart_disabled():
     """Debian's packages start their services on installation, unless policy-rc.d forbids it."""
     policy = Path("/usr/sbin/policy-rc.d")
     if policy.exists():
@@ -102,7 +102,7 @@ def install(clusters, may):
         raise Failure(f"missing: {', '.join(missing)}; as root: {' '.join(command)}")
     log_progress(f"installing {', '.join(missing)}")
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-    with services_kept_from_starting():
+    with service_autostart_disabled():
         for step in (["apt-get", "update", "-qq"], command):
             done = subprocess.run(step, env=environment, stdout=subprocess.DEVNULL)
             if done.returncode:

@@ -21,7 +21,7 @@ FOREVER = -1
 # A library's default, in seconds.
 REQUEST_TIMEOUT = 10
 # A client may rely on this fraction of a ttl at most, because clocks run at different rates.
-SAFE_PART = 0.999 / 1.001
+CLOCK_DRIFT_FACTOR = 0.999 / 1.001
 OPEN_REQUESTS_MAX = 250
 
 
@@ -91,7 +91,7 @@ class Lease:
 
     def _note_promise(self, request):
         remaining = request.succeeds()["remaining"]
-        expect(remaining <= self.ttl * SAFE_PART, f"{remaining} ms of a ttl of {self.ttl} ms leave no margin")
+        expect(remaining <= self.ttl * CLOCK_DRIFT_FACTOR, f"{remaining} ms of a ttl of {self.ttl} ms leave no margin")
         self.promised = max(self.promised, request.sent_at + remaining / 1000)
         return remaining
 

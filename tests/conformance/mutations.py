@@ -220,7 +220,7 @@ def build(bug, directory):
     return directory / bug.name
 
 
-def is_noticed(bug, directory, leasehold):
+def is_bug_detected(bug, directory, leasehold):
     done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, directory))
     noticed = done.returncode != 0 and bug.expected_failure in done.stdout
     line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  scenario {bug.scenario:2}  {bug.name}\n"
@@ -239,7 +239,7 @@ def main():
         parser.error(f"there is no bug {min(unknown)}; the bugs are {', '.join(known)}")
     bugs = [bug for bug in BUGS if bug.name in (options.names or known)]
     with testkit.temporary_directory() as directory, ThreadPoolExecutor(len(bugs)) as pool:
-        noticed = sum(pool.map(lambda bug: is_noticed(bug, directory, options.leasehold), bugs))
+        noticed = sum(pool.map(lambda bug: is_bug_detected(bug, directory, options.leasehold), bugs))
     if options.json:
         options.json.write_text(json.dumps({"planted_bugs_noticed": noticed}))
     print(f"{noticed} of {len(bugs)} planted bugs were noticed")

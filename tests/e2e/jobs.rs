@@ -7,7 +7,9 @@ use std::process::{Child, Output};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, Options, SEES_DAEMONS, is_running, pause, text, wait_for};
+use crate::harness::{
+    Cluster, Options, TRACKS_DETACHED_PROCESSES, is_running, pause, text, wait_for,
+};
 
 /// A `leasehold` command in the background, in a directory of its own. Dropping it kills the
 /// command.
@@ -96,7 +98,7 @@ async fn the_minimum_hold_time_is_skipped_only_if_the_job_fails_and_no_process_r
         ("", "exit 128", Some(128), 0),
         ("", "exit 129", Some(129), 30),
         ("", "sleep 600 & exit 1", Some(1), 30),
-        ("", daemon, Some(1), if SEES_DAEMONS { 30 } else { 0 }),
+        ("", daemon, Some(1), if TRACKS_DETACHED_PROCESSES { 30 } else { 0 }),
         ("", &stops_lock, Some(1), 30),
         (" --max-run 100ms", FOREVER, Some(124), 30),
         (" --ttl 6s", "kill -KILL $LAUNCHED_PID", None, 30),

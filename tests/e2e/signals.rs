@@ -25,7 +25,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Cluster, SEES_DAEMONS, TIMEOUT, is_running};
+use crate::harness::{Cluster, TIMEOUT, TRACKS_DETACHED_PROCESSES, is_running};
 
 const SIGNALS: [Signal; 10] =
     [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGCONT, SIGTSTP, SIGSTOP, SIGWINCH, SIGKILL];
@@ -119,7 +119,7 @@ fn all_scenarios(seed: u64) -> Vec<Scenario> {
         stays_suspended: false,
         reaction: Reaction::Continues,
         status: 0,
-        has_daemon: SEES_DAEMONS,
+        has_daemon: TRACKS_DETACHED_PROCESSES,
         has_stubborn_child: false,
     };
     let mut all = Vec::new();
@@ -153,7 +153,7 @@ fn all_scenarios(seed: u64) -> Vec<Scenario> {
             stays_suspended: random.bool(),
             reaction: random.choice(REACTIONS).unwrap(),
             status: random.choice([0, 0, 3]).unwrap(),
-            has_daemon: random.bool() && SEES_DAEMONS,
+            has_daemon: random.bool() && TRACKS_DETACHED_PROCESSES,
             has_stubborn_child: random.bool(),
         }
     };
@@ -235,7 +235,7 @@ impl Scenario {
             let signals = self.signals.iter().map(|(signal, _)| *signal).filter(fatal);
             codes.extend(signals.map(|signal| 128 + signal as i32));
         }
-        if self.subcommand == "once" && codes.contains(&0) && self.asks_to_end() {
+        if self.subcommand == "once" && codes.contains(&0) && self.requests_termination() {
             codes.retain(|code| *code != 0 || !self.interrupts());
             codes.push(1);
         }
@@ -244,7 +244,7 @@ impl Scenario {
         codes
     }
 
-    fn asks_to_end(&self) -> bool {
+    fn requests_termination(&self) -> bool {
         self.has(&ENDING, Target::includes_command)
     }
 
@@ -261,7 +261,7 @@ impl Scenario {
     fn may_exit_undisturbed(&self) -> bool {
         self.phase == Phase::Stopping
             || self.reaction != Reaction::Dies && self.has(&ENDING, Target::includes_job)
-            || self.forced_codes().is_empty() && !self.asks_to_end()
+            || self.forced_codes().is_empty() && !self.requests_termination()
     }
 }
 
@@ -459,7 +459,7 @@ impl<'a> ScenarioRun<'a> {
 
         let exits_normally = has_exited && code <= 128 && !scenario.has(&[SIGKILL], |_| true);
         let is_normal = exits_normally && !scenario.may_expire();
-        if is_normal && scenario.has_daemon && !scenario.asks_to_end() {
+        if is_normal && scenario.has_daemon && !scenario.requests_termination() {
             self.check(self.is_running("daemon"), "a daemon outlives a normal exit");
         }
         for signal in ENDING.into_iter().filter(|_| is_normal) {
@@ -472,7 +472,7 @@ impl<'a> ScenarioRun<'a> {
         let is_closed = self.fixture.client.get(&self.resource).await.unwrap().in_lock_delay > 0;
         if has_started && !has_exited || self.pid("stubborn").is_some() {
             self.check(is_closed, "a killed process leaves a lock-delay");
-        } else if is_normal && !(scenario.has_daemon && scenario.asks_to_end()) {
+        } else if is_normal && !(scenario.has_daemon && scenario.requests_termination()) {
             self.check(!is_closed, "a normal exit leaves no lock-delay");
         }
 

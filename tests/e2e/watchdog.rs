@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::harness::timing::LONG_TTL;
-use crate::harness::{SEES_DAEMONS, TIMEOUT, binary, is_running, wait_for};
+use crate::harness::{TIMEOUT, TRACKS_DETACHED_PROCESSES, binary, is_running, wait_for};
 
 /// The ttl of the tests that wait for the watchdog's deadline.
 const SHORT_TTL: Duration = Duration::from_secs(6);
@@ -91,7 +91,7 @@ impl Watchdog {
         let mut line = String::new();
         self.messages.read_line(&mut line).unwrap();
         // Without a subreaper, a killed orphan counts as a survivor until process 1 reaps it.
-        if !SEES_DAEMONS && line.contains("Survivors") {
+        if !TRACKS_DETACHED_PROCESSES && line.contains("Survivors") {
             return self.receive();
         }
         if line.is_empty() { Value::Null } else { serde_json::from_str(&line).unwrap() }

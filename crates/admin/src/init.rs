@@ -125,14 +125,16 @@ impl Admin {
                 // Check the node's own member list first, because a cluster that has lost its
                 // majority cannot confirm its membership.
                 let report = self.node_status(address).await.ok();
-                let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
+                let is_isolated_by_stale_address = report
+                    .as_ref()
+                    .is_some_and(|report| is_isolated_by_stale_address(report, &nodes));
                 let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
                     since = self.now();
                     Some(format!("cluster {cluster_id} is initialised and is electing a leader"))
                 } else if let Some(missing) = check_for_non_members(cluster_id, &listed, &nodes)? {
                     Some(format!("waiting for {missing}"))
-                } else if is_cut_off {
+                } else if is_isolated_by_stale_address {
                     Some(format!(
                         "cluster {cluster_id} is initialised, but its nodes have moved: run \
                          `leasehold cluster readdress {}`",
@@ -236,7 +238,7 @@ impl Admin {
 }
 
 /// Whether a node has no leader, and has a stale address for one of `nodes`.
-fn is_cut_off(report: &NodeReport, nodes: &NodeInfos) -> bool {
+fn is_isolated_by_stale_address(report: &NodeReport, nodes: &NodeInfos) -> bool {
     let mut nodes =
         nodes.answering.iter().filter_map(|(_, it)| Some((it.node_id, it.node.as_ref()?)));
     report.leader_id.is_none()

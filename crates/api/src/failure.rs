@@ -75,7 +75,7 @@ impl Failure {
     /// or a value is missing.
     pub fn problem(&self) -> Problem {
         let find = |name: &str| self.metadata.get(name).cloned();
-        Problem::from_facts(&self.reason, &find).unwrap_or_else(|| {
+        Problem::from_metadata(&self.reason, &find).unwrap_or_else(|| {
             let why = format!("{:?} {}: {}", self.code, self.reason, self.message);
             Fault::OutcomeUnknown { why }.into()
         })

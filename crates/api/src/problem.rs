@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use leasehold_types::{
-    AccessRefusal, BadField, Codes, Fault, FindFact, LimitReached, MembersRefusal, Refusal,
+    AccessRefusal, BadField, Codes, Fault, LimitReached, MembersRefusal, MetadataLookup, Refusal,
     StoreRefusal, WatchRefusal,
 };
 use tonic::Code;
@@ -99,29 +99,29 @@ impl Problem {
 
     /// The values in the error message, as `ErrorInfo.metadata`.
     pub fn metadata(&self) -> HashMap<String, String> {
-        let facts = match self {
-            Self::BadField(bad) => bad.facts(),
-            Self::Refusal(refusal) => refusal.facts(),
-            Self::Store(refusal) => refusal.facts(),
-            Self::Watch(refusal) => refusal.facts(),
-            Self::Members(refusal) => refusal.facts(),
-            Self::Access(refusal) => refusal.facts(),
-            Self::Fault(fault) => fault.facts(),
+        let metadata = match self {
+            Self::BadField(bad) => bad.metadata(),
+            Self::Refusal(refusal) => refusal.metadata(),
+            Self::Store(refusal) => refusal.metadata(),
+            Self::Watch(refusal) => refusal.metadata(),
+            Self::Members(refusal) => refusal.metadata(),
+            Self::Access(refusal) => refusal.metadata(),
+            Self::Fault(fault) => fault.metadata(),
         };
         let applied = self.surely_not_applied().then(|| ("applied", "no".to_owned()));
-        facts.into_iter().chain(applied).map(|(name, fact)| (name.to_owned(), fact)).collect()
+        metadata.into_iter().chain(applied).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
     /// Builds a problem from its reason and its values. `None` if the reason is unknown or a value
     /// is missing.
-    pub(crate) fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
-        let bad_field = BadField::from_facts(reason, find).map(Self::from);
+    pub(crate) fn from_metadata(reason: &str, find: &MetadataLookup<'_>) -> Option<Self> {
+        let bad_field = BadField::from_metadata(reason, find).map(Self::from);
         bad_field
-            .or_else(|| Refusal::from_facts(reason, find).map(Self::from))
-            .or_else(|| StoreRefusal::from_facts(reason, find).map(Self::from))
-            .or_else(|| WatchRefusal::from_facts(reason, find).map(Self::from))
-            .or_else(|| MembersRefusal::from_facts(reason, find).map(Self::from))
-            .or_else(|| AccessRefusal::from_facts(reason, find).map(Self::from))
-            .or_else(|| Fault::from_facts(reason, find).map(Self::from))
+            .or_else(|| Refusal::from_metadata(reason, find).map(Self::from))
+            .or_else(|| StoreRefusal::from_metadata(reason, find).map(Self::from))
+            .or_else(|| WatchRefusal::from_metadata(reason, find).map(Self::from))
+            .or_else(|| MembersRefusal::from_metadata(reason, find).map(Self::from))
+            .or_else(|| AccessRefusal::from_metadata(reason, find).map(Self::from))
+            .or_else(|| Fault::from_metadata(reason, find).map(Self::from))
     }
 }

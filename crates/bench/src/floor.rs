@@ -20,7 +20,7 @@ const BYTES: usize = 64;
 /// Size of the file. It is filled with zeros first, so that no measured write changes its size.
 const FILE_BYTES: usize = 1 << 20;
 /// The maximum measurement duration. It is short, because the result varies little.
-const LONGEST: Duration = Duration::from_secs(1);
+const DURATION_MAX: Duration = Duration::from_secs(1);
 
 /// Measures the rows `fdatasync`, `round_trip` and their sum `commit`, for `duration` or a second,
 /// whichever is shorter. Uses an unnamed temporary file in `directory`. Blocks the thread.
@@ -45,7 +45,7 @@ pub fn measure(directory: &Path, duration: Duration) -> io::Result<Report> {
         recorder.record("round_trip", OK, synced, once - synced);
         recorder.record("round_trip", OK, once, twice - once);
         recorder.record("commit", OK, at, twice - at);
-        if twice >= duration.min(LONGEST) {
+        if twice >= duration.min(DURATION_MAX) {
             break;
         }
     }

@@ -23,7 +23,7 @@ pub const MISSED: &str = "MISSED";
 pub const UNFINISHED: &str = "UNFINISHED";
 
 /// The largest latency that is recorded. Longer ones are recorded as this value.
-const LONGEST: Duration = Duration::from_secs(3_600);
+const LATENCY_MAX: Duration = Duration::from_secs(3_600);
 /// Precision of the histograms in decimal digits. Percentiles are at most 0.1 % too large.
 const DIGITS: u8 = 3;
 
@@ -117,7 +117,7 @@ impl Recorder {
 }
 
 fn histogram() -> Histogram<u64> {
-    let longest = u64::try_from(LONGEST.as_nanos()).unwrap_or(u64::MAX);
+    let longest = u64::try_from(LATENCY_MAX.as_nanos()).unwrap_or(u64::MAX);
     Histogram::new_with_max(longest, DIGITS).expect("the bounds are constants that fit")
 }
 

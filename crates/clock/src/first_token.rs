@@ -11,7 +11,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// When this program was built, in seconds since 1970.
-const BUILT: u64 = match u64::from_str_radix(env!("LEASEHOLD_BUILT"), 10) {
+const BUILD_TIME_SECS: u64 = match u64::from_str_radix(env!("LEASEHOLD_BUILT"), 10) {
     Ok(seconds) => seconds,
     Err(_) => panic!("the build script writes a number"),
 };
@@ -29,7 +29,7 @@ pub fn wall_clock_time() -> Duration {
 /// The first token of a cluster that is initialised now. `None` if this machine's clock shows a
 /// time before this program was built.
 pub fn first_token_now() -> Option<u64> {
-    first_token(wall_clock_time(), BUILT)
+    first_token(wall_clock_time(), BUILD_TIME_SECS)
 }
 
 fn first_token(now: Duration, built: u64) -> Option<u64> {

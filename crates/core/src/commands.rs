@@ -43,7 +43,7 @@ impl LeaseState {
                 if resource.waiting() == 0 && self.claims.fits(resource, acquire.terms.kind) {
                     self.grant_immediately(acquire, events)?
                 } else if acquire.wait.is_none() {
-                    return Err(self.taken_refusal(acquire, resource));
+                    return Err(self.busy_resource_refusal(acquire, resource));
                 } else {
                     self.check_claims_max(acquire, true)?;
                     self.check_waiters_max(acquire, resource)?;
@@ -65,7 +65,7 @@ impl LeaseState {
     }
 
     /// The refusal for a claim that would have to wait.
-    fn taken_refusal(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
+    fn busy_resource_refusal(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
         let oldest = resource.oldest().expect("a claim waits only for a resource that is taken");
         let (claim, name) = (self.claims.get(oldest), acquire.resource.clone());
         match claim.phase {
@@ -350,7 +350,7 @@ impl LeaseState {
 
     /// The next step of a forced release.
     #[cold]
-    pub(crate) fn release_rest(
+    pub(crate) fn continue_forced_release(
         &mut self,
         resource: &ResourceName,
         token: FencingToken,
@@ -410,7 +410,7 @@ impl LeaseState {
             return Answer::Released { was_held };
         }
         handles.iter().for_each(|handle| drop(self.claims.remove(*handle)));
-        self.hand_over(resource, events);
+        self.grant_to_waiters(resource, events);
         match handles.len() {
             FORCED_ENDS_MAX => Answer::ReleasedPart { up_to },
             _ => Answer::Released { was_held: true },
@@ -457,7 +457,7 @@ impl LeaseState {
 
     pub(crate) fn grant_next_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {
         if removed.may_grant_next {
-            self.hand_over(&removed.claim.resource, events);
+            self.grant_to_waiters(&removed.claim.resource, events);
         }
     }
 

@@ -102,9 +102,9 @@ pub(crate) struct EndedIds {
     cancelled_len: usize,
 }
 
-/// Ids that were cancelled before their `Acquire` arrived get at most 1 / `CANCELLED_PART` of a
+/// Ids that were cancelled before their `Acquire` arrived get at most 1 / `CANCELLED_DIVISOR` of a
 /// full table.
-const CANCELLED_PART: usize = 4;
+const CANCELLED_DIVISOR: usize = 4;
 
 impl EndedIds {
     pub(crate) fn len(&self) -> usize {
@@ -117,7 +117,7 @@ impl EndedIds {
     }
 
     fn largest_share(&self) -> Option<Share> {
-        let (first, second) = match self.cancelled_len * CANCELLED_PART > self.len() {
+        let (first, second) = match self.cancelled_len * CANCELLED_DIVISOR > self.len() {
             true => (&self.cancelled, &self.claims),
             false => (&self.claims, &self.cancelled),
         };

@@ -172,7 +172,7 @@ impl LeaseState {
             }
         }
         for resource in &freed {
-            self.hand_over(resource, events);
+            self.grant_to_waiters(resource, events);
         }
     }
 
@@ -227,7 +227,7 @@ impl LeaseState {
                 self.release(resource, *token, *caller, *work_stopped, events)
             }
             Command::ReleaseRest { resource, token, work_stopped, up_to } => {
-                Ok(self.release_rest(resource, *token, *work_stopped, *up_to, events))
+                Ok(self.continue_forced_release(resource, *token, *work_stopped, *up_to, events))
             }
             Command::Cancel { request, caller, connection, work_stopped } => {
                 Ok(self.cancel(request, (*caller, *connection), *work_stopped, events))
@@ -325,7 +325,7 @@ impl LeaseState {
 
     /// Grants a resource to its waiters in FIFO order, until a waiter conflicts with the current
     /// holders. Overdue waiters expire instead.
-    pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
+    pub(crate) fn grant_to_waiters(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         while let Some(handle) = self.claims.next_to_serve(resource, self.counters.now) {
             let claim = self.claims.get(handle);
             if claim.due() <= self.counters.now {

@@ -18,7 +18,7 @@ use crate::buffered_reader::{BufferedReader, PIECE_BYTES};
 use crate::bytes_le::{has_preamble, put, put_preamble, u32_at, u64_at};
 use crate::damage::{Damage, OpenError};
 use crate::disk::{Disk, DiskFile};
-use crate::error::{DiskFault, could_not};
+use crate::error::{DiskFault, io_context};
 
 const MAGIC: &[u8; 8] = b"lhwhole\0";
 const VERSION: u32 = 1;
@@ -100,11 +100,11 @@ pub(crate) fn create_atomically(
     write: impl FnOnce(&mut dyn DiskFile) -> io::Result<()>,
 ) -> Result<(), DiskFault> {
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
-    let mut file = disk.create(&temporary, len).map_err(could_not("create", &temporary))?;
-    write(&mut *file).map_err(could_not("write", &temporary))?;
-    file.sync().map_err(could_not("sync", &temporary))?;
-    disk.rename(&temporary, name).map_err(could_not("rename", &temporary))?;
-    disk.sync_directory().map_err(could_not("sync the directory of", name))
+    let mut file = disk.create(&temporary, len).map_err(io_context("create", &temporary))?;
+    write(&mut *file).map_err(io_context("write", &temporary))?;
+    file.sync().map_err(io_context("sync", &temporary))?;
+    disk.rename(&temporary, name).map_err(io_context("rename", &temporary))?;
+    disk.sync_directory().map_err(io_context("sync the directory of", name))
 }
 
 /// Reads and checks the payload that [`replace_atomically`] wrote. `None` if there is no such file.
@@ -139,7 +139,7 @@ pub fn read_items<'a>(
 fn read_start(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>, DiskFault> {
     match disk.read_at(name, 0, len) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(could_not("read", name)),
+        read => read.map(Some).map_err(io_context("read", name)),
     }
 }
 
@@ -168,7 +168,7 @@ fn header_checksum(name: &str, header: &[u8]) -> u32 {
 /// Removes the temporary files of interrupted replacements. Call it at startup, before anything is
 /// written.
 pub fn remove_temporaries(disk: &dyn Disk) -> Result<(), DiskFault> {
-    let names = disk.list().map_err(could_not("list", "the directory"))?;
+    let names = disk.list().map_err(io_context("list", "the directory"))?;
     remove_durably(disk, names.into_iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)))
 }
 
@@ -179,9 +179,9 @@ pub(crate) fn remove_durably(
 ) -> Result<(), DiskFault> {
     let mut last = None;
     for name in names {
-        disk.remove(&name).map_err(could_not("remove", &name))?;
+        disk.remove(&name).map_err(io_context("remove", &name))?;
         last = Some(name);
     }
     let Some(last) = last else { return Ok(()) };
-    disk.sync_directory().map_err(could_not("sync the directory of", &last))
+    disk.sync_directory().map_err(io_context("sync the directory of", &last))
 }

@@ -1,7 +1,7 @@
 //! A buffered reader that keeps only one piece of a file in memory.
 
 use crate::disk::Disk;
-use crate::error::{DiskFault, could_not};
+use crate::error::{DiskFault, io_context};
 
 /// Large files are read and written in pieces of this size.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
@@ -22,7 +22,7 @@ impl<'a> BufferedReader<'a> {
     pub(crate) fn read(&mut self, offset: u64, len: usize) -> Result<&[u8], DiskFault> {
         if offset < self.start || offset + len as u64 > self.start + self.bytes.len() as u64 {
             let bytes = self.disk.read_at(self.name, offset, len.max(PIECE_BYTES));
-            (self.start, self.bytes) = (offset, bytes.map_err(could_not("read", self.name))?);
+            (self.start, self.bytes) = (offset, bytes.map_err(io_context("read", self.name))?);
         }
         let rest = &self.bytes[(offset - self.start) as usize..];
         Ok(&rest[..len.min(rest.len())])

@@ -30,6 +30,6 @@ impl DiskFault {
 }
 
 /// Adds the operation and the file name to an I/O error.
-pub(crate) fn could_not(operation: &'static str, file: &str) -> impl Fn(io::Error) -> DiskFault {
+pub(crate) fn io_context(operation: &'static str, file: &str) -> impl Fn(io::Error) -> DiskFault {
     move |error| DiskFault::Failed { operation, file: file.to_owned(), source: Arc::new(error) }
 }

@@ -8,17 +8,17 @@
 //!
 //! ```text
 //!  0  disk id, 16 bytes   16  incarnation u64   24  boot id, 16 bytes   40  recovered u64
-//! 48  the last starts before this one, 12 bytes each, the oldest first (see `StartHistory`)
+//! 48  the last starts before this one, 12 bytes each, the oldest first (see `BootHistory`)
 //! ```
 
 use crate::atomic::{TEMPORARY_SUFFIX, read_checked, remove_temporaries, replace_atomically};
 use crate::bytes_le::{array_at, u64_at};
 use crate::damage::{ADVICE, Damage, OpenError};
 use crate::disk::Disk;
-use crate::error::{DiskFault, could_not};
+use crate::error::{DiskFault, io_context};
 use crate::ids::{BootId, DiskId};
 use crate::peers;
-use crate::start::{Start, StartHistory};
+use crate::start::{BootHistory, BootRecord};
 
 const FILE: &str = "identity";
 /// Length of the payload without the boot history.
@@ -31,7 +31,7 @@ pub struct Identity {
     pub disk_id: DiskId,
     /// The current boot record. Incarnations are numbered from 1. [`Identity::opened`] sets
     /// `recovered`.
-    pub start: Start,
+    pub start: BootRecord,
 }
 
 /// Why a data directory cannot be used.
@@ -73,8 +73,8 @@ impl Identity {
                 require_empty(disk)?;
                 remove_temporaries(disk)?;
                 peers::create_empty(disk)?;
-                let (recovered, past) = (Start::UNOPENED, StartHistory::default());
-                let start = Start { incarnation: 1, boot_id, recovered, past };
+                let (recovered, past) = (BootRecord::UNOPENED, BootHistory::default());
+                let start = BootRecord { incarnation: 1, boot_id, recovered, past };
                 Self { disk_id: fresh_disk_id, start }
             }
         };
@@ -98,14 +98,14 @@ impl Identity {
     }
 
     fn next_start(self, boot_id: BootId) -> Result<Self, IdentityError> {
-        let Start { incarnation, boot_id: last, recovered, past } = self.start;
+        let BootRecord { incarnation, boot_id: last, recovered, past } = self.start;
         let incarnation = incarnation.checked_add(1).ok_or(IdentityError::Exhausted)?;
-        let (past, recovered) = (past.and_then(last, recovered), Start::UNOPENED);
-        Ok(Self { start: Start { incarnation, boot_id, recovered, past }, ..self })
+        let (past, recovered) = (past.and_then(last, recovered), BootRecord::UNOPENED);
+        Ok(Self { start: BootRecord { incarnation, boot_id, recovered, past }, ..self })
     }
 
     fn encode(&self) -> Vec<u8> {
-        let Start { incarnation, boot_id, recovered, past } = &self.start;
+        let BootRecord { incarnation, boot_id, recovered, past } = &self.start;
         let (incarnation, recovered) = (incarnation.to_le_bytes(), recovered.to_le_bytes());
         [&self.disk_id.0[..], &incarnation, &boot_id.0, &recovered, past.bytes()].concat()
     }
@@ -116,17 +116,17 @@ impl Identity {
             .split_at_checked(FIXED_BYTES)
             .ok_or_else(|| damaged("its payload is too short"))?;
         let (disk_id, incarnation) = (DiskId(array_at(fixed, 0)), u64_at(fixed, 16));
-        let past = StartHistory::read(incarnation, past)
+        let past = BootHistory::read(incarnation, past)
             .ok_or_else(|| damaged("its boot records do not match its incarnation counter"))?;
         let (boot_id, recovered) = (BootId(array_at(fixed, 24)), u64_at(fixed, 40));
-        Ok(Self { disk_id, start: Start { incarnation, boot_id, recovered, past } })
+        Ok(Self { disk_id, start: BootRecord { incarnation, boot_id, recovered, past } })
     }
 }
 
 /// Checks that no node has ever started in this directory. Files of an interrupted first start are
 /// allowed.
 fn require_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
-    let names = disk.list().map_err(could_not("list", "the directory"))?;
+    let names = disk.list().map_err(io_context("list", "the directory"))?;
     for name in names {
         let temporary =
             [FILE, peers::FILE].map(Some).contains(&name.strip_suffix(TEMPORARY_SUFFIX));

@@ -48,6 +48,6 @@ pub use machine::{Location, MachineDisk, OpenDiskError, make_directory, open_pri
 pub use peers::{Admission, AdmitError, PeerMemory, PeerRefused, check_start};
 pub use record::{GroupPosition, OwnedRecord, Record, RecordRef};
 pub use recovery::TornTail;
-pub use start::{STARTS_KEPT, Start, StartHistory};
+pub use start::{BOOTS_KEPT, BootHistory, BootRecord};
 pub use stream::{AppendError, OpenReport, RecordStream, StreamOptions};
 pub use synced_group::SyncedGroup;

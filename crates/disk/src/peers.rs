@@ -22,7 +22,7 @@
 //! ([`PeerMemory::is_persist_due`]). If a peer refuses a node because of the number, it writes
 //! the number first, so that it still refuses the node after a crash.
 //!
-//! A disk keeps only its last [`STARTS_KEPT`](crate::STARTS_KEPT) boot records. If a peer knows
+//! A disk keeps only its last [`BOOTS_KEPT`](crate::BOOTS_KEPT) boot records. If a peer knows
 //! only an older boot record, it accepts the disk. Otherwise a node that restarted many times
 //! during a partition would be refused forever. As a result, the peer also accepts an old copy
 //! after that many restarts, provided that each boot record shows enough record groups.
@@ -38,12 +38,12 @@ use crate::damage::{Damage, OpenError};
 use crate::disk::Disk;
 use crate::error::DiskFault;
 use crate::ids::BootId;
-use crate::start::{Start, StartHistory};
+use crate::start::{BootHistory, BootRecord};
 use crate::synced_group::SyncedGroup;
 
 pub(crate) const FILE: &str = "peers";
 /// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and
-/// reached. The boot history ([`StartHistory`]) follows; the incarnation determines its length.
+/// reached. The boot history ([`BootHistory`]) follows; the incarnation determines its length.
 const FIXED_BYTES: usize = 48;
 
 /// A durable record of each peer's disk: its latest boot record and its newest synced record group.
@@ -58,7 +58,7 @@ pub struct PeerMemory {
 
 #[derive(Debug)]
 struct Peer {
-    start: Start,
+    start: BootRecord,
     reached: SyncedGroup,
     /// The value of `reached` in the file.
     persisted: u64,
@@ -177,7 +177,11 @@ impl PeerMemory {
 
     /// Admits or refuses a peer. A new boot record is durable on return. After a refusal, its
     /// reason is durable too, so that the peer is still refused after a crash.
-    pub fn admit(&mut self, node_id: NodeId, presented: Start) -> Result<Admission, AdmitError> {
+    pub fn admit(
+        &mut self,
+        node_id: NodeId,
+        presented: BootRecord,
+    ) -> Result<Admission, AdmitError> {
         self.check_fault()?;
         if let Some(seen) = self.seen.get(&node_id) {
             if seen.start == presented {
@@ -200,7 +204,7 @@ impl PeerMemory {
     pub fn record_reported_start(
         &mut self,
         node_id: NodeId,
-        reported: Start,
+        reported: BootRecord,
     ) -> Result<bool, DiskFault> {
         self.check_fault()?;
         let known = self.seen.get(&node_id);
@@ -216,7 +220,7 @@ impl PeerMemory {
     }
 
     /// Every known peer, with its latest boot record.
-    pub fn seen(&self) -> impl Iterator<Item = (NodeId, &Start)> {
+    pub fn seen(&self) -> impl Iterator<Item = (NodeId, &BootRecord)> {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
@@ -240,7 +244,7 @@ impl PeerMemory {
             .inspect_err(|fault| self.fault = Some(fault.clone()))
     }
 
-    fn remember(&mut self, node_id: NodeId, start: Start) -> Result<(), DiskFault> {
+    fn remember(&mut self, node_id: NodeId, start: BootRecord) -> Result<(), DiskFault> {
         let before = self.seen.get(&node_id).map_or(0, |seen| seen.reached.get());
         let reached = SyncedGroup::new(before.max(start.recovered));
         self.seen.insert(node_id, Peer { start, reached, persisted: 0 });
@@ -276,11 +280,11 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
     while !bytes.is_empty() {
         let (fixed, rest) = bytes.split_at_checked(FIXED_BYTES)?;
         let incarnation = u64_at(fixed, 8);
-        let (past, rest) = rest.split_at_checked(StartHistory::len_before(incarnation))?;
+        let (past, rest) = rest.split_at_checked(BootHistory::len_before(incarnation))?;
         let boot_id = BootId(array_at(fixed, 16));
         let (recovered, persisted) = (u64_at(fixed, 32), u64_at(fixed, 40));
-        let past = StartHistory::read(incarnation, past).filter(|_| recovered <= persisted)?;
-        let start = Start { incarnation, boot_id, recovered, past };
+        let past = BootHistory::read(incarnation, past).filter(|_| recovered <= persisted)?;
+        let start = BootRecord { incarnation, boot_id, recovered, past };
         seen.insert(
             NodeId(u64_at(fixed, 0)),
             Peer { start, reached: SyncedGroup::new(persisted), persisted },
@@ -294,9 +298,9 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
 /// newest record group that the node had synced, as far as this node knows.
 pub fn check_start(
     node_id: NodeId,
-    remembered: &Start,
+    remembered: &BootRecord,
     reached: u64,
-    presented: &Start,
+    presented: &BootRecord,
 ) -> Result<(), PeerRefused> {
     let (run, incarnation) = (remembered.boot_id, remembered.incarnation);
     if presented.incarnation < incarnation {

@@ -36,7 +36,7 @@ use bytes::Bytes;
 use crate::buffered_reader::BufferedReader;
 use crate::damage::{Damage, DamageKind, OpenError, SyncEvidence};
 use crate::disk::Disk;
-use crate::error::{DiskFault, could_not};
+use crate::error::{DiskFault, io_context};
 use crate::ids::DiskId;
 use crate::manifest::{self, Manifest};
 use crate::record::{
@@ -123,7 +123,7 @@ fn segments_to_read(
     disk: &dyn Disk,
     manifest: Option<Manifest>,
 ) -> Result<(Vec<u64>, Vec<u64>), OpenError> {
-    let names = disk.list().map_err(could_not("list", "the directory"))?;
+    let names = disk.list().map_err(io_context("list", "the directory"))?;
     let mut numbers: Vec<u64> =
         names.iter().filter_map(|name| segment::parse_file_name(name)).collect();
     numbers.sort_unstable();

@@ -2,7 +2,7 @@
 
 use crate::atomic::create_atomically;
 use crate::disk::{Disk, DiskFile};
-use crate::error::{DiskFault, could_not};
+use crate::error::{DiskFault, io_context};
 use crate::record::{BLOCK, GroupPosition, Salt};
 use crate::recovery::Tail;
 use crate::segment::{DATA_START, MarkerBlock, SegmentHeader, encode_marker, file_name};
@@ -28,7 +28,7 @@ impl SegmentFile {
         let name = file_name(head.segment);
         let allocated = DATA_START + step_bytes.max(BLOCK);
         create_atomically(disk, &name, allocated, |file| file.write_at(0, &head.encode()))?;
-        let file = disk.open(&name).map_err(could_not("open", &name))?;
+        let file = disk.open(&name).map_err(io_context("open", &name))?;
         let salt = Salt::new(head.disk_id, head.segment);
         let (number, end) = (head.segment, DATA_START);
         Ok(Self { number, salt, name, file, end, allocated, next_marker: MarkerBlock::FIRST })
@@ -37,7 +37,7 @@ impl SegmentFile {
     /// Opens the newest segment, and durably writes the repaired tail.
     pub(crate) fn reopen(disk: &dyn Disk, tail: Tail) -> Result<Self, DiskFault> {
         let name = file_name(tail.head.segment);
-        let file = disk.open(&name).map_err(could_not("open", &name))?;
+        let file = disk.open(&name).map_err(io_context("open", &name))?;
         let mut segment = Self {
             number: tail.head.segment,
             salt: Salt::new(tail.head.disk_id, tail.head.segment),
@@ -49,10 +49,10 @@ impl SegmentFile {
         };
         segment.write(tail.repair_offset, &tail.repair)?;
         segment.sync()?;
-        segment.allocated = segment.file.len().map_err(could_not("read", &segment.name))?;
+        segment.allocated = segment.file.len().map_err(io_context("read", &segment.name))?;
         // An earlier process may have renamed this segment and died before it synced the directory.
         // The name must be durable before the manifest mentions it.
-        disk.sync_directory().map_err(could_not("sync the directory of", &segment.name))?;
+        disk.sync_directory().map_err(io_context("sync the directory of", &segment.name))?;
         Ok(segment)
     }
 
@@ -82,7 +82,7 @@ impl SegmentFile {
             return Ok(());
         }
         let allocated = DATA_START + (end - DATA_START).next_multiple_of(step_bytes.max(BLOCK));
-        self.file.allocate(allocated).map_err(could_not("allocate space for", &self.name))?;
+        self.file.allocate(allocated).map_err(io_context("allocate space for", &self.name))?;
         self.allocated = allocated;
         Ok(())
     }
@@ -108,10 +108,10 @@ impl SegmentFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
-        self.file.write_at(offset, bytes).map_err(could_not("write", &self.name))
+        self.file.write_at(offset, bytes).map_err(io_context("write", &self.name))
     }
 
     fn sync(&mut self) -> Result<(), DiskFault> {
-        self.file.sync().map_err(could_not("sync", &self.name))
+        self.file.sync().map_err(io_context("sync", &self.name))
     }
 }

@@ -19,7 +19,7 @@ use crate::ids::BootId;
 
 /// The maximum length of the boot history. It takes 1.5 KiB and is sent with every peer call. A
 /// peer that knows only an older incarnation can compare only the log length.
-pub const STARTS_KEPT: u64 = 128;
+pub const BOOTS_KEPT: u64 = 128;
 const TAG_BYTES: usize = 4;
 /// Size of one history entry: the boot id checksum and the number of the newest recovered record
 /// group.
@@ -27,34 +27,34 @@ const RUN_BYTES: usize = TAG_BYTES + 8;
 
 /// A boot record. It describes one incarnation of a node, and is stored by the node's peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct BootRecord {
     /// How many times this disk has been started.
     pub incarnation: u64,
     /// The id of this run of the process.
     pub boot_id: BootId,
     /// The number of the stream's newest record group when this run opened the stream.
-    /// [`Start::UNOPENED`] before that.
+    /// [`BootRecord::UNOPENED`] before that.
     pub recovered: u64,
     /// The earlier incarnations on this disk.
-    pub past: StartHistory,
+    pub past: BootHistory,
 }
 
-/// The boot history of a disk: at most [`STARTS_KEPT`] earlier incarnations.
+/// The boot history of a disk: at most [`BOOTS_KEPT`] earlier incarnations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StartHistory {
+pub struct BootHistory {
     /// The encoded entries, oldest first.
     runs: Vec<[u8; RUN_BYTES]>,
 }
 
-impl StartHistory {
+impl BootHistory {
     /// The encoded size of this incarnation's boot history, in bytes.
     #[must_use]
     pub fn len_before(incarnation: u64) -> usize {
         // At most 128, so it fits in any `usize`.
-        incarnation.saturating_sub(1).min(STARTS_KEPT) as usize * RUN_BYTES
+        incarnation.saturating_sub(1).min(BOOTS_KEPT) as usize * RUN_BYTES
     }
 
-    /// Decodes the output of [`StartHistory::bytes`]. `None` if the length does not match this
+    /// Decodes the output of [`BootHistory::bytes`]. `None` if the length does not match this
     /// incarnation, or if the incarnation is 0.
     #[must_use]
     pub fn read(incarnation: u64, bytes: &[u8]) -> Option<Self> {
@@ -72,7 +72,7 @@ impl StartHistory {
     /// Appends an entry. Drops the oldest entry if the history is full.
     #[must_use]
     pub fn and_then(mut self, boot_id: BootId, recovered: u64) -> Self {
-        if self.runs.len() as u64 == STARTS_KEPT {
+        if self.runs.len() as u64 == BOOTS_KEPT {
             self.runs.remove(0);
         }
         let mut run = [0; RUN_BYTES];
@@ -83,7 +83,7 @@ impl StartHistory {
     }
 }
 
-impl Start {
+impl BootRecord {
     /// The value of `recovered` until the stream is opened. Before that, the process does not write
     /// records or contact peers.
     pub const UNOPENED: u64 = u64::MAX;
@@ -100,7 +100,7 @@ impl Start {
     /// It reveals a rollback even if the log has grown since.
     #[must_use]
     pub fn least_recovered_after(&self, earlier: &Self) -> u64 {
-        let between = self.starts_between(earlier).unwrap_or(0).min(STARTS_KEPT);
+        let between = self.starts_between(earlier).unwrap_or(0).min(BOOTS_KEPT);
         let runs = self.past.runs.iter().rev().take(between as usize);
         runs.map(|run| u64_at(run, TAG_BYTES)).fold(self.recovered, u64::min)
     }
@@ -124,20 +124,20 @@ mod tests {
 
     /// Builds a boot record for a copy of a disk. All copies have the same first `shared`
     /// incarnations.
-    fn start(incarnation: u64, shared: u64, copy: u64) -> Start {
+    fn start(incarnation: u64, shared: u64, copy: u64) -> BootRecord {
         let run = |n| boot(if n <= shared { n } else { n | copy << 32 });
         let past =
-            (1..incarnation).fold(StartHistory::default(), |past, n| past.and_then(run(n), n));
+            (1..incarnation).fold(BootHistory::default(), |past, n| past.and_then(run(n), n));
         let boot_id = run(incarnation);
-        Start { incarnation, boot_id, recovered: incarnation, past }
+        BootRecord { incarnation, boot_id, recovered: incarnation, past }
     }
 
     #[test]
     fn incarnations_are_comparable_only_within_the_retained_boot_history() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
-            let told = (before >= 1_000 - STARTS_KEPT).then_some(true);
-            assert_eq!(now.comes_after(&start(before, u64::MAX, 0)), told, "{before}");
+            let expected = (before >= 1_000 - BOOTS_KEPT).then_some(true);
+            assert_eq!(now.comes_after(&start(before, u64::MAX, 0)), expected, "{before}");
         }
         assert_eq!(now.comes_after(&now), None);
     }
@@ -155,24 +155,24 @@ mod tests {
     fn the_incarnation_number_determines_the_boot_history_length() {
         for incarnation in [1, 2, 17, 128, 129, 130, 1_000] {
             let past = start(incarnation, u64::MAX, 0).past;
-            assert_eq!(StartHistory::read(incarnation, past.bytes()), Some(past.clone()));
+            assert_eq!(BootHistory::read(incarnation, past.bytes()), Some(past.clone()));
             let longer = [past.bytes(), &[0]].concat();
-            assert_eq!(StartHistory::read(incarnation, &longer), None);
+            assert_eq!(BootHistory::read(incarnation, &longer), None);
         }
-        assert_eq!(StartHistory::read(3, &[0; 12]), None, "nothing is left out");
-        assert_eq!(StartHistory::read(0, &[]), None);
-        assert_eq!(StartHistory::len_before(u64::MAX), 1_536);
+        assert_eq!(BootHistory::read(3, &[0; 12]), None, "nothing is left out");
+        assert_eq!(BootHistory::read(0, &[]), None);
+        assert_eq!(BootHistory::len_before(u64::MAX), 1_536);
     }
 
     #[test]
     fn least_recovered_after_considers_only_later_incarnations() {
         let now = start(1_000, u64::MAX, 0);
         for before in 1..1_000 {
-            let least = (before + 1).max(1_000 - STARTS_KEPT);
+            let least = (before + 1).max(1_000 - BOOTS_KEPT);
             assert_eq!(now.least_recovered_after(&start(before, u64::MAX, 0)), least, "{before}");
         }
-        let unopened = now.past.clone().and_then(now.boot_id, Start::UNOPENED);
-        let later = Start { incarnation: 1_002, past: unopened, ..now.clone() };
+        let unopened = now.past.clone().and_then(now.boot_id, BootRecord::UNOPENED);
+        let later = BootRecord { incarnation: 1_002, past: unopened, ..now.clone() };
         assert_eq!(
             later.least_recovered_after(&now),
             1_000,

@@ -106,7 +106,7 @@ impl Inflater {
         if self.largest > 0 && !self.call.is_answered() {
             return Err(Status::out_of_range("a unary call has only one message"));
         }
-        let _held = self.call.hold_answer(bytes)?;
+        let _held = self.call.charge_response(bytes)?;
         tokio::task::yield_now().await;
         if self.call.is_ended() { Err(ENDED.into()) } else { Ok(()) }
     }

@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 
 /// How long a process that exits waits for its last lines to be written.
-const FLUSH_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue of this process. Before [`start`], lines are written directly.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
@@ -44,7 +44,7 @@ pub struct FlushOnDrop;
 impl Drop for FlushOnDrop {
     fn drop(&mut self) {
         if let Some(queue) = QUEUE.get() {
-            queue.flush(FLUSH_MAX);
+            queue.flush(FLUSH_TIMEOUT);
         }
     }
 }

@@ -170,7 +170,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns a job to the front of its connection's queue, ignoring the limits.
-    pub fn give_back(&mut self, source: Source, bytes: usize, job: T) {
+    pub fn requeue_front(&mut self, source: Source, bytes: usize, job: T) {
         self.put(source, bytes, job, true);
     }
 
@@ -194,7 +194,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Counts `bytes` of the next job as served. Call this after splitting that part off the job.
-    pub fn serve_part(&mut self, bytes: usize) {
+    pub fn record_partially_served(&mut self, bytes: usize) {
         let Some((source, list)) = self.next_list() else { return };
         let node = &mut self.nodes[list.first];
         let bytes = bytes.min(node.bytes);
@@ -205,7 +205,7 @@ impl<T> FairQueue<T> {
 
     /// Takes jobs from the front of each connection's queue for as long as `is_wanted` returns
     /// true.
-    pub fn take_from_fronts(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
+    pub fn take_while_per_connection(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         for source in self.sources() {
             while let Some(list) = self.lists.get(&source)
@@ -466,7 +466,7 @@ mod tests {
         let only = source(1, 1);
         put(&mut queue, only, 5);
         for job in take(&mut queue, 3).into_iter().rev() {
-            queue.give_back(only, JOB, job);
+            queue.requeue_front(only, JOB, job);
         }
         assert_eq!(take(&mut queue, 9), [0, 1, 2, 3, 4].map(|number| (only, number)));
     }
@@ -478,7 +478,7 @@ mod tests {
         let mut displaced = Vec::new();
         queue.push(large, 10 * TURN_BYTES, (large, 0), &mut displaced).expect("there is room");
         queue.push(small, JOB, (small, 0), &mut displaced).expect("there is room");
-        queue.serve_part(TURN_BYTES);
+        queue.record_partially_served(TURN_BYTES);
         assert_eq!(queue.front().map(|(by, _)| *by), Some(small));
         assert_eq!(queue.take_next(), Some((small, 0)));
         assert_eq!(queue.used, Usage { jobs: 1, bytes: 9 * TURN_BYTES });
@@ -502,7 +502,7 @@ mod tests {
         for connection in 1..=3 {
             put(&mut queue, source(1, connection), 6);
         }
-        let fronts = queue.take_from_fronts(|(_, number)| *number < 2);
+        let fronts = queue.take_while_per_connection(|(_, number)| *number < 2);
         assert_eq!(fronts.len(), 6);
         let odd = queue.take_all(|(_, number)| number % 2 == 1);
         assert_eq!(odd.len(), 6);

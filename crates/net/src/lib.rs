@@ -15,7 +15,7 @@ pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
     TlsConnector, channel, endpoint, for_cluster,
 };
-pub use dial::names::{describe_slow_lookup, no_answer};
+pub use dial::names::{describe_slow_lookup, no_response_message};
 pub use reload::{LoadError, Reloadable};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;

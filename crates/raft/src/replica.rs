@@ -86,11 +86,12 @@ impl<RT: AsyncRuntime> Replica<RT> {
     ///
     /// From then on, the consensus library refuses all requests, and the transfer cannot be
     /// aborted. So this node steps down if the successor has not taken over after
-    /// [`Timing::hand_over`]. An ordinary election follows, which this node may win.
-    pub(crate) fn hand_over(&self, successor: NodeId) {
+    /// [`Timing::transfer_leadership`]. An ordinary election follows, which this node may win.
+    pub(crate) fn transfer_leadership(&self, successor: NodeId) {
         let LeaderView::Leading { term } = self.leader_view.now() else { return };
         let own_vote = Vote::new_committed(term, self.own().node_id());
-        let (raft, log, timeout) = (self.raft.clone(), self.log.clone(), self.timing.hand_over);
+        let (raft, log, timeout) =
+            (self.raft.clone(), self.log.clone(), self.timing.transfer_leadership);
         // The calls fail only if this node is stopping.
         drop(RT::spawn(async move {
             let _ = raft.trigger().transfer_leader(successor).await;

@@ -170,7 +170,7 @@ impl Admission {
         let Answer::Renewed(items) = answer else { return Ok(()) };
         if items.len() > 1 {
             let bytes = (items.len() + behind) * size_of_val(&items[0]);
-            context.call.wait_out_burst(items.len(), bytes).await?;
+            context.call.wait_for_work_budget(items.len(), bytes).await?;
             context.call.add_work(items.len());
         }
         Ok(())

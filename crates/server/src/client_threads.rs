@@ -16,7 +16,7 @@ pub const CLIENT_THREADS: &[&str] = &[NAME, leasehold_host::HTTP_THREAD];
 /// Each thread polls tokio's global queue after this many tasks. The tasks that carry the cluster's
 /// responses are in that queue, because another thread wakes them. With tokio's default, they would
 /// wait for seconds during a flood of client messages.
-const TASKS_PER_ANSWER: u32 = 2;
+const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
 /// The runtime for client tasks. Dropping it ends these tasks, but does not wait for them.
 #[derive(Debug)]
@@ -33,7 +33,10 @@ impl ClientThreads {
             1 => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),
         };
-        builder.worker_threads(threads).thread_name(NAME).global_queue_interval(TASKS_PER_ANSWER);
+        builder
+            .worker_threads(threads)
+            .thread_name(NAME)
+            .global_queue_interval(GLOBAL_QUEUE_INTERVAL);
         let runtime = builder.enable_all().build()?;
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
         thread::Builder::new().name(NAME.to_owned()).spawn(move || {

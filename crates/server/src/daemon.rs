@@ -11,7 +11,7 @@ use leasehold_types::NodeId;
 use crate::pipeline::Pipeline;
 
 /// How long a scrape waits for the state machine, which may be installing a snapshot.
-const QUERY_MAX: Duration = Duration::from_secs(1);
+const STATE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const NOT_COMPARED: &str =
     "the leader has not responded to this node, so the local log may be behind";
 
@@ -62,7 +62,8 @@ impl Daemon for Pipeline {
             ]
         });
         // A node without a cluster has no state.
-        let claims = self.node.runtime().timeout(QUERY_MAX, claims).await.and_then(Result::ok);
+        let claims =
+            self.node.runtime().timeout(STATE_QUERY_TIMEOUT, claims).await.and_then(Result::ok);
         let own = self.admission.usage().into_iter().chain([queue]);
         own.chain(claims.into_iter().flatten()).collect()
     }

@@ -36,10 +36,10 @@ mod waiting;
 
 pub use backup::offline_backup;
 pub use client_threads::CLIENT_THREADS;
-pub use config::{Config, TimingSection, WrittenSettings};
+pub use config::{Config, ExplicitSettings, TimingSection};
 pub use error::ServeError;
 pub use leasehold_host::{BadConfig, ConfigError, ConfigSources};
 pub use leasehold_limits::NodeLimits;
 pub use machine::{Listeners, Machine};
-pub use serve::{DRAIN_MAX, serve, serve_on, serve_with};
+pub use serve::{DRAIN_TIMEOUT, serve, serve_on, serve_with};
 pub use start::lease_service;

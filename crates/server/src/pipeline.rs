@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, Policy};
-use crate::config::{TimingSection, WrittenSettings};
+use crate::config::{ExplicitSettings, TimingSection};
 use crate::history::History;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
@@ -100,7 +100,7 @@ pub(crate) struct Pipeline {
     pub(crate) incarnation: u64,
     /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
-    pub(crate) written_settings: WrittenSettings,
+    pub(crate) written_settings: ExplicitSettings,
 }
 
 impl Pipeline {

@@ -13,15 +13,15 @@ use crate::machine::{Listeners, Machine};
 use crate::start::{RunningNode, start};
 
 /// How long a stopping node waits for the open calls of clients.
-pub const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopped node waits for its peers' open calls to end.
-const PEERS_DRAIN: Duration = Duration::from_secs(1);
+const PEER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the shutdown of a failed node, which may never complete because of the
 /// failure.
 const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until `shutdown` resolves. Then the node transfers leadership, refuses new requests,
-/// and waits up to [`DRAIN_MAX`] for in-flight calls. Open streams end with an error status.
+/// and waits up to [`DRAIN_TIMEOUT`] for in-flight calls. Open streams end with an error status.
 ///
 /// A node that was removed from its cluster refuses all requests until `shutdown`. It does not
 /// exit, because a service manager would restart it in a loop.
@@ -124,15 +124,15 @@ impl RunningNode {
     async fn stop(mut self) {
         tracing::info!("stopping: transferring leadership");
         self.monitor.begin_stop();
-        if !self.node.hand_over_leadership().await {
+        if !self.node.transfer_leadership().await {
             tracing::warn!("the leadership transfer did not finish in time");
         }
         self.stopping.token().cancel();
-        if !self.clients.drain(DRAIN_MAX).await {
-            tracing::warn!(drain = ?DRAIN_MAX, "some calls did not end within the drain time");
+        if !self.clients.drain(DRAIN_TIMEOUT).await {
+            tracing::warn!(drain = ?DRAIN_TIMEOUT, "some calls did not end within the drain time");
         }
         self.node.shutdown().await;
-        self.peers.drain(PEERS_DRAIN).await;
+        self.peers.drain(PEER_DRAIN_TIMEOUT).await;
         self.tasks.shutdown().await;
         let (history, disk, incarnation) = &self.history;
         if let Err(error) = history.save(&**disk, *incarnation) {

@@ -287,8 +287,8 @@ mod tests {
             "format",
             "filter",
         ] {
-            let told = text.lines().any(|line| line.starts_with(&format!("{key} = ")));
-            assert!(told, "the annotated file does not set {key}");
+            let found = text.lines().any(|line| line.starts_with(&format!("{key} = ")));
+            assert!(found, "the annotated file does not set {key}");
         }
     }
 
@@ -429,8 +429,8 @@ mod tests {
         for (text, named) in cases {
             let error = Config::parse(text).expect_err(text);
             assert!(matches!(error, BadConfig::Form(_)), "{text}: {error:?}");
-            let told = with_causes(&error);
-            assert!(told.contains(named), "{text}: {told}");
+            let found = with_causes(&error);
+            assert!(found.contains(named), "{text}: {found}");
         }
     }
 }

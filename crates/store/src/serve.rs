@@ -31,7 +31,7 @@ use crate::store::Store;
 /// the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// How long a stopping store waits for open calls. Writes take only milliseconds.
-pub const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the daemon did not start, or why it stopped.
 #[derive(Debug, thiserror::Error)]
@@ -209,8 +209,8 @@ fn serve_port<'a>(
         monitor.begin_stop();
         end_health_checks(health, SERVICE_NAME).await;
         drop(stop_on_drop);
-        if !port.drain(DRAIN_MAX).await {
-            warn!(after = ?DRAIN_MAX, "dropping calls that are still open");
+        if !port.drain(DRAIN_TIMEOUT).await {
+            warn!(after = ?DRAIN_TIMEOUT, "dropping calls that are still open");
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 
-use crate::table::{Codes, Facts, FindFact, GrpcStatus, NEVER, NOT_APPLIED, exit_code};
+use crate::table::{Codes, GrpcStatus, Metadata, MetadataLookup, NEVER, NOT_APPLIED, exit_code};
 
 /// A validation error for one field.
 ///
@@ -65,15 +65,15 @@ impl BadField {
 
     /// The error's fields as key-value metadata.
     #[doc(hidden)]
-    pub fn facts(&self) -> Facts {
+    pub fn metadata(&self) -> Metadata {
         let Self { field, got, allowed } = self.clone();
-        Facts::from([("field", field.into()), ("got", got), ("allowed", allowed.into())])
+        Metadata::from([("field", field.into()), ("got", got), ("allowed", allowed.into())])
     }
 
-    /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if
-    /// a metadata key is missing.
+    /// Rebuilds the error from [`Self::metadata`]. `None` if `reason` belongs to another error, or
+    /// if a metadata key is missing.
     #[doc(hidden)]
-    pub fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
+    pub fn from_metadata(reason: &str, find: &MetadataLookup<'_>) -> Option<Self> {
         (reason == Self::REASON).then_some(())?;
         Some(Self::new(find("field")?, find("got")?, find("allowed")?))
     }

@@ -16,10 +16,10 @@ mod bad_field;
 mod caller;
 mod causes;
 mod claim;
-mod facts;
 mod fault;
 mod limit_reached;
 mod members;
+mod metadata;
 mod names;
 mod numbers;
 mod other_refusals;
@@ -52,6 +52,6 @@ pub use store_requests::{
     CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, KEY_BYTES_MAX, MUTATIONS_MAX,
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX, check_prune_prefix,
 };
-pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
+pub use table::{Codes, GrpcStatus, Metadata, MetadataLookup, exit_code};
 pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
 pub use text::{check_text, from_hex};

@@ -60,15 +60,15 @@ pub mod exit_code {
 }
 
 /// The fields of a refusal or fault, as pairs of name and text.
-pub type Facts = Vec<(&'static str, String)>;
+pub type Metadata = Vec<(&'static str, String)>;
 
 /// Looks up an error metadata value by its key.
-pub type FindFact<'a> = dyn Fn(&str) -> Option<String> + 'a;
+pub type MetadataLookup<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
 /// A field that is sent as text.
-pub(crate) trait Fact: Sized {
-    fn write(&self, name: &'static str, facts: &mut Facts);
-    fn read(name: &str, find: &FindFact<'_>) -> Option<Self>;
+pub(crate) trait MetadataField: Sized {
+    fn write(&self, name: &'static str, metadata: &mut Metadata);
+    fn read(name: &str, find: &MetadataLookup<'_>) -> Option<Self>;
 }
 
 /// Defines an enum whose variants are rows: `Variant { fields } => REASON, gRPC status, exit code,
@@ -121,23 +121,28 @@ macro_rules! table {
 
             /// The fields as text.
             #[doc(hidden)]
-            pub fn facts(&self) -> $crate::table::Facts {
-                let mut facts = $crate::table::Facts::new();
+            pub fn metadata(&self) -> $crate::table::Metadata {
+                let mut metadata = $crate::table::Metadata::new();
                 match self {
                     $(Self::$variant $({ $($field,)* })? => {
-                        $($($crate::table::Fact::write($field, stringify!($field), &mut facts);)*)?
+                        $($($crate::table::MetadataField::write(
+                            $field, stringify!($field), &mut metadata,
+                        );)*)?
                     })*
                 }
-                facts
+                metadata
             }
 
-            /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason
-            /// is unknown, or if a metadata value is missing or invalid.
+            /// Rebuilds the value from [`Self::reason`] and [`Self::metadata`]. `None` if the
+            /// reason is unknown, or if a metadata value is missing or invalid.
             #[doc(hidden)]
-            pub fn from_facts(reason: &str, find: &$crate::table::FindFact<'_>) -> Option<Self> {
+            pub fn from_metadata(
+                reason: &str,
+                find: &$crate::table::MetadataLookup<'_>,
+            ) -> Option<Self> {
                 Some(match reason {
                     $($reason => Self::$variant $({
-                        $($field: $crate::table::Fact::read(stringify!($field), find)?,)*
+                        $($field: $crate::table::MetadataField::read(stringify!($field), find)?,)*
                     })?,)*
                     _ => return None,
                 })

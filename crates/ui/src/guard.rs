@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq;
 use crate::Rejection;
 
 /// The custom header that every API call must carry. Its value is the key, if there is one.
-const OWN_HEADER: &str = "leasehold-ui";
+const CSRF_HEADER: &str = "leasehold-ui";
 
 /// Which requests the server accepts.
 #[derive(Clone, Debug, Default)]
@@ -69,8 +69,8 @@ impl RequestGuard {
         let is_json = header_text(request, header::CONTENT_TYPE)
             .is_some_and(|it| it.starts_with("application/json"));
         require(is_get || is_json, "the body must have the type application/json")?;
-        let presented = header_text(request, OWN_HEADER);
-        require(presented.is_some(), format!("the header {OWN_HEADER} is missing"))?;
+        let presented = header_text(request, CSRF_HEADER);
+        require(presented.is_some(), format!("the header {CSRF_HEADER} is missing"))?;
         let is_key = |key: &String| key.as_bytes().ct_eq(presented.unwrap_or("").as_bytes()).into();
         if !self.key.as_ref().is_none_or(is_key) {
             let message = "open the full URL that `leasehold ui` printed".to_owned();

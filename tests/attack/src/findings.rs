@@ -85,12 +85,12 @@ impl Findings {
     }
 
     /// Whether harm was reported, and all reports are of this kind.
-    pub(crate) fn only_harm_is(&self, kind: &str) -> bool {
+    pub(crate) fn all_harm_is_of_kind(&self, kind: &str) -> bool {
         self.0.lock().kinds.keys().eq([&kind])
     }
 
     /// The recorded harm reports, and the number of omitted reports of each kind.
-    pub(crate) fn harm_done(&self) -> Vec<String> {
+    pub(crate) fn harm_reports(&self) -> Vec<String> {
         let state = self.0.lock();
         let more = state.kinds.iter().filter(|(_, count)| **count > LINES_PER_KIND);
         let more = more.map(|(kind, count)| format!("{kind}: {} more", count - LINES_PER_KIND));

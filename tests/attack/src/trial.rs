@@ -70,7 +70,7 @@ pub(crate) async fn run_with_retries(
     let directory_of = |number: usize| directory.join(format!("run-{number}"));
     for number in 1..RUNS_MAX {
         let findings = run((attack, protocol), profile, binary, &directory_of(number)).await?;
-        if !findings.only_harm_is(SLOW) {
+        if !findings.all_harm_is_of_kind(SLOW) {
             return Ok(findings);
         }
         note("only the latency was too high: running again to rule out machine noise");
@@ -120,7 +120,7 @@ async fn run(
     let ended = Instant::now();
     match attacker.join().map_err(|_| "the attacker panicked")? {
         // The attacker can fail because the attacked process has exited.
-        Err(error) if !findings.harm_done().is_empty() => {
+        Err(error) if !findings.harm_reports().is_empty() => {
             note(&format!("the attacker failed after it had done harm: {error}"));
         }
         ended => ended?,

@@ -29,7 +29,7 @@ impl Summary {
     /// Judges one attack and prints its result.
     pub(crate) fn add(&mut self, (attack, protocol): (&Attack, Protocol), findings: &Findings) {
         self.attacks += 1;
-        let harm = findings.harm_done();
+        let harm = findings.harm_reports();
         self.harmful += u64::from(!harm.is_empty());
         for (what, count) in findings.counts() {
             println!("{what:>32}  {count}");

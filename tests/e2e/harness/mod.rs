@@ -30,7 +30,8 @@ use wire::LeaseClient;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether `lock` sees processes outside its command's process group. It does not on macOS.
-pub const SEES_DAEMONS: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
+pub const TRACKS_DETACHED_PROCESSES: bool =
+    cfg!(all(target_os = "linux", not(feature = "portable")));
 
 /// Lease nodes and a store.
 pub struct Cluster {

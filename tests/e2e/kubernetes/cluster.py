@@ -55,7 +55,7 @@ def enter_namespaces():
     if os.getuid():
         raise Failure("this test needs root")
     for number in SIGNALS:
-        signal.signal(number, exit_once)
+        signal.signal(number, exit_on_first_signal)
     with temporary_directory() as directory:
         if attempt("docker", "save", "--output", directory / "leasehold.tar", IMAGE).returncode:
             raise Failure(f"Docker has no image {IMAGE}; run deploy/build-image.sh")
@@ -72,7 +72,7 @@ def enter_namespaces():
                 wait_for(lambda: remove_empty(cgroups() - earlier), "the end of the containers", timeout=10, pause=0.2)
 
 
-def exit_once(number, _):
+def exit_on_first_signal(number, _):
     """Ignores further signals, because they would interrupt the clean-up."""
     for other in SIGNALS:
         signal.signal(other, signal.SIG_IGN)

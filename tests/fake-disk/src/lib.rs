@@ -201,8 +201,8 @@ impl FakeDisk {
     }
 
     /// Cancels the planned faults that have not happened yet.
-    pub fn forget_faults(&self) {
-        self.shared.lock().forget_faults();
+    pub fn cancel_pending_faults(&self) {
+        self.shared.lock().cancel_pending_faults();
     }
 
     /// Limits the total size of all files. `None` removes the limit.
@@ -246,10 +246,10 @@ impl State {
     fn restart(&mut self) {
         self.generation += 1;
         self.powered_off = false;
-        self.forget_faults();
+        self.cancel_pending_faults();
     }
 
-    fn forget_faults(&mut self) {
+    fn cancel_pending_faults(&mut self) {
         (self.failing_write, self.failing_sync) = (None, None);
         (self.last_operation, self.last_write) = (None, None);
     }
@@ -282,7 +282,7 @@ impl State {
         }
     }
 
-    fn room_for(&self, file: u64, len: u64) -> io::Result<()> {
+    fn check_free_space(&self, file: u64, len: u64) -> io::Result<()> {
         let grows = len.saturating_sub(self.medium.cached(file)?.len() as u64);
         match self.capacity {
             Some(capacity) if grows > 0 && self.medium.used() + grows > capacity => {

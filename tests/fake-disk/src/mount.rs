@@ -120,7 +120,7 @@ impl DiskFile for FakeFile {
             self.mount.state()?.expect_write(used as u64);
         }
         self.mount.change(|state| {
-            state.room_for(file, end)?;
+            state.check_free_space(file, end)?;
             state.medium.write(file, offset, bytes)
         })
     }
@@ -132,7 +132,7 @@ impl DiskFile for FakeFile {
         }
         let file = self.file;
         self.mount.change(|state| {
-            let room = state.room_for(file, len);
+            let room = state.check_free_space(file, len);
             let grown = if room.is_ok() { len } else { now + (len - now) / 2 };
             state.medium.write(file, now, &vec![0; (grown - now) as usize])?;
             room

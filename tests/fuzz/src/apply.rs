@@ -98,12 +98,12 @@ impl<'a> Arbitrary<'a> for Steps {
 
 #[derive(Arbitrary, Debug)]
 struct Step {
-    stamp: Stamp,
+    stamp: TimestampChoice,
     commands: Vec<Op>,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug)]
-enum Stamp {
+enum TimestampChoice {
     After(u8),
     LongAfter(u16),
     AtNextDeadline,
@@ -125,11 +125,11 @@ fn run_steps(steps: Vec<Step>) {
     for Step { stamp, commands } in steps {
         let (now, due) = (harness.state.now(), harness.state.next_deadline().unwrap_or_default());
         let at = match stamp {
-            Stamp::After(ms) => now.plus_ms(ms.into()),
-            Stamp::LongAfter(ms) => now.plus_ms(ms.into()),
-            Stamp::AtNextDeadline => due,
-            Stamp::JustBeforeNextDeadline => LeaseTime(due.0.saturating_sub(1)),
-            Stamp::Before(ms) => LeaseTime(now.0.saturating_sub(ms.into())),
+            TimestampChoice::After(ms) => now.plus_ms(ms.into()),
+            TimestampChoice::LongAfter(ms) => now.plus_ms(ms.into()),
+            TimestampChoice::AtNextDeadline => due,
+            TimestampChoice::JustBeforeNextDeadline => LeaseTime(due.0.saturating_sub(1)),
+            TimestampChoice::Before(ms) => LeaseTime(now.0.saturating_sub(ms.into())),
         };
         let commands: Vec<Command> = commands.iter().take(COMMANDS_MAX).map(command).collect();
         harness.apply(at, &commands);

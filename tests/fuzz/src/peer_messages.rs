@@ -146,14 +146,14 @@ fn normalize(mut request: pb::AppendRequest) -> pb::AppendRequest {
 /// reason means an unknown outcome.
 fn check_fault(raw: pb::ForwardFault) {
     let (fault, again) = fuzz::forward_fault(raw.clone());
-    let fact = |name: &str| raw.facts.get(name).cloned();
+    let value = |name: &str| raw.metadata.get(name).cloned();
     match (raw.reason.as_str(), fault) {
         ("NO_LEADER", Fault::NoLeader { leader_address: Some(address) }) => {
-            assert_eq!(Some(address.to_string()), fact("leader_address"));
+            assert_eq!(Some(address.to_string()), value("leader_address"));
         }
         ("NO_LEADER" | "SHUTTING_DOWN", Fault::NoLeader { leader_address: None }) => {}
         ("QUEUE_FULL", Fault::QueueFull { reached }) => {
-            assert_eq!(fact("limit").and_then(|limit| limit.parse().ok()), Some(reached.limit));
+            assert_eq!(value("limit").and_then(|limit| limit.parse().ok()), Some(reached.limit));
         }
         (reason, Fault::OutcomeUnknown { .. }) => {
             assert!(reason != "NO_LEADER" && reason != "SHUTTING_DOWN");

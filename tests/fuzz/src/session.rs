@@ -121,11 +121,11 @@ fn check_failure(raw: &Failure) {
     if again.reason != raw.reason {
         return;
     }
-    for (name, fact) in again.metadata.iter().filter(|(name, _)| *name != "applied") {
-        let sent = raw.metadata.get(name).unwrap_or(fact);
+    for (name, value) in again.metadata.iter().filter(|(name, _)| *name != "applied") {
+        let sent = raw.metadata.get(name).unwrap_or(value);
         let number = |text: &str| text.parse::<u64>().ok();
-        let same = sent == fact || (number(sent).is_some() && number(sent) == number(fact));
-        assert!(same, "{name} of {} was {sent:?} and became {fact:?}", raw.reason);
+        let same = sent == value || (number(sent).is_some() && number(sent) == number(value));
+        assert!(same, "{name} of {} was {sent:?} and became {value:?}", raw.reason);
     }
 }
 

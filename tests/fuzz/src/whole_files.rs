@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use leasehold_disk::{
-    BootId, DiskId, Identity, IdentityError, PeerMemory, RecordRef, RecordStream, Start,
-    StartHistory, StreamOptions, read_checked, replace_atomically,
+    BootHistory, BootId, BootRecord, DiskId, Identity, IdentityError, PeerMemory, RecordRef,
+    RecordStream, StreamOptions, read_checked, replace_atomically,
 };
 use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
@@ -69,7 +69,7 @@ fn identity(payload: &[u8]) {
             assert!(payload[48..past_end].ends_with(before));
             assert_eq!(last[..4], crc32c::crc32c(&payload[24..40]).to_le_bytes());
             assert_eq!(last[4..], payload[40..48]);
-            assert_eq!(claimed.recovered, Start::UNOPENED);
+            assert_eq!(claimed.recovered, BootRecord::UNOPENED);
             disk.crash();
             let again = Identity::claim(&*disk.mount(), DiskId([9; 16]), boot(2));
             let next = claimed.incarnation.checked_add(1);
@@ -89,7 +89,7 @@ fn start_history_bytes(incarnation: u64) -> usize {
 }
 
 /// The last known incarnation of each node, and how far its log was synced.
-type Entries = BTreeMap<NodeId, (Start, u64)>;
+type Entries = BTreeMap<NodeId, (BootRecord, u64)>;
 
 /// Reads the entries by their documented format. Returns `None` if bytes are left over, if a boot
 /// record is invalid, or if a node recovered more than it had synced.
@@ -99,14 +99,14 @@ fn entries(mut payload: &[u8]) -> Option<Entries> {
         let incarnation = number(payload, 8);
         let (entry, rest) = payload.split_at_checked(48 + start_history_bytes(incarnation))?;
         let array = |at: usize| std::array::from_fn(|byte| entry[at + byte]);
-        let past = StartHistory::read(incarnation, &entry[48..])?;
+        let past = BootHistory::read(incarnation, &entry[48..])?;
         assert_eq!(past.bytes(), &entry[48..]);
         let boot_id = BootId(array(16));
         let (recovered, reached) = (number(entry, 32), number(entry, 40));
         if recovered > reached {
             return None;
         }
-        let start = Start { incarnation, boot_id, recovered, past };
+        let start = BootRecord { incarnation, boot_id, recovered, past };
         read.insert(NodeId(number(entry, 0)), (start, reached));
         payload = rest;
     }
@@ -125,11 +125,11 @@ fn peers(payload: &[u8]) {
     // is older, reuses a number, has lost synced records, or has a different boot history.
     for (id, (seen, reached)) in &expected {
         let other = BootId([0xAB; 16]);
-        let again = Start { boot_id: other, ..seen.clone() };
+        let again = BootRecord { boot_id: other, ..seen.clone() };
         assert_eq!(memory.admit(*id, again).is_ok(), seen.boot_id == other);
         let with = |incarnation, boot_id, last: BootId, recovered| {
             let past = seen.past.clone().and_then(last, seen.recovered);
-            Start { incarnation, boot_id, recovered, past }
+            BootRecord { incarnation, boot_id, recovered, past }
         };
         if let Some(older) = seen.incarnation.checked_sub(1) {
             assert!(memory.admit(*id, with(older, seen.boot_id, other, *reached)).is_err());

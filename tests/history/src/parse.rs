@@ -89,7 +89,7 @@ fn contradiction(record: &Record) -> Option<&'static str> {
         }
         _ => None,
     }
-    .or_else(|| missing_answer(record))
+    .or_else(|| missing_response(record))
 }
 
 fn invalid_claim(outcome: &Outcome<ClaimState>) -> Option<&'static str> {
@@ -98,7 +98,7 @@ fn invalid_claim(outcome: &Outcome<ClaimState>) -> Option<&'static str> {
     (!one_of_both).then_some("an ok claim has either token (held) or place (waiting)")
 }
 
-fn missing_answer(record: &Record) -> Option<&'static str> {
+fn missing_response(record: &Record) -> Option<&'static str> {
     use super::record::OutcomeKind;
     let answered = matches!(record.outcome_kind()?, OutcomeKind::Ok | OutcomeKind::Refused);
     let without_time = record.span()?.answered_ns == u64::MAX;

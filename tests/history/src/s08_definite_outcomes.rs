@@ -120,7 +120,7 @@ fn check_cancelled_claims(index: &IndexedHistory<'_>) -> Vec<Violation> {
             _ => continue,
         };
         let Some((cancel_line, cancel)) = cancelled.get(request.as_str()) else { continue };
-        if came_later(&line.record, cancel) {
+        if is_after_cancel(&line.record, cancel) {
             let message = format!("request {request} was granted or queued after it was cancelled");
             violations.push(violation(&[*cancel_line, line.number], message));
         }
@@ -128,7 +128,7 @@ fn check_cancelled_claims(index: &IndexedHistory<'_>) -> Vec<Violation> {
     violations
 }
 
-fn came_later(record: &Record, cancel: &Cancel) -> bool {
+fn is_after_cancel(record: &Record, cancel: &Cancel) -> bool {
     let answered = cancel.answered_ns.unwrap_or(u64::MAX);
     let revision = cancel.outcome.ok().and_then(|answer| answer.revision);
     match record {

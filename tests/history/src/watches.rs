@@ -93,8 +93,8 @@ impl<'a> Watches<'a> {
 }
 
 fn is_same(one: &Event, other: &Event) -> bool {
-    let facts = |event: &Event| {
+    let fields = |event: &Event| {
         (event.event, event.token, event.resource.clone(), event.request_id.clone())
     };
-    facts(one) == facts(other)
+    fields(one) == fields(other)
 }

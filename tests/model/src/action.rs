@@ -93,7 +93,7 @@ impl SystemState {
                     actions.push(Action::Elect { again: false, keeps_entry });
                 }
             }
-            if config.mutant.leads_again() {
+            if config.mutant.keeps_state_across_terms() {
                 actions.push(Action::Elect { again: true, keeps_entry: false });
             }
             return;
@@ -105,7 +105,7 @@ impl SystemState {
             Some(entry) if entry.closed => actions.push(Action::Commit),
             Some(_) => actions.push(Action::Close),
             None if !leader.is_anchored => actions.push(Action::AnchorClock),
-            None if self.stamp_lead_ms(config) > 0 => actions.push(Action::Pulse),
+            None if self.timestamp_lead_ms(config) > 0 => actions.push(Action::Pulse),
             None => {}
         }
     }

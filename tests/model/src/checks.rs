@@ -24,7 +24,7 @@ pub(crate) fn check_entry(
     let mut history = EventChecker {
         holder: view.lease().map(|claim| claim.request),
         queue: view.waiting().map(|claim| claim.request).collect(),
-        stamp: before.now() + entry.stamp_ms,
+        stamp: before.now() + entry.timestamp_ms,
     };
     for event in &result.applied.events {
         history.check_event(world, event);
@@ -32,7 +32,7 @@ pub(crate) fn check_entry(
     for (message, outcome) in entry.requests.iter().zip(&result.applied.outcomes) {
         let request = number(message.client, message.ordinal);
         check_response(world, request, &outcome.answer);
-        let due_by = before.now() + entry.stamp_ms;
+        let due_by = before.now() + entry.timestamp_ms;
         let claim = before.view().claim(request);
         record_response(world, message.body, claim, due_by, &outcome.answer);
         let remembered = before.view().ended.iter().any(|ended| ended.request == request);

@@ -200,7 +200,7 @@ impl KeyWriter<'_> {
         self.flag(world.entry.is_some());
         if let Some(entry) = &world.entry {
             self.flag(entry.closed);
-            self.ms(entry.stamp_ms);
+            self.ms(entry.timestamp_ms);
             self.byte(entry.requests.len() as u8);
             entry.requests.iter().for_each(|request| self.message(request));
         }

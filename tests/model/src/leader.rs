@@ -14,7 +14,7 @@ use crate::state::{Body, DeposedLeader, Entry, Leader, Message, Reply, SystemSta
 
 impl Leader {
     /// The timestamp that the leader would assign now. A freeze counts for at most `cap_ms`.
-    fn stamp_ms(&self, config: &Config) -> u64 {
+    fn timestamp_ms(&self, config: &Config) -> u64 {
         let owed = match config.mutant {
             Mutant::NoStepCap => self.uncounted_ms,
             _ => self.uncounted_ms.min(config.cap_ms),
@@ -22,8 +22,8 @@ impl Leader {
         (self.ahead_ms + owed).min(config.horizon_ms())
     }
 
-    fn take_stamp(&mut self, config: &Config) -> u64 {
-        let stamp = self.stamp_ms(config);
+    fn assign_timestamp(&mut self, config: &Config) -> u64 {
+        let stamp = self.timestamp_ms(config);
         let counted = stamp.saturating_sub(self.ahead_ms);
         let keeps = config.mutant == Mutant::CapCaughtUpLater;
         self.uncounted_ms = if keeps { self.uncounted_ms.saturating_sub(counted) } else { 0 };
@@ -38,7 +38,7 @@ impl Leader {
         }
         self.uncounted_ms += passed_ms;
         if awake {
-            self.take_stamp(config);
+            self.assign_timestamp(config);
         } else if config.mutant.drops_above_cap() {
             self.uncounted_ms = self.uncounted_ms.min(config.cap_ms);
         } else {
@@ -53,14 +53,14 @@ impl SystemState {
         self.entry.is_none() && self.leader.as_ref().is_some_and(|leader| leader.is_anchored)
     }
 
-    pub(crate) fn stamp_lead_ms(&self, config: &Config) -> u64 {
-        self.leader.as_ref().map_or(0, |leader| leader.stamp_ms(config))
+    pub(crate) fn timestamp_lead_ms(&self, config: &Config) -> u64 {
+        self.leader.as_ref().map_or(0, |leader| leader.timestamp_ms(config))
     }
 
     /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the
     /// last timestamp.
     pub(crate) fn is_pulse_due(&self, config: &Config) -> bool {
-        let lead = self.stamp_lead_ms(config);
+        let lead = self.timestamp_lead_ms(config);
         let view = self.lease.view();
         let is_due = view.claims.iter().any(|claim| claim.deadline <= view.now + lead);
         let has_interest = !view.claims.is_empty() || !view.ended.is_empty();
@@ -71,26 +71,26 @@ impl SystemState {
     /// Opens a batch with these requests. Without requests, the entry is a pulse.
     pub(crate) fn open(&mut self, config: &Config, requests: Vec<Message>) {
         let leader = self.leader.as_mut().expect("only a leader opens a batch");
-        let stamp_ms = leader.take_stamp(config);
-        self.entry = Some(Entry { requests, stamp_ms, closed: false });
+        let timestamp_ms = leader.assign_timestamp(config);
+        self.entry = Some(Entry { requests, timestamp_ms, closed: false });
     }
 
     /// Closes the batch and assigns its timestamp.
     pub(crate) fn close(&mut self, config: &Config) {
         let leader = self.leader.as_mut().expect("only a leader closes a batch");
-        let stamp_ms = leader.take_stamp(config);
+        let timestamp_ms = leader.assign_timestamp(config);
         let entry = self.entry.as_mut().expect("an open batch is closed");
         entry.closed = true;
         if config.mutant != Mutant::StampWhenOpened {
-            entry.stamp_ms = stamp_ms;
+            entry.timestamp_ms = timestamp_ms;
         }
     }
 
     /// Commits the entry, applies it and answers its requests.
     pub(crate) fn commit(&mut self, config: &Config) {
         let entry = self.entry.take().expect("a proposed entry is committed");
-        let lead = self.stamp_lead_ms(config);
-        if lead > entry.stamp_ms {
+        let lead = self.timestamp_lead_ms(config);
+        if lead > entry.timestamp_ms {
             self.coverage.insert(CoveragePoint::LateCommit);
         }
         self.apply_entry(config, &entry);
@@ -98,7 +98,7 @@ impl SystemState {
 
     pub(crate) fn apply_entry(&mut self, config: &Config, entry: &Entry) {
         let before = self.lease.clone();
-        let at = before.now() + entry.stamp_ms;
+        let at = before.now() + entry.timestamp_ms;
         let commands = entry.requests.iter().map(|request| command(config, request)).collect();
         let result = protocol::apply_entry(config, &before, at, commands);
         check_entry(self, config, entry, &before, &result);
@@ -112,7 +112,7 @@ impl SystemState {
             }
             self.answer(request, reply);
         }
-        self.answer_replaced(entry, &result.applied.outcomes);
+        self.reply_to_overwritten_proposal(entry, &result.applied.outcomes);
         for event in &result.applied.events {
             if let EventKind::Granted { token, deadline, .. } = event.kind {
                 let request = event.request.as_bytes()[0];
@@ -185,7 +185,11 @@ impl SystemState {
 
     /// For the mutant `ReplyByIndex`: answers a lost proposal with the outcome of the entry that
     /// took its index.
-    fn answer_replaced(&mut self, entry: &Entry, outcomes: &[leasehold_core::Outcome]) {
+    fn reply_to_overwritten_proposal(
+        &mut self,
+        entry: &Entry,
+        outcomes: &[leasehold_core::Outcome],
+    ) {
         let Some(waiting) = self.deposed.as_mut().and_then(|deposed| deposed.replaced.take())
         else {
             return;

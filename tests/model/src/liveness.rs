@@ -34,7 +34,7 @@ fn next(config: &Config, world: &SystemState) -> Action {
         .or_else(|| client_step(config, world))
         .unwrap_or_else(|| {
             // Let time pass, and commit the new lease time with a pulse.
-            if world.stamp_lead_ms(config) > 0 {
+            if world.timestamp_lead_ms(config) > 0 {
                 Action::Pulse
             } else {
                 Action::Tick { awake: true }

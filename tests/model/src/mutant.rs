@@ -127,7 +127,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Whether a re-elected leader keeps state from its earlier term.
-    pub(crate) fn leads_again(self) -> bool {
+    pub(crate) fn keeps_state_across_terms(self) -> bool {
         matches!(self, Self::StaleClockAnchor | Self::CapCaughtUpLater)
     }
 
@@ -139,7 +139,7 @@ impl Mutant {
     /// Whether the mutant reads something that the protocol does not read. The key of a state must
     /// then include it.
     pub(crate) fn reads_extra_state(self) -> bool {
-        self.leads_again()
+        self.keeps_state_across_terms()
             || matches!(
                 self,
                 Self::TokensRestart

@@ -69,7 +69,7 @@ pub(crate) struct Entry {
     /// The requests in the batch. Without requests, the entry is a pulse.
     pub(crate) requests: Vec<Message>,
     /// How far the timestamp is ahead of lease time. Final when the batch is closed.
-    pub(crate) stamp_ms: u64,
+    pub(crate) timestamp_ms: u64,
     pub(crate) closed: bool,
 }
 

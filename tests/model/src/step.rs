@@ -50,7 +50,7 @@ impl SystemState {
             Action::CrashStore => self.crash_store(config),
             Action::DeposedPulse => self.deposed_pulse(config),
             Action::DeposedRevoke => self.deposed_revoke(),
-            Action::DeposedAnswer { message } => self.deposed_answer(config, message),
+            Action::DeposedAnswer { message } => self.deposed_reply(config, message),
         }
     }
 
@@ -93,8 +93,8 @@ impl SystemState {
             self.coverage.insert(CoveragePoint::DeposedRefused);
             return;
         }
-        let stamp_ms = self.deposed.as_ref().map_or(0, |deposed| deposed.ahead_ms);
-        self.apply_entry(config, &Entry { requests: Vec::new(), stamp_ms, closed: true });
+        let timestamp_ms = self.deposed.as_ref().map_or(0, |deposed| deposed.ahead_ms);
+        self.apply_entry(config, &Entry { requests: Vec::new(), timestamp_ms, closed: true });
     }
 
     fn deposed_revoke(&mut self) {
@@ -105,7 +105,7 @@ impl SystemState {
         }
     }
 
-    fn deposed_answer(&mut self, config: &Config, message: usize) {
+    fn deposed_reply(&mut self, config: &Config, message: usize) {
         let request = self.network.remove(message);
         let deposed = self.deposed.as_ref().expect("there is a deposed leader");
         let view = deposed.replica.view();

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::{ScratchWorkspace, TestId};
 
 /// The time limit for a build. A longer build is stuck.
-const BUILD_MAX: Duration = Duration::from_secs(3_600);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(3_600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum length of the part of cargo's output that is shown after an error.
 const SHOWN_MAX: usize = 4_000;
@@ -69,7 +69,7 @@ pub fn baseline(outcome: Outcome) -> Result<(), String> {
 impl ScratchWorkspace {
     /// Builds the test's target, and runs only this test.
     pub fn run(&self, test: &TestId, test_max: Duration) -> io::Result<Outcome> {
-        let (status, output) = self.cargo(test, &["--no-run"], BUILD_MAX)?;
+        let (status, output) = self.cargo(test, &["--no-run"], BUILD_TIMEOUT)?;
         match status {
             None => return Ok(Outcome::TimedOut),
             Some(status) if !status.success() => {

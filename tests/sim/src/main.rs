@@ -16,7 +16,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Crowd(commands::crowd::CrowdArgs),
+    Load(commands::load::LoadArgs),
     Run(commands::run::RunArgs),
     Sweep(commands::sweep::SweepArgs),
     Meta(commands::meta::MetaArgs),
@@ -27,7 +27,7 @@ enum Command {
 
 fn main() -> ExitCode {
     match Cli::parse().command {
-        Command::Crowd(args) => commands::crowd::run(&args),
+        Command::Load(args) => commands::load::run(&args),
         Command::Run(args) => commands::run::run(&args),
         Command::Sweep(args) => commands::sweep::run(&args),
         Command::Meta(args) => commands::meta::run(&args),

@@ -8,9 +8,9 @@ use leasehold_client::ClientConfig;
 use leasehold_net::Channel;
 use serde::Serialize;
 
-/// A clock is read this many times, unless that takes longer than [`READS_FOR`].
+/// A clock is read this many times, unless that takes longer than [`SAMPLING_TIME`].
 const READS: usize = 10;
-const READS_FOR: Duration = Duration::from_millis(100);
+const SAMPLING_TIME: Duration = Duration::from_millis(100);
 /// The sliding window for measuring a clock rate. It is short, so that changes show up quickly.
 const SAMPLES_KEPT: Duration = Duration::from_secs(60);
 
@@ -47,10 +47,10 @@ impl ClockSamples {
     pub(super) async fn read(&mut self, config: &ClientConfig, channel: Channel) -> Option<()> {
         let (clock, mut service) = (&config.clock, DiagnosticsServiceClient::new(channel));
         let (began, mut samples) = (clock.read().boot, Vec::new());
-        while samples.len() < READS && clock.read().boot < began + READS_FOR {
+        while samples.len() < READS && clock.read().boot < began + SAMPLING_TIME {
             let sent = clock.read();
             let call = service.diagnose(DiagnoseRequest { only_clocks: true });
-            let answer = config.runtime.timeout(READS_FOR * 20, call).await?.ok()?.into_inner();
+            let answer = config.runtime.timeout(SAMPLING_TIME * 20, call).await?.ok()?.into_inner();
             let round_trip = clock.read().raw.saturating_sub(sent.raw);
             let middle_ms = clock.wall_clock_ms() as f64 - round_trip.as_secs_f64() * 1e3 / 2.0;
             samples.push(Sample {

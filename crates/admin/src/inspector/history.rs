@@ -23,13 +23,13 @@ use crate::unreachable::timeout_error;
 /// A history with the longest names and notes has about 5 MB.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Nodes whose reported times differ by more than this have clock skew.
-const CLOCKS_APART_MS: u64 = 5_000;
+const CLOCK_SKEW_MAX_MS: u64 = 5_000;
 /// The maximum delay between a leader's first grant and the recording of its term.
-const NOTICE_MS: u64 = 50;
+const TERM_DETECTION_MS: u64 = 50;
 /// The time in which the nodes usually notice that they have no leader.
-const OUTAGE_NOTICE_MS: u64 = 2_000;
+const OUTAGE_DETECTION_MS: u64 = 2_000;
 /// A node counts as lagging if its last log entry is this much older than another node's.
-const BEHIND_MS: u64 = 2_000;
+const LAG_THRESHOLD_MS: u64 = 2_000;
 
 /// The resources and the time range of a history request.
 pub type HistoryQuery = HistoryRequest;
@@ -211,7 +211,7 @@ fn drop_skewed_clocks(nodes: &mut Vec<(&Server, &HistoryResponse)>, own_ms: u64)
     times.sort_unstable();
     let error_ms = |node: &HistoryResponse| node.now_ms.abs_diff(times[times.len() / 2]);
     let least_ms = nodes.iter().map(|(_, node)| error_ms(node)).min().unwrap_or(0);
-    nodes.retain(|(_, node)| error_ms(node) <= least_ms + CLOCKS_APART_MS);
+    nodes.retain(|(_, node)| error_ms(node) <= least_ms + CLOCK_SKEW_MAX_MS);
 }
 
 /// Picks the node that covers most of the requested period. Ties go to the node that knew a leader
@@ -232,8 +232,8 @@ fn best_node<'a>(
     let (least_idle_ms, most_seen_ms) =
         (members().map(idle_ms).min(), members().map(seen_ms).max());
     let rank = |(server, node): &&(&Server, &HistoryResponse)| {
-        let is_behind =
-            idle_ms(node) > least_idle_ms.unwrap_or(0) + BEHIND_MS && node.until_ms < asked.1;
+        let is_behind = idle_ms(node) > least_idle_ms.unwrap_or(0) + LAG_THRESHOLD_MS
+            && node.until_ms < asked.1;
         let missing = node.gaps.iter().filter(|gap| gap.leases_missing);
         let missing = missing.map(|gap| (gap.from_ms, gap.to_ms)).chain([(0, node.since_ms)]);
         let missing_ms: u64 = missing.map(|gap| overlap_ms(gap, asked)).sum();
@@ -297,12 +297,13 @@ fn describe_disruption(
     let last = (claim.renewed_ms.saturating_sub(claim.ttl_ms).max(claim.since_ms), claim.end_ms);
     let part_ms = |span: &pb::LeaderSpan| overlap_ms((span.from_ms, span.to_ms), last);
     // A later outage is not the cause, because the holder had already missed its renewal.
-    let missed_ms = claim.renewed_ms + claim.ttl_ms / 3 + OUTAGE_NOTICE_MS.max(claim.ttl_ms / 3);
+    let missed_ms = claim.renewed_ms + claim.ttl_ms / 3 + OUTAGE_DETECTION_MS.max(claim.ttl_ms / 3);
     let holes = leaders.iter().filter(|span| span.name.is_empty() && span.from_ms < missed_ms);
     let leaderless_ms: u64 = holes.map(part_ms).sum();
     let slow = slow.iter().filter(|it| overlap_ms((it.from_ms, it.to_ms), last) > 0);
     let latency_ms = slow.map(|it| it.latency_ms).max().filter(|ms| *ms > claim.ttl_ms / 10);
-    if leaders.iter().map(part_ms).sum::<u64>() + NOTICE_MS < last.1.saturating_sub(last.0) {
+    if leaders.iter().map(part_ms).sum::<u64>() + TERM_DETECTION_MS < last.1.saturating_sub(last.0)
+    {
         Some("may have been down; all reachable nodes have crashed since the grant".to_owned())
     } else if leaderless_ms > claim.ttl_ms / 3 {
         Some(format!("had no leader for {}", rounded(leaderless_ms)))

@@ -22,14 +22,14 @@ use crate::handle::Admin;
 use crate::node::straggler_wait;
 use survey::Server;
 
-type ReadDates = fn(&CertificatesInUse) -> Vec<Certificate>;
+type CertificateDatesFn = fn(&CertificatesInUse) -> Vec<Certificate>;
 
 /// Shows the health and the history of a cluster and its stores. Use it inside a tokio runtime.
 #[derive(Debug)]
 pub struct Inspector {
     admin: Admin,
     stores: Vec<String>,
-    read_dates: ReadDates,
+    read_dates: CertificateDatesFn,
     /// The servers of the last survey.
     known: Mutex<Vec<Server>>,
 }
@@ -40,7 +40,7 @@ impl Admin {
     ///
     /// `read_dates` parses this client's certificates. It is an argument, so that the Python
     /// package builds no X.509 parser.
-    pub fn inspector(&self, stores: &[String], read_dates: ReadDates) -> Inspector {
+    pub fn inspector(&self, stores: &[String], read_dates: CertificateDatesFn) -> Inspector {
         let known = Mutex::default();
         Inspector { admin: self.clone(), stores: stores.to_vec(), read_dates, known }
     }

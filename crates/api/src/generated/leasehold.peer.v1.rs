@@ -4,7 +4,7 @@
 /// The log is written in numbered groups of records, with one fsync for each group. `recovered` and `reached` are such
 /// numbers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Facts {
+pub struct PeerInfo {
     /// 53 bits of the id of the node's disk. An emptied disk gets a new id.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
@@ -50,10 +50,10 @@ pub struct Facts {
 pub struct PeerReach {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// The `Facts.boot_id` of that node.
+    /// The `PeerInfo.boot_id` of that node.
     #[prost(bytes = "bytes", tag = "2")]
     pub boot_id: ::prost::bytes::Bytes,
-    /// The `Facts.reached` of that node.
+    /// The `PeerInfo.reached` of that node.
     #[prost(uint64, tag = "3")]
     pub reached: u64,
 }
@@ -87,7 +87,7 @@ pub struct Greeting {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
     #[prost(message, optional, tag = "1")]
-    pub from: ::core::option::Option<Facts>,
+    pub from: ::core::option::Option<PeerInfo>,
     /// The node that the sender wants to reach. Any other node refuses the call.
     ///
     /// An empty `Call` asks which node answers at an address. It needs no proof, and only `Introduce` accepts it. Only a
@@ -228,8 +228,8 @@ pub struct AppendRequest {
     /// old copy of a disk even if it never talked to that member. Sent only with single appends, until one is
     /// answered.
     #[prost(message, repeated, tag = "5")]
-    pub known: ::prost::alloc::vec::Vec<Facts>,
-    /// In a stream: the leader's current `Facts.reached`. Single appends have it in their metadata.
+    pub known: ::prost::alloc::vec::Vec<PeerInfo>,
+    /// In a stream: the leader's current `PeerInfo.reached`. Single appends have it in their metadata.
     #[prost(uint64, tag = "6")]
     pub reached: u64,
     /// How far the logs of the other members are synced. Sent only with single appends.
@@ -238,7 +238,7 @@ pub struct AppendRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
-    /// In a stream: the follower's current `Facts.reached`. Responses to single appends have it in their metadata.
+    /// In a stream: the follower's current `PeerInfo.reached`. Responses to single appends have it in their metadata.
     #[prost(uint64, tag = "4")]
     pub reached: u64,
     #[prost(oneof = "append_reply::Outcome", tags = "1, 2, 3")]
@@ -426,7 +426,7 @@ pub struct ForwardFault {
     pub reason: ::prost::alloc::string::String,
     /// Details, as in `ErrorInfo.metadata`.
     #[prost(map = "string, string", tag = "2")]
-    pub facts: ::std::collections::HashMap<
+    pub metadata: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,

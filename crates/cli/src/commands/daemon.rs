@@ -20,9 +20,9 @@ use crate::process::{runtime, start_log};
 use crate::signals;
 
 /// How long blocking tasks may still run after the daemon has ended.
-const LEFTOVERS_MAX: Duration = Duration::from_secs(1);
+const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a shutdown may take in addition to draining in-flight calls.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigArgs {
@@ -136,7 +136,7 @@ where
             }
             Some(_) = parent_gone => {}
         }
-        exit_after(drain + SHUTDOWN_MAX);
+        exit_after(drain + SHUTDOWN_TIMEOUT);
         // This fails only if `serve` has just ended by itself.
         let _ = request_shutdown.send(());
         tokio::select! {
@@ -145,7 +145,7 @@ where
         }
     });
     // Dropping the runtime would wait for blocking tasks, which never end on a hanging disk.
-    runtime.shutdown_timeout(LEFTOVERS_MAX);
+    runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
     ended
 }
 

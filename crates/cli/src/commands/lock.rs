@@ -20,7 +20,7 @@ use crate::signals::{self, Signals};
 
 /// How long to wait for the response to a release after the lease is lost. This release is
 /// optional: it only frees the resource sooner for waiting clients.
-const LATE_RELEASE: Duration = Duration::from_millis(300);
+const LATE_RELEASE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The time that a renewal needs during a leader change, which takes a little over 2 s with the
 /// default timing.
@@ -238,7 +238,7 @@ pub(super) async fn conclude(
             if !matches!(lease.state(), LeaseState::Held { .. }) {
                 drop(lease);
                 // An error is ignored, because the lease expires anyway.
-                let _ = await_release(client.flush(), LATE_RELEASE).await;
+                let _ = await_release(client.flush(), LATE_RELEASE_TIMEOUT).await;
                 return Err(Failure::lease_lost(message));
             }
             (false, Err(Failure::lease_lost(message)))

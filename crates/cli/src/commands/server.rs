@@ -1,6 +1,6 @@
 //! `leasehold server`: runs a lease node.
 
-use leasehold_server::{Config, DRAIN_MAX};
+use leasehold_server::{Config, DRAIN_TIMEOUT};
 
 use super::daemon::{self, DaemonArgs};
 use crate::exit::{Exit, Failure};
@@ -27,7 +27,7 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
         return Ok(Exit::Done);
     };
     leasehold_host::exit_on_panic(leasehold_server::CLIENT_THREADS);
-    daemon::run(1, DRAIN_MAX, args.daemon.stop_with_stdin, |stop| async move {
+    daemon::run(1, DRAIN_TIMEOUT, args.daemon.stop_with_stdin, |stop| async move {
         leasehold_server::serve(config, stop).await.map_err(Failure::from_error)
     })
 }

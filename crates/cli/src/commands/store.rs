@@ -1,6 +1,6 @@
 //! `leasehold store`: runs the store, or checks its database.
 
-use leasehold_store::{Config, DRAIN_MAX, verify};
+use leasehold_store::{Config, DRAIN_TIMEOUT, verify};
 
 use super::daemon::{self, DaemonArgs};
 use crate::exit::{Exit, Failure};
@@ -36,13 +36,18 @@ pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> 
     if args.verify {
         return run_verify(&config);
     }
-    daemon::run(config.runtime_threads, DRAIN_MAX, args.daemon.stop_with_stdin, |stop| async move {
-        let served = leasehold_store::serve(config, stop).await;
-        served.map_err(|error| match error.is_bad_config() {
-            true => Failure::config(with_causes(&error)),
-            false => Failure::from_error(error),
-        })
-    })
+    daemon::run(
+        config.runtime_threads,
+        DRAIN_TIMEOUT,
+        args.daemon.stop_with_stdin,
+        |stop| async move {
+            let served = leasehold_store::serve(config, stop).await;
+            served.map_err(|error| match error.is_bad_config() {
+                true => Failure::config(with_causes(&error)),
+                false => Failure::from_error(error),
+            })
+        },
+    )
 }
 
 fn run_verify(config: &Config) -> Result<Exit, Failure> {

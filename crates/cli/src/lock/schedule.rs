@@ -27,7 +27,7 @@ const KILL_LEAD_MAX: Duration = Duration::from_secs(2);
 /// Time between TERM and KILL if the supervisor has died, so that nothing renews the lease.
 const KILL_DELAY_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
 /// Time between TERM and KILL for processes that still run after the command has exited.
-const KILL_DELAY_LEFTOVERS: Duration = Duration::from_secs(1);
+const KILL_DELAY_ORPHANS: Duration = Duration::from_secs(1);
 /// Longest sleep between two checks of the schedule. It is short, because timers pause while the
 /// machine is suspended. The clocks keep running, so the first check after a resume sends the
 /// signals that are overdue.
@@ -65,7 +65,7 @@ impl Timing {
     pub(crate) fn kill_delay(self, cause: Cause) -> Duration {
         self.kill_after.unwrap_or(match cause {
             Cause::SupervisorGone => KILL_DELAY_SUPERVISOR_GONE,
-            Cause::CommandExited => KILL_DELAY_LEFTOVERS,
+            Cause::CommandExited => KILL_DELAY_ORPHANS,
             _ => self.sigterm_lead().saturating_sub(self.sigkill_lead()),
         })
     }
@@ -200,7 +200,8 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(4);
     const USUAL: Timing = Timing { ttl: TTL, kill_after: None };
-    const PATIENT: Timing = Timing { ttl: TTL, kill_after: Some(Duration::from_millis(1_300)) };
+    const WITH_KILL_AFTER: Timing =
+        Timing { ttl: TTL, kill_after: Some(Duration::from_millis(1_300)) };
 
     fn at(ms: u64) -> Reading {
         let time = Duration::from_millis(ms);
@@ -329,7 +330,7 @@ mod tests {
 
     #[test]
     fn the_kill_after_option_sends_sigterm_earlier_and_does_not_delay_sigkill() {
-        let mut schedule = Schedule::new(PATIENT, deadline(0));
+        let mut schedule = Schedule::new(WITH_KILL_AFTER, deadline(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
             [(2_300, Signal::TERM), (3_600, Signal::KILL)]
@@ -339,18 +340,19 @@ mod tests {
     #[test]
     fn the_kill_after_option_applies_unless_the_lease_is_lost() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited, Cause::MaxRun] {
-            let mut schedule = Schedule::new(PATIENT, deadline(0));
+            let mut schedule = Schedule::new(WITH_KILL_AFTER, deadline(0));
             assert_eq!(schedule.stop(cause, &at(100)), Some(Signal::TERM), "{cause:?}");
             assert_eq!(signals(&mut schedule, 100, 9_000), [(1_400, Signal::KILL)], "{cause:?}");
         }
-        let mut schedule = Schedule::new(PATIENT, deadline(0));
+        let mut schedule = Schedule::new(WITH_KILL_AFTER, deadline(0));
         assert_eq!(schedule.stop(Cause::MaxRun, &at(100)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(101)), Some(Signal::KILL));
     }
 
     #[test]
     fn a_forwarded_sigterm_escalates_to_sigkill_only_if_kill_after_is_set() {
-        for (timing, expected) in [(USUAL, vec![]), (PATIENT, vec![(1_400, Signal::KILL)])] {
+        for (timing, expected) in [(USUAL, vec![]), (WITH_KILL_AFTER, vec![(1_400, Signal::KILL)])]
+        {
             let mut schedule = Schedule::new(timing, deadline(0));
             schedule.on_sigterm_forwarded(&at(100));
             schedule.on_sigterm_forwarded(&at(200));

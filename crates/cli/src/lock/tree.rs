@@ -13,14 +13,14 @@ use crate::os::{Delivery, Descendants, Scope, signal_group};
 use crate::signals;
 
 /// A process that still runs this long after KILL is reported.
-const KILL_TAKES_MAX: Duration = Duration::from_secs(1);
+const SIGKILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval for a tree that is ending. Polling is necessary, because the kernel reports
 /// only the exit of children, not of grandchildren.
 const POLL: Duration = Duration::from_millis(10);
 /// Polling interval after KILL has failed, because the wait can then take hours.
 const POLL_SURVIVORS: Duration = Duration::from_millis(100);
 /// The maximum number of processes listed in a report.
-const NAMED_MAX: usize = 5;
+const REPORTED_PROCESSES_MAX: usize = 5;
 
 #[derive(Debug)]
 pub(super) struct Tree {
@@ -59,14 +59,15 @@ impl Tree {
             self.descendants.signal(self.group, scope, signals);
         let now = MachineClock.read();
         let is_late = is_kill
-            && now.holder_elapsed_since(self.first_kill.get_or_insert(now)) > KILL_TAKES_MAX;
+            && now.holder_elapsed_since(self.first_kill.get_or_insert(now)) > SIGKILL_TIMEOUT;
         let name = signals::name(signal);
         let why = match (is_refused, is_late) {
             (true, _) => format!("it runs as another user and refuses {name}"),
             (false, true) => format!("it still runs after {name}"),
             (false, false) => return None,
         };
-        let names: String = recipients.iter().take(NAMED_MAX).flat_map(|it| [", ", it]).collect();
+        let names: String =
+            recipients.iter().take(REPORTED_PROCESSES_MAX).flat_map(|it| [", ", it]).collect();
         (self.reported.replace(signal) != Some(signal))
             .then(|| format!("cannot stop some of the command's processes{names}: {why}"))
     }

@@ -44,7 +44,7 @@ use crate::signals;
 /// Time between the end of the command and TERM for the processes that it left behind. In this time
 /// a daemon that was just started can call `setsid`, and a process that got the same signal as the
 /// command can end.
-const LEFTOVERS_SETTLE: Duration = Duration::from_millis(100);
+const ORPHAN_SIGTERM_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchdogArgs {
@@ -283,7 +283,7 @@ impl Watchdog {
             self.send(&ToSupervisor::Finished { status, stopped, has_daemons }).await;
             return true;
         }
-        if MachineClock.read().holder_elapsed_since(&at) >= LEFTOVERS_SETTLE {
+        if MachineClock.read().holder_elapsed_since(&at) >= ORPHAN_SIGTERM_DELAY {
             self.stop(Cause::CommandExited).await;
         }
         false

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_net::{Connector, Runtime, endpoint, no_answer};
+use leasehold_net::{Connector, Runtime, endpoint, no_response_message};
 use leasehold_types::{Address, Fault, with_causes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,7 +42,7 @@ impl Connection {
         limit: Duration,
     ) -> Result<(Self, Welcome), Problem> {
         let unreachable = |why| Fault::Unreachable { why };
-        let late = || unreachable(no_answer(&address));
+        let late = || unreachable(no_response_message(&address));
         connector.addresses(&address).await;
         let endpoint = endpoint(&address, limit, KEEPALIVE);
         let channel =
@@ -81,7 +81,7 @@ impl Connection {
 
     /// Like [`next`](Self::next), but returns `None` as soon as the send queue has room. Cancel
     /// safe.
-    pub(crate) async fn next_or_room(&mut self) -> Option<Result<NodeMessage, Fault>> {
+    pub(crate) async fn next_or_writable(&mut self) -> Option<Result<NodeMessage, Fault>> {
         let Self { incoming, outgoing, .. } = self;
         tokio::select! {
             biased;

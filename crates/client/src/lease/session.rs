@@ -21,7 +21,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_net::no_answer;
+use leasehold_net::no_response_message;
 use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
@@ -605,7 +605,7 @@ impl Session {
             if let Some(outcome) = runtime.timeout(timeout, &mut dial).await {
                 return (admit(address, outcome).await, None);
             }
-            let late = Err(Fault::Unreachable { why: no_answer(&address) }.into());
+            let late = Err(Fault::Unreachable { why: no_response_message(&address) }.into());
             let goes_on = !has_enough || is_resolved(&*connector, &address);
             let outcome = (address.clone(), late);
             (outcome, goes_on.then(|| async move { admit(address, dial.await).await }.boxed()))
@@ -621,7 +621,7 @@ impl Session {
 async fn listen(connection: &mut Option<Connection>, idle: bool) -> Event {
     match connection {
         Some(connection) if connection.room() == 0 && !idle => {
-            connection.next_or_room().await.map_or(Event::Woken, Event::NodeMessage)
+            connection.next_or_writable().await.map_or(Event::Woken, Event::NodeMessage)
         }
         Some(connection) => Event::NodeMessage(connection.next().await),
         None => std::future::pending().await,

@@ -24,9 +24,9 @@ use leasehold_types::GrantProof;
 
 use crate::error::LostReason;
 
-/// Largest error of a clock's rate, in parts of [`RATE_PARTS`]: 0.1 %.
+/// Largest error of a clock's rate, in parts of [`RATE_DENOMINATOR`]: 0.1 %.
 const RATE_ERROR: u128 = 1;
-const RATE_PARTS: u128 = 1_000;
+const RATE_DENOMINATOR: u128 = 1_000;
 /// Rounding error of lease time: 1 ms at the deadline and 1 ms when the request is applied.
 const GRANULARITY: Duration = Duration::from_millis(2);
 
@@ -59,7 +59,8 @@ impl Moment {
 /// request was sent, and `valid_for` comes from its response. Includes a margin of 0.2 % for clock
 /// rates and 2 ms for rounding.
 pub fn proven_until(sent: Reading, valid_for: Duration) -> Moment {
-    let scaled = valid_for.as_nanos() * (RATE_PARTS - RATE_ERROR) / (RATE_PARTS + RATE_ERROR);
+    let scaled =
+        valid_for.as_nanos() * (RATE_DENOMINATOR - RATE_ERROR) / (RATE_DENOMINATOR + RATE_ERROR);
     let nanoseconds = u64::try_from(scaled).unwrap_or(u64::MAX);
     Moment::new(sent, Duration::from_nanos(nanoseconds).saturating_sub(GRANULARITY))
 }

@@ -21,7 +21,7 @@ use crate::transport::identity::Purpose;
 
 /// A node that sends nothing for this long is considered hung, because nodes report progress every
 /// 5 s.
-const SILENCE_MAX: Duration = Duration::from_secs(12);
+const STALL_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A change of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,7 +223,7 @@ impl Cursor {
             }
             self.after = self.after.max(Some(self.covered));
             let runtime = &self.client.config().runtime;
-            let message = runtime.timeout(SILENCE_MAX, self.messages.message()).await;
+            let message = runtime.timeout(STALL_TIMEOUT, self.messages.message()).await;
             match message.unwrap_or(Ok(None)) {
                 Ok(Some(pb::WatchResponse { events, revision, .. })) => {
                     (self.events, self.covered) = (events.into_iter(), Revision(revision));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::internal::Validity;
-use crate::lease::claim::{ClaimEvent, GAP_MIN, Settings};
+use crate::lease::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::{Error, LostReason};
@@ -67,7 +67,7 @@ impl Harness {
     }
 
     /// Sets the clock and returns the only message to send.
-    fn one_at(&mut self, ms: u64) -> (u64, Command) {
+    fn single_message_at(&mut self, ms: u64) -> (u64, Command) {
         let messages = self.at(ms);
         assert_eq!(messages.len(), 1, "{messages:?}");
         messages.into_iter().next().unwrap()
@@ -97,7 +97,7 @@ impl Harness {
     /// A client that holds a lease with token 5, granted at time 0.
     fn holding() -> Self {
         let mut harness = Self::acquiring(0);
-        let (attempt, command) = harness.one_at(0);
+        let (attempt, command) = harness.single_message_at(0);
         let changes = harness.answer(attempt, acquired(&command, held(5), TTL));
         assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
         harness
@@ -176,7 +176,7 @@ fn unknown() -> Fault {
 #[test]
 fn a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
     let mut harness = Harness::acquiring(0);
-    let (_, first) = harness.one_at(0);
+    let (_, first) = harness.single_message_at(0);
     let (second_at, (second, again)) = harness.next_message();
     assert_eq!(id_of(&first), id_of(&again));
     assert_eq!(second_at, 1_000, "the first timeout");
@@ -189,7 +189,7 @@ fn a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
 #[test]
 fn a_late_response_counts_validity_from_the_send_time_of_its_attempt() {
     let mut harness = Harness::acquiring(0);
-    let (first, command) = harness.one_at(0);
+    let (first, command) = harness.single_message_at(0);
     harness.at(1_000);
     harness.now = at(1_200);
     let changes = harness.answer(first, acquired(&command, held(5), TTL));
@@ -218,7 +218,7 @@ fn a_waiting_claim_outlasts_the_grace_period() {
     assert!(ids.len() > 2 && ids.iter().all(|id| *id == ids[0]), "one request: {ids:?}");
 
     let mut harness = Harness::acquiring(0);
-    let (attempt, _) = harness.one_at(0);
+    let (attempt, _) = harness.single_message_at(0);
     let refused = harness.answer(attempt, failed(closed.clone()));
     assert_eq!(refused[0], ClaimEvent::Failed(Error::Refused(closed)));
 }
@@ -226,7 +226,7 @@ fn a_waiting_claim_outlasts_the_grace_period() {
 #[test]
 fn a_response_that_matches_no_attempt_is_ignored() {
     let mut harness = Harness::acquiring(0);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     assert_eq!(harness.answer(attempt + 7, acquired(&command, held(5), TTL)), []);
     assert_eq!(harness.answer(0, acquired(&command, held(5), TTL)), []);
 }
@@ -243,7 +243,7 @@ fn a_duplicate_response_is_ignored() {
 #[test]
 fn a_response_for_another_claim_is_ignored() {
     let mut harness = Harness::acquiring(0);
-    let (attempt, _) = harness.one_at(0);
+    let (attempt, _) = harness.single_message_at(0);
     let other = Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true };
     assert_eq!(harness.answer(attempt, acquired(&other, held(5), TTL)), []);
 }
@@ -270,7 +270,7 @@ fn renewals_due_at_about_the_same_time_are_batched() {
     let mut harness = Harness::new();
     for key in 1..=20 {
         harness.ask(ClaimKey(key), 0);
-        let (attempt, command) = harness.one_at(key * 20);
+        let (attempt, command) = harness.single_message_at(key * 20);
         harness.answer(attempt, acquired(&command, held(key), TTL));
     }
     let (_, (_, command)) = harness.next_message();
@@ -289,7 +289,7 @@ fn a_pushed_grant_is_used_immediately_only_if_enough_validity_is_left() {
         (TTL / 3, TTL, false, true),
     ] {
         let mut harness = Harness::acquiring(60_000);
-        let (attempt, command) = harness.one_at(0);
+        let (attempt, command) = harness.single_message_at(0);
         harness.answer(attempt, acquired(&command, WAITING, TTL));
         let ttl = LeaseTtl::from_ms(ttl).unwrap();
         let grant = PushedGrant { token: token(6), slot: Some(2), ttl, proof };
@@ -307,12 +307,12 @@ fn a_pushed_grant_is_used_immediately_only_if_enough_validity_is_left() {
 #[test]
 fn an_incomplete_pushed_grant_triggers_a_renewal() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     assert_eq!(harness.answer(attempt, acquired(&command, WAITING, TTL)), []);
     harness.now = at(1_000);
     harness.claims.on_push(id_of(&command), None, harness.now);
     assert_eq!(harness.changes(), [], "a push is a hint");
-    let (attempt, command) = harness.one_at(1_000);
+    let (attempt, command) = harness.single_message_at(1_000);
     let changes = harness.answer(attempt, renewed(&command, held(6), TTL));
     let [ClaimEvent::Granted { token, .. }] = changes[..] else { panic!("{changes:?}") };
     assert_eq!(token.get(), 6);
@@ -321,7 +321,7 @@ fn an_incomplete_pushed_grant_triggers_a_renewal() {
 #[test]
 fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     let (sent_at, (attempt, command)) = harness.next_message();
     assert!(sent_at <= TTL / 3);
@@ -332,7 +332,7 @@ fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
 #[test]
 fn a_push_during_a_pending_renewal_triggers_another_renewal() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     let (sent_at, (attempt, command)) = harness.next_message();
     harness.claims.on_push(id_of(&command), None, harness.now);
@@ -344,9 +344,9 @@ fn a_push_during_a_pending_renewal_triggers_another_renewal() {
 #[test]
 fn a_grant_that_arrives_expired_is_renewed_before_use() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.claims.on_stream_lost(harness.now);
-    let (again, _) = harness.one_at(10);
+    let (again, _) = harness.single_message_at(10);
     assert_eq!(harness.answer(attempt, acquired(&command, held(6), TTL)), [], "from a lost stream");
     harness.now = at(TTL);
     let late = acquired(&command, held(6), TTL * 2 / 3);
@@ -360,8 +360,8 @@ fn a_grant_that_arrives_expired_is_renewed_before_use() {
 #[test]
 fn a_grant_with_less_than_half_of_its_ttl_left_on_arrival_is_renewed_once() {
     let mut harness = Harness::acquiring(60_000);
-    let (first, command) = harness.one_at(0);
-    let (second, _) = harness.one_at(1_000);
+    let (first, command) = harness.single_message_at(0);
+    let (second, _) = harness.single_message_at(1_000);
     harness.now = at(6_000);
     assert_eq!(harness.answer(first, acquired(&command, held(5), TTL)), []);
     assert_eq!(harness.answer(second, acquired(&command, held(5), TTL)), []);
@@ -409,7 +409,7 @@ fn the_loss_is_reported_before_the_release_is_sent() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(100));
     assert_eq!(harness.changes(), [ClaimEvent::Lost(LostReason::Released)]);
-    assert!(matches!(harness.one_at(100).1, Command::Release { .. }));
+    assert!(matches!(harness.single_message_at(100).1, Command::Release { .. }));
 }
 
 #[test]
@@ -421,7 +421,7 @@ fn a_response_after_expiry_does_not_revive_a_lease() {
     harness.now = at(TTL + 1_000);
     let changes = harness.answer(attempt, renewed(&command, held(5), TTL));
     assert_eq!(changes, [ClaimEvent::Lost(LostReason::BoundPassed)]);
-    assert!(matches!(harness.one_at(TTL + 1_000).1, Command::Release { .. }));
+    assert!(matches!(harness.single_message_at(TTL + 1_000).1, Command::Release { .. }));
 }
 
 #[test]
@@ -442,18 +442,21 @@ fn a_refused_renewal_ends_the_lease() {
 #[test]
 fn a_stale_waiting_response_does_not_undo_a_grant() {
     let mut harness = Harness::acquiring(60_000);
-    let (first, command) = harness.one_at(0);
-    let (second, _) = harness.one_at(1_000);
+    let (first, command) = harness.single_message_at(0);
+    let (second, _) = harness.single_message_at(1_000);
     harness.answer(second, acquired(&command, held(5), TTL));
     assert_eq!(harness.answer(first, acquired(&command, WAITING, TTL)), []);
     harness.claims.give_up(KEY, harness.now);
-    assert!(matches!(harness.one_at(1_001).1, Command::Release { .. }), "it is still a lease");
+    assert!(
+        matches!(harness.single_message_at(1_001).1, Command::Release { .. }),
+        "it is still a lease"
+    );
 }
 
 #[test]
 fn a_refusal_of_the_only_attempt_is_reported_immediately() {
     let mut harness = Harness::acquiring(0);
-    let (attempt, _) = harness.one_at(0);
+    let (attempt, _) = harness.single_message_at(0);
     let changes = harness.answer(attempt, failed(refused_held()));
     let no = Error::Refused(refused_held());
     assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
@@ -462,10 +465,10 @@ fn a_refusal_of_the_only_attempt_is_reported_immediately() {
 #[test]
 fn a_refusal_is_reported_only_after_other_in_flight_attempts_are_cancelled() {
     let mut harness = Harness::acquiring(0);
-    let (_, first) = harness.one_at(0);
-    let (second, _) = harness.one_at(1_000);
+    let (_, first) = harness.single_message_at(0);
+    let (second, _) = harness.single_message_at(1_000);
     assert_eq!(harness.answer(second, failed(refused_held())), [], "the first may be granted yet");
-    let (cancel, command) = harness.one_at(1_010);
+    let (cancel, command) = harness.single_message_at(1_010);
     assert_eq!(command, Command::Cancel { request: id_of(&first), work_stopped: true });
     let changes = harness.answer(cancel, Reply::Cancelled { was_live: false });
     let no = Error::Refused(refused_held());
@@ -475,7 +478,7 @@ fn a_refusal_is_reported_only_after_other_in_flight_attempts_are_cancelled() {
 #[test]
 fn an_attempt_that_was_definitely_not_applied_needs_no_cancel() {
     let mut harness = Harness::acquiring(0);
-    let (first, _) = harness.one_at(0);
+    let (first, _) = harness.single_message_at(0);
     assert_eq!(harness.answer(first, failed(no_leader())), []);
     let (_, (second, _)) = harness.next_message();
     let changes = harness.answer(second, failed(refused_held()));
@@ -485,7 +488,7 @@ fn an_attempt_that_was_definitely_not_applied_needs_no_cancel() {
 #[test]
 fn an_attempt_with_an_unknown_outcome_is_cancelled() {
     let mut harness = Harness::acquiring(0);
-    let (first, _) = harness.one_at(0);
+    let (first, _) = harness.single_message_at(0);
     assert_eq!(harness.answer(first, failed(unknown())), []);
     let (_, (second, _)) = harness.next_message();
     assert_eq!(harness.answer(second, failed(refused_held())), []);
@@ -495,8 +498,8 @@ fn an_attempt_with_an_unknown_outcome_is_cancelled() {
 #[test]
 fn a_stale_refusal_does_not_undo_a_grant() {
     let mut harness = Harness::acquiring(0);
-    let (first, command) = harness.one_at(0);
-    let (second, _) = harness.one_at(1_000);
+    let (first, command) = harness.single_message_at(0);
+    let (second, _) = harness.single_message_at(1_000);
     harness.answer(second, acquired(&command, held(5), TTL));
     assert_eq!(harness.answer(first, failed(refused_held())), []);
     assert_eq!(harness.claims.wake_in(true).map(|wake| wake < Duration::from_secs(9)), Some(true));
@@ -505,7 +508,7 @@ fn a_stale_refusal_does_not_undo_a_grant() {
 #[test]
 fn a_request_id_is_replaced_after_half_of_its_retention_period() {
     let mut harness = Harness::acquiring(120_000);
-    let (_, first) = harness.one_at(0);
+    let (_, first) = harness.single_message_at(0);
     let mut cancelled_at = None;
     for ms in (0..60_000).step_by(10) {
         for (attempt, command) in harness.at(ms) {
@@ -537,8 +540,8 @@ fn a_retry_sends_the_remaining_wait_time() {
         Command::Acquire(ask) => ask.wait.as_ms(),
         other => panic!("{other:?}"),
     };
-    assert_eq!(wait(&harness.one_at(0).1), 5_000);
-    assert_eq!(wait(&harness.one_at(1_000).1), 4_000);
+    assert_eq!(wait(&harness.single_message_at(0).1), 5_000);
+    assert_eq!(wait(&harness.single_message_at(1_000).1), 4_000);
     let mut last = 5_000;
     for ms in 1_000..14_000 {
         for (_, command) in harness.at(ms) {
@@ -551,7 +554,7 @@ fn a_retry_sends_the_remaining_wait_time() {
 #[test]
 fn a_claim_that_expired_in_the_queue_retries_under_a_new_id() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, first) = harness.one_at(0);
+    let (attempt, first) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&first, WAITING, TTL));
     let (_, (attempt, _)) = harness.next_message();
     let ended = not_renewed(Refusal::Ended { why: EndReason::Expired });
@@ -564,7 +567,7 @@ fn a_claim_that_expired_in_the_queue_retries_under_a_new_id() {
 #[test]
 fn exceeding_the_wait_limit_is_reported_as_a_refusal() {
     let mut harness = Harness::acquiring(2_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     let (asked_at, (attempt, _)) = harness.next_message();
     assert!((2_000..=2_100).contains(&asked_at), "renewed when the wait limit passes");
@@ -617,10 +620,10 @@ fn an_unsent_acquire_ends_without_contacting_the_server() {
 #[test]
 fn the_cancel_of_a_dropped_acquire_is_retried_until_confirmed() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     harness.claims.give_up(KEY, at(20));
-    let (cancel, _) = harness.one_at(20);
+    let (cancel, _) = harness.single_message_at(20);
     assert_eq!(harness.answer(cancel, failed(unknown())), []);
     let (_, (cancel, command)) = harness.next_message();
     assert!(matches!(command, Command::Cancel { .. }));
@@ -650,7 +653,7 @@ fn a_release_is_retried_until_the_lease_must_have_expired() {
 fn a_release_is_retried_after_a_fault() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(0));
-    let (release, _) = harness.one_at(0);
+    let (release, _) = harness.single_message_at(0);
     harness.changes();
     assert_eq!(harness.answer(release, failed(unknown())), []);
     let (_, (release, command)) = harness.next_message();
@@ -663,7 +666,7 @@ fn a_release_is_retried_after_a_fault() {
 fn a_lease_is_released_by_request_id_if_the_principal_has_changed() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(0));
-    let (release, _) = harness.one_at(0);
+    let (release, _) = harness.single_message_at(0);
     harness.changes();
     assert_eq!(harness.answer(release, failed(Refusal::NotOwner { token: token(5) })), []);
     let (_, (cancel, command)) = harness.next_message();
@@ -680,9 +683,9 @@ fn releasing_a_missing_lease_reports_a_loss_unless_an_earlier_attempt_may_have_a
         (unknown(), Some(EndReason::Forced), false),
     ] {
         let mut harness = Harness::holding();
-        let (renewal, _) = harness.one_at(TTL / 3);
+        let (renewal, _) = harness.single_message_at(TTL / 3);
         harness.claims.finish(KEY, harness.now);
-        let (first, _) = harness.one_at(TTL / 3);
+        let (first, _) = harness.single_message_at(TTL / 3);
         harness.changes();
         let ended = not_renewed(Refusal::Ended { why: EndReason::Released });
         assert_eq!(
@@ -704,7 +707,7 @@ fn releasing_an_already_ended_claim_is_not_retried() {
     let mut harness = Harness::holding();
     harness.claims.give_up(KEY, at(20));
     harness.changes();
-    let (attempt, _) = harness.one_at(20);
+    let (attempt, _) = harness.single_message_at(20);
     let changes = harness.answer(attempt, failed(Refusal::TokenNotFound { token: token(5) }));
     assert_eq!(changes, [ClaimEvent::Over(Ok(false))]);
 }
@@ -725,7 +728,7 @@ fn pending_requests_are_resent_immediately_after_a_reconnect() {
     let changes = harness.changes();
     assert!(matches!(changes[..], [ClaimEvent::Proven(validity)] if validity.is_uncertain()));
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
-    let (again, repeated) = harness.one_at(sent_at + 10);
+    let (again, repeated) = harness.single_message_at(sent_at + 10);
     assert_eq!(repeated, command);
     assert!(again > lost, "a new attempt");
     assert_eq!(
@@ -738,12 +741,12 @@ fn pending_requests_are_resent_immediately_after_a_reconnect() {
 #[test]
 fn all_claims_are_renewed_immediately_on_a_new_stream() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     assert_eq!(harness.at(1_000), [], "nothing is due");
     harness.claims.on_stream_lost(harness.now);
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
-    assert!(matches!(harness.one_at(1_000).1, Command::Renew(_)));
+    assert!(matches!(harness.single_message_at(1_000).1, Command::Renew(_)));
 }
 
 #[test]
@@ -772,11 +775,11 @@ fn only_a_definite_response_resets_the_timeout() {
 #[test]
 fn a_claim_accepted_on_the_old_stream_is_renewed_on_the_new_stream() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.claims.on_stream_switched(harness.now);
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
-    assert!(matches!(harness.one_at(10).1, Command::Renew(_)));
+    assert!(matches!(harness.single_message_at(10).1, Command::Renew(_)));
 }
 
 #[test]
@@ -809,7 +812,7 @@ fn a_stream_is_suspected_after_one_timeout_or_after_two_if_it_still_receives() {
 #[test]
 fn the_renewal_timeout_is_at_most_a_third_of_the_remaining_validity() {
     let mut harness = Harness::acquiring(0);
-    let (attempt, command) = harness.one_at(0);
+    let (attempt, command) = harness.single_message_at(0);
     harness.now = at(5_000);
     // The slow response raises the estimated timeout to 5 s, but the lease expires in 4 s.
     harness.answer(attempt, acquired(&command, held(5), TTL));
@@ -821,7 +824,7 @@ fn the_renewal_timeout_is_at_most_a_third_of_the_remaining_validity() {
 #[test]
 fn renewals_are_rate_limited_during_a_flood_of_pushes() {
     let mut harness = Harness::acquiring(60_000);
-    let (attempt, first) = harness.one_at(0);
+    let (attempt, first) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&first, WAITING, TTL));
     let mut sent = 0;
     for ms in 1..=1_000 {
@@ -831,7 +834,7 @@ fn renewals_are_rate_limited_during_a_flood_of_pushes() {
             harness.answer(attempt, renewed(&command, WAITING, TTL));
         }
     }
-    assert!(sent <= 1_000 / GAP_MIN.as_millis() + 1, "{sent} messages in a second");
+    assert!(sent <= 1_000 / SEND_INTERVAL_MIN.as_millis() + 1, "{sent} messages in a second");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::{ManualClock, client, ms, until, until_as_time_passes, within};
+use super::support::{ManualClock, advance_clock_until, client, ms, until, within};
 use crate::lease::message::{Command, Reply};
 use crate::{Error, LeaseState, LostReason};
 use leasehold_clock::Clock;
@@ -191,10 +191,10 @@ async fn a_release_that_fails_is_retried() {
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     cluster.lead(0);
     let release = tokio::spawn(guard.release());
-    until_as_time_passes("refused releases", &clock, STEP, || some_if(cluster.ends().len() > 2))
+    advance_clock_until("refused releases", &clock, STEP, || some_if(cluster.ends().len() > 2))
         .await;
     cluster.lead(1);
-    until_as_time_passes("the release", &clock, STEP, || some_if(release.is_finished())).await;
+    advance_clock_until("the release", &clock, STEP, || some_if(release.is_finished())).await;
     within(release).await.unwrap().unwrap();
 }
 
@@ -220,7 +220,7 @@ async fn a_retry_after_a_lost_response_keeps_the_request_id_and_the_original_dea
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
     let granted = clock.read();
-    until_as_time_passes("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
+    advance_clock_until("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
     let guard = within(pending).await.unwrap().unwrap();
     let ids = cluster.acquires();
     assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
@@ -243,7 +243,7 @@ async fn a_claim_keeps_its_request_id_when_retried_on_another_node() {
     cluster.inject_fault(first, |faults| faults.down = true);
     cluster.inject_fault(3 - first, |faults| faults.answers_to_lose = 0);
     cluster.break_streams(first);
-    until_as_time_passes("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
+    advance_clock_until("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
     let guard = within(pending).await.unwrap().unwrap();
     let ids = cluster.acquires();
     assert!(ids.iter().all(|id| *id == ids[0]));
@@ -259,7 +259,7 @@ async fn a_delayed_attempt_is_not_granted_after_a_refusal() {
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
     cluster.apply(&rival_acquire("r", 9, 0));
-    until_as_time_passes("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
+    advance_clock_until("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
     let no = within(pending).await.unwrap().unwrap_err();
     assert!(matches!(no, Error::Refused(Refusal::Held { .. })), "{no}");
     assert_eq!(
@@ -282,7 +282,7 @@ async fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL * 10).into_future());
     until("the claim waits", || some_if(cluster.acquires().len() == 1)).await;
     cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
-    until_as_time_passes("the grant", &clock, STEP, || some_if(pending.is_finished())).await;
+    advance_clock_until("the grant", &clock, STEP, || some_if(pending.is_finished())).await;
     assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
 
@@ -326,7 +326,7 @@ async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwar
     for node in [1, 2] {
         cluster.inject_fault(node, |faults| faults.mute = true);
     }
-    until_as_time_passes("the loss", &clock, STEP, || {
+    advance_clock_until("the loss", &clock, STEP, || {
         let state = guard.state();
         assert_eq!(state.may_act(), !bound.has_come(&clock.read()), "at the bound, not later");
         some_if(!state.may_act())
@@ -345,7 +345,7 @@ async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwar
     for node in [1, 2] {
         cluster.inject_fault(node, |faults| faults.mute = false);
     }
-    until_as_time_passes("the release of the lost lease", &clock, STEP, || {
+    advance_clock_until("the release of the lost lease", &clock, STEP, || {
         some_if(matches!(cluster.ends().last(), Some(Command::Release { .. })))
     })
     .await;
@@ -408,10 +408,8 @@ async fn the_client_connects_to_the_leader_and_follows_leader_changes() {
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     // The client limits how often it moves to another leader, and measures this by the test's
     // clock.
-    until_as_time_passes("the stream to node 1", &clock, ms(1), || {
-        some_if(cluster.streams(1) == 1)
-    })
-    .await;
+    advance_clock_until("the stream to node 1", &clock, ms(1), || some_if(cluster.streams(1) == 1))
+        .await;
     clock.advance(ms(500));
     cluster.lead(3);
     until("the stream to node 3", || some_if(cluster.streams(3) == 1)).await;
@@ -427,7 +425,7 @@ async fn a_session_follows_a_redirect_to_the_leader() {
     let client = client(vec![cluster.endpoint(2)], &clock);
     cluster.inject_fault(2, |faults| faults.does_not_forward = true);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
+    advance_clock_until("the grant", &clock, ms(5), || some_if(pending.is_finished())).await;
     drop(within(pending).await.unwrap().unwrap());
     assert_eq!(cluster.log().last().unwrap().node, 1);
 }
@@ -452,7 +450,7 @@ async fn the_client_leaves_an_unresponsive_node_before_the_lease_is_lost() {
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     let silent = cluster.log()[0].node;
     cluster.inject_fault(silent, |faults| faults.mute = true);
-    until_as_time_passes("a renewal elsewhere", &clock, STEP, || {
+    advance_clock_until("a renewal elsewhere", &clock, STEP, || {
         some_if(cluster.log().iter().any(|logged| logged.node != silent))
     })
     .await;
@@ -472,7 +470,7 @@ async fn a_late_response_on_an_old_stream_counts_validity_from_its_request() {
     renew(&cluster, &clock).await;
     let sent = clock.read();
     let has_moved = || some_if(cluster.log().last().unwrap().node != slow);
-    until_as_time_passes("a renewal elsewhere", &clock, ms(2), has_moved).await;
+    advance_clock_until("a renewal elsewhere", &clock, ms(2), has_moved).await;
     // The slow node responds only to the first renewal.
     cluster.inject_fault(slow, |faults| (faults.slow, faults.mute) = (false, true));
     until("the validity is extended", || some_if(guard.bound() != bound)).await;
@@ -489,7 +487,7 @@ async fn a_waiting_claim_is_renewed_after_its_old_stream_was_closed() {
     let _waiter = tokio::spawn(acquire.into_future());
     let first = until("the acquire", || cluster.log().first().map(|it| it.node)).await;
     cluster.inject_fault(3 - first, |faults| faults.mute = false);
-    until_as_time_passes("the move", &clock, ms(2), || some_if(cluster.streams(first) == 0)).await;
+    advance_clock_until("the move", &clock, ms(2), || some_if(cluster.streams(first) == 0)).await;
     clock.advance(STEP);
     until("the renewal", || some_if(!cluster.renewals().is_empty())).await;
 }
@@ -512,12 +510,10 @@ async fn the_client_abandons_a_partitioned_leader_that_still_responds() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    until_as_time_passes("the stream to node 1", &clock, ms(1), || {
-        some_if(cluster.streams(1) == 1)
-    })
-    .await;
+    advance_clock_until("the stream to node 1", &clock, ms(1), || some_if(cluster.streams(1) == 1))
+        .await;
     cluster.inject_fault(1, |faults| faults.cut_off = true);
-    until_as_time_passes("a renewal elsewhere", &clock, STEP, || {
+    advance_clock_until("a renewal elsewhere", &clock, STEP, || {
         some_if(cluster.log().last().is_some_and(|logged| logged.node == 2))
     })
     .await;
@@ -571,7 +567,7 @@ async fn an_unresponsive_cluster_causes_a_fault_and_not_a_refusal() {
     cluster.inject_fault(1, |faults| faults.mute = true);
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("the timeout ends", &clock, STEP, || some_if(pending.is_finished())).await;
+    advance_clock_until("the timeout ends", &clock, STEP, || some_if(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
         Error::Fault(Fault::OutcomeUnknown { why }) => {
             assert!(
@@ -592,7 +588,7 @@ async fn a_campaign_continues_if_its_maximum_wait_expires_during_an_outage() {
     until("the first request", || some_if(!cluster.acquires().is_empty())).await;
     cluster.inject_fault(1, |faults| faults.answers_to_lose = 0);
     clock.advance(2 * ms(WaitLimit::MAX.as_ms()));
-    until_as_time_passes("the end of the campaign", &clock, STEP, || {
+    advance_clock_until("the end of the campaign", &clock, STEP, || {
         some_if(campaign.is_finished())
     })
     .await;
@@ -629,7 +625,7 @@ async fn a_cluster_id_mismatch_blocks_new_claims_but_not_renewals() {
 
     other.inject_fault(1, |faults| faults.down = true);
     let pending = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
-    until_as_time_passes("the conflict is over", &clock, ms(1), || some_if(pending.is_finished()))
+    advance_clock_until("the conflict is over", &clock, ms(1), || some_if(pending.is_finished()))
         .await;
     assert_eq!(pending.await.unwrap().unwrap().cluster_id(), CLUSTER_ID);
     assert!(other.log().is_empty(), "{:?}", other.log());
@@ -648,7 +644,7 @@ async fn the_client_does_not_switch_clusters_while_an_endpoint_is_unresponsive()
     new.inject_fault(1, |faults| faults.down = false);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until("the client has met the new cluster", || client.identity().conflict()).await;
-    until_as_time_passes("the claim fails", &clock, STEP, || some_if(pending.is_finished())).await;
+    advance_clock_until("the claim fails", &clock, STEP, || some_if(pending.is_finished())).await;
     let error = pending.await.unwrap().unwrap_err().to_string();
     assert!(error.contains(&format!("cluster reinitialised, not to {CLUSTER_ID}")), "{error}");
     assert!(new.log().is_empty(), "{:?}", new.log());
@@ -687,8 +683,7 @@ async fn waiters_of_two_clients_are_served_in_turn() {
     let pending = tokio::spawn(two.acquire("r").ttl(TTL).wait(TTL).into_future());
     until("the second waits", || some_if(cluster.acquires().len() == 2)).await;
     drop(guard);
-    until_as_time_passes("the second holds", &clock, ms(5), || some_if(pending.is_finished()))
-        .await;
+    advance_clock_until("the second holds", &clock, ms(5), || some_if(pending.is_finished())).await;
     assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
 

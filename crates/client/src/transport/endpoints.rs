@@ -17,10 +17,10 @@ use leasehold_types::{Address, Fault};
 /// How long to avoid a leader after the client could not connect to it, or its stream failed. Until
 /// then, another node forwards the requests. A leader behind a firewall is retried indefinitely,
 /// which costs little.
-const AVOIDED_FOR: Duration = Duration::from_secs(3);
+const LEADER_COOLDOWN: Duration = Duration::from_secs(3);
 /// Minimum time between two leader redirects. Without this limit, two nodes that report each other
 /// as leader would make the client switch between them all the time.
-const MOVE_GAP: Duration = Duration::from_millis(250);
+const REDIRECT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so
 /// the list fills up only if their addresses change often.
 const AVOIDED_MAX: usize = 64;
@@ -96,7 +96,7 @@ impl Endpoints {
         current: &Address,
         at: Duration,
     ) -> bool {
-        let moved_lately = self.moved_at.is_some_and(|moved| at < moved + MOVE_GAP);
+        let moved_lately = self.moved_at.is_some_and(|moved| at < moved + REDIRECT_INTERVAL_MIN);
         let moves =
             !leader.has_same_host_and_port(current) && !moved_lately && self.may_try(leader, at);
         if moves {
@@ -120,7 +120,7 @@ impl Endpoints {
         if self.avoided.len() >= AVOIDED_MAX {
             self.avoided.clear();
         }
-        self.avoided.insert(address.clone(), at + AVOIDED_FOR);
+        self.avoided.insert(address.clone(), at + LEADER_COOLDOWN);
     }
 
     fn may_try(&self, address: &Address, at: Duration) -> bool {
@@ -169,7 +169,7 @@ mod tests {
         }
         assert_eq!(endpoints.pick(SECOND).to_string(), "d:1");
         assert_ne!(endpoints.pick(SECOND).to_string(), "d:1", "it may be unreachable from here");
-        assert_ne!(endpoints.pick(SECOND + AVOIDED_FOR).to_string(), "d:1");
+        assert_ne!(endpoints.pick(SECOND + LEADER_COOLDOWN).to_string(), "d:1");
     }
 
     #[test]
@@ -185,8 +185,8 @@ mod tests {
         let mut endpoints = endpoints();
         let (a, b) = (address("a:1"), address("b:1"));
         assert!(endpoints.accept_redirect(&b, &a, SECOND));
-        assert!(!endpoints.accept_redirect(&a, &b, SECOND + MOVE_GAP / 2));
-        assert!(endpoints.accept_redirect(&a, &b, SECOND + MOVE_GAP));
+        assert!(!endpoints.accept_redirect(&a, &b, SECOND + REDIRECT_INTERVAL_MIN / 2));
+        assert!(endpoints.accept_redirect(&a, &b, SECOND + REDIRECT_INTERVAL_MIN));
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         let (a, inside) = (address("a:1"), address("lease1:7100"));
         endpoints.failed(&inside, SECOND);
         assert!(!endpoints.accept_redirect(&inside, &a, SECOND * 2));
-        assert!(endpoints.accept_redirect(&inside, &a, SECOND + AVOIDED_FOR));
+        assert!(endpoints.accept_redirect(&inside, &a, SECOND + LEADER_COOLDOWN));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
-use leasehold_net::{endpoint, no_answer};
+use leasehold_net::{endpoint, no_response_message};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_resolved};
 /// round trip. Limits how long a hung node can delay a new client.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(200);
 /// The shortest time between two surveys during a conflict.
-const SURVEY_GAP: Duration = Duration::from_millis(250);
+const SURVEY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The kind of unary call, which determines whether a cluster id conflict blocks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,7 +207,9 @@ impl Identity {
         if purpose == Purpose::Read || self.state.lock().own.is_none() {
             let surveyed = self.config.runtime.timeout_at(deadline, self.survey()).await;
             if surveyed.is_none() && !self.is_confirmed() {
-                return Err(Fault::Unreachable { why: no_answer(&self.config.endpoints[0]) });
+                return Err(Fault::Unreachable {
+                    why: no_response_message(&self.config.endpoints[0]),
+                });
             }
         }
         let own = self.state.lock().own.clone();
@@ -225,9 +227,11 @@ impl Identity {
         let (runtime, before) = (&self.config.runtime, self.state.lock().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
-            Some(_) => {
-                self.state.lock().surveyed_at.is_none_or(|at| runtime.now() >= at + SURVEY_GAP)
-            }
+            Some(_) => self
+                .state
+                .lock()
+                .surveyed_at
+                .is_none_or(|at| runtime.now() >= at + SURVEY_INTERVAL_MIN),
         };
         if !is_needed() {
             return;

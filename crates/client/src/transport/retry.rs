@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use leasehold_net::{describe_slow_lookup, for_cluster, no_answer};
+use leasehold_net::{describe_slow_lookup, for_cluster, no_response_message};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -145,7 +145,9 @@ impl Retrier {
                 // The last attempt needs time for its response, because a timeout would turn "not
                 // applied" into an unknown outcome.
                 let reserve = match unknown.is_none() && open.is_empty() {
-                    true => (runtime.now() - sent + timeouts::SHORTEST).min(*request_timeout / 10),
+                    true => {
+                        (runtime.now() - sent + timeouts::TIMEOUT_MIN).min(*request_timeout / 10)
+                    }
                     false => Duration::ZERO,
                 };
                 is_backing_off = again + reserve < deadline && should_retry(&fault);
@@ -178,7 +180,8 @@ impl Retrier {
         let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
         let [only] = &endpoints[..] else { return Ok(true) };
         let addresses = runtime.timeout(*request_timeout, connector.addresses(only)).await;
-        Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_answer(only) })?.len() > 1)
+        Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_response_message(only) })?.len()
+            > 1)
     }
 
     /// Calls every address once. Returns the responses that come within a second, or within the

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use leasehold_types::Address;
 
-const FIRST: Duration = Duration::from_secs(1);
-pub(super) const SHORTEST: Duration = Duration::from_millis(200);
-const LONGEST: Duration = Duration::from_secs(5);
+const INITIAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_millis(200);
+const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 const GRANULARITY: Duration = Duration::from_millis(1);
 /// An estimate this old is stale, and the next sample replaces it. The RFC's averages alone would
 /// remember past slowness for minutes, because a holder measures only three round trips in a ttl.
@@ -41,9 +41,10 @@ impl Timeouts {
     /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured.
     /// It is capped at a third of `left`, so that the client can still try other nodes.
     pub fn next_timeout(&self, left: Duration) -> Duration {
-        let base =
-            self.measured.map_or(FIRST, |it| it.smoothed + GRANULARITY.max(it.variation * 4));
-        base.max(self.doubled).min(left / 3).clamp(SHORTEST, LONGEST)
+        let base = self
+            .measured
+            .map_or(INITIAL_TIMEOUT, |it| it.smoothed + GRANULARITY.max(it.variation * 4));
+        base.max(self.doubled).min(left / 3).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
     }
 
     /// Records the round trip of an attempt that got a definite response. `at` is the time since
@@ -116,7 +117,7 @@ mod tests {
                 let round_trip = if renewal < slow_renewals { ms(2_500) } else { ms(2) };
                 timeouts.record_round_trip(round_trip, ms(10_000) * renewal);
             }
-            assert_eq!(timeouts.current(), SHORTEST, "after {slow_renewals} slow renewals");
+            assert_eq!(timeouts.current(), TIMEOUT_MIN, "after {slow_renewals} slow renewals");
         }
     }
 
@@ -124,29 +125,29 @@ mod tests {
     fn steady_round_trips_converge_to_the_minimum_timeout() {
         let mut timeouts = Timeouts::default();
         (0..50).for_each(|_| timeouts.record_round_trip(ms(2), ms(0)));
-        assert_eq!(timeouts.current(), SHORTEST);
+        assert_eq!(timeouts.current(), TIMEOUT_MIN);
     }
 
     #[test]
     fn a_timeout_stays_doubled_until_a_round_trip_is_measured() {
         let mut timeouts = Timeouts::default();
         (0..50).for_each(|_| timeouts.record_round_trip(ms(2), ms(0)));
-        (0..10).for_each(|_| timeouts.record_timeout(SHORTEST));
-        assert_eq!(timeouts.current(), SHORTEST * 2, "ten attempts that were sent together");
-        timeouts.record_timeout(SHORTEST * 2);
-        assert_eq!(timeouts.current(), SHORTEST * 4);
+        (0..10).for_each(|_| timeouts.record_timeout(TIMEOUT_MIN));
+        assert_eq!(timeouts.current(), TIMEOUT_MIN * 2, "ten attempts that were sent together");
+        timeouts.record_timeout(TIMEOUT_MIN * 2);
+        assert_eq!(timeouts.current(), TIMEOUT_MIN * 4);
         timeouts.record_round_trip(ms(2), ms(0));
-        assert_eq!(timeouts.current(), SHORTEST);
+        assert_eq!(timeouts.current(), TIMEOUT_MIN);
     }
 
     #[test]
     fn timeout_doubling_is_capped_and_does_not_overflow() {
         let mut timeouts = Timeouts::default();
         (0..100).for_each(|_| timeouts.record_timeout(timeouts.current()));
-        assert_eq!(timeouts.current(), LONGEST);
+        assert_eq!(timeouts.current(), TIMEOUT_MAX);
         timeouts.record_round_trip(Duration::MAX, ms(0));
         timeouts.record_round_trip(Duration::ZERO, ms(0));
-        assert_eq!(timeouts.current(), LONGEST);
+        assert_eq!(timeouts.current(), TIMEOUT_MAX);
     }
 
     #[test]

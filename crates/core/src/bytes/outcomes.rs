@@ -98,28 +98,29 @@ impl Field for ClaimAnswer {
 impl Field for Refusal {
     fn write(&self, writer: &mut Writer) {
         writer.text(self.reason());
-        writer.list(self.facts().into_iter(), |writer, (name, fact)| {
+        writer.list(self.metadata().into_iter(), |writer, (name, value)| {
             writer.text(name);
-            writer.text(&fact);
+            writer.text(&value);
         });
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let reason = reader.text("reason")?;
-        let facts = reader
-            .list("facts", 2, |reader| Ok((reader.text("fact's name")?, reader.text("fact")?)))?;
+        let metadata = reader.list("metadata", 2, |reader| {
+            Ok((reader.text("metadata key")?, reader.text("value")?))
+        })?;
         let find = |name: &str| {
-            facts.iter().find(|(known, _)| *known == name).map(|(_, fact)| (*fact).to_owned())
+            metadata.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
         // Each refusal has one encoding, so an extra field is invalid, and so is `07` for the
         // number 7.
-        Self::from_facts(reason, &find)
+        Self::from_metadata(reason, &find)
             .filter(|refusal| {
                 refusal
-                    .facts()
+                    .metadata()
                     .iter()
-                    .map(|(name, fact)| (*name, &**fact))
-                    .eq(facts.iter().copied())
+                    .map(|(name, value)| (*name, &**value))
+                    .eq(metadata.iter().copied())
             })
             .ok_or_else(|| bad("refusal", reason))
     }

@@ -58,7 +58,7 @@ fn extended_batch() -> Batch {
             sequence: 9,
             author: Some(Author { caller, may_hold: vec!["a/".into()] }),
         },
-        release_rest(&stopped(force("lock", 7)), Revision(300)),
+        continue_forced_release(&stopped(force("lock", 7)), Revision(300)),
         Command::Withdraw { request, silent_after: Some(Revision(7)) },
         with_hold_at_least(300_000, acquire("ann")),
     ];

@@ -12,8 +12,8 @@ use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 
 use crate::support::history::History;
 use crate::support::script::{
-    PULSE, acquire_request, by, cancel, force, release_rest, renew, set_note_numbered, settings,
-    slot_of, stopped, ttl, with_kind, with_lock_delay, with_note,
+    PULSE, acquire_request, by, cancel, continue_forced_release, force, renew, set_note_numbered,
+    settings, slot_of, stopped, ttl, with_kind, with_lock_delay, with_note,
 };
 
 /// The number of new claims per log entry, and the number of entries.
@@ -174,7 +174,7 @@ fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
     let answer = replicas.apply(1, vec![release.clone()]).outcomes.remove(0).answer;
     let Answer::ReleasedPart { up_to } = answer else { panic!("too few readers: {answer:?}") };
     replicas.check();
-    replicas.apply(1, vec![release_rest(&release, up_to)]);
+    replicas.apply(1, vec![continue_forced_release(&release, up_to)]);
 
     // More claims are due than one entry may end.
     let (mut with_ends_left, mut with_full_memory, mut grants) = (0, 0, 0);

@@ -70,7 +70,7 @@ enum Pick {
 
 /// The timestamp of a batch, relative to the current lease time.
 #[derive(Clone, Debug)]
-enum Stamp {
+enum TimestampChoice {
     After(u16),
     AtNextDeadline,
     JustBeforeNextDeadline,
@@ -130,17 +130,17 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-fn stamp() -> impl Strategy<Value = Stamp> {
+fn stamp() -> impl Strategy<Value = TimestampChoice> {
     prop_oneof![
-        6 => (0..600_u16).prop_map(Stamp::After),
-        1 => (600..30_000_u16).prop_map(Stamp::After),
-        1 => Just(Stamp::AtNextDeadline),
-        1 => Just(Stamp::JustBeforeNextDeadline),
-        1 => (1..5_000_u16).prop_map(Stamp::Before),
+        6 => (0..600_u16).prop_map(TimestampChoice::After),
+        1 => (600..30_000_u16).prop_map(TimestampChoice::After),
+        1 => Just(TimestampChoice::AtNextDeadline),
+        1 => Just(TimestampChoice::JustBeforeNextDeadline),
+        1 => (1..5_000_u16).prop_map(TimestampChoice::Before),
     ]
 }
 
-fn scenario() -> impl Strategy<Value = Vec<(Stamp, Vec<Action>)>> {
+fn scenario() -> impl Strategy<Value = Vec<(TimestampChoice, Vec<Action>)>> {
     prop::collection::vec((stamp(), prop::collection::vec(action(), 0..8)), 1..120)
 }
 
@@ -238,9 +238,9 @@ impl Scenario {
         }
     }
 
-    fn run(&mut self, scenario: &[(Stamp, Vec<Action>)]) -> Result<(), TestCaseError> {
+    fn run(&mut self, scenario: &[(TimestampChoice, Vec<Action>)]) -> Result<(), TestCaseError> {
         for (stamp, actions) in scenario {
-            let at = self.resolve_stamp(stamp);
+            let at = self.resolve_timestamp(stamp);
             let commands = actions.iter().map(|action| self.resolve(action)).collect();
             self.apply(Batch { version: DataVersion::NEWEST, at, commands })?;
         }
@@ -318,14 +318,14 @@ impl Scenario {
         self.coverage.in_lock_delay += u64::from(listed.iter().any(|view| view.in_lock_delay > 0));
     }
 
-    fn resolve_stamp(&self, stamp: &Stamp) -> LeaseTime {
+    fn resolve_timestamp(&self, stamp: &TimestampChoice) -> LeaseTime {
         let now = self.original.now();
         let next = self.original.next_deadline().unwrap_or(now);
         match stamp {
-            Stamp::After(ms) => now.plus_ms(u64::from(*ms)),
-            Stamp::AtNextDeadline => next,
-            Stamp::JustBeforeNextDeadline => LeaseTime(next.0.saturating_sub(1)),
-            Stamp::Before(ms) => LeaseTime(now.0.saturating_sub(u64::from(*ms))),
+            TimestampChoice::After(ms) => now.plus_ms(u64::from(*ms)),
+            TimestampChoice::AtNextDeadline => next,
+            TimestampChoice::JustBeforeNextDeadline => LeaseTime(next.0.saturating_sub(1)),
+            TimestampChoice::Before(ms) => LeaseTime(now.0.saturating_sub(u64::from(*ms))),
         }
     }
 

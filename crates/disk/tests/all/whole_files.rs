@@ -1,8 +1,8 @@
 //! Tests of files that are always replaced as a whole. A reader sees the old payload or the new
 //! one, never a mixture.
 use leasehold_disk::{
-    Admission, AdmitError, BootId, DiskFault, DiskId, Identity, IdentityError, OpenError,
-    PeerMemory, PeerRefused, STARTS_KEPT, Start, StartHistory, read_checked, read_items,
+    Admission, AdmitError, BOOTS_KEPT, BootHistory, BootId, BootRecord, DiskFault, DiskId,
+    Identity, IdentityError, OpenError, PeerMemory, PeerRefused, read_checked, read_items,
     remove_temporaries, replace_atomically, replace_items,
 };
 use leasehold_fake_disk::FakeDisk;
@@ -13,10 +13,10 @@ const OTHER_DISK: DiskId = DiskId([2; 16]);
 const BOOT: BootId = BootId([3; 16]);
 const OTHER_BOOT: BootId = BootId([4; 16]);
 
-/// Builds the `Start` of this incarnation. All earlier starts have the boot id `BOOT`.
-fn start(incarnation: u64, boot_id: BootId) -> Start {
-    let past = (1..incarnation).fold(StartHistory::default(), |past, _| past.and_then(BOOT, 0));
-    Start { incarnation, boot_id, recovered: 0, past }
+/// Builds the `BootRecord` of this incarnation. All earlier starts have the boot id `BOOT`.
+fn start(incarnation: u64, boot_id: BootId) -> BootRecord {
+    let past = (1..incarnation).fold(BootHistory::default(), |past, _| past.and_then(BOOT, 0));
+    BootRecord { incarnation, boot_id, recovered: 0, past }
 }
 
 /// The peer memory of a node that starts for the first time.
@@ -145,17 +145,17 @@ fn temporary_files_are_removed_durably() {
 #[test]
 fn each_restart_keeps_the_disk_id_and_increments_the_incarnation() {
     let disk = FakeDisk::new(1);
-    let mut past = StartHistory::default();
-    for incarnation in 1..2 * STARTS_KEPT {
+    let mut past = BootHistory::default();
+    for incarnation in 1..2 * BOOTS_KEPT {
         let fresh = if incarnation == 1 { DISK } else { OTHER_DISK };
         let boot_id = BootId(u128::from(incarnation).to_le_bytes());
         let mut claimed = Identity::claim(&*disk.mount(), fresh, boot_id).unwrap();
-        let recovered = Start::UNOPENED;
-        let start = Start { incarnation, boot_id, recovered, past: past.clone() };
+        let recovered = BootRecord::UNOPENED;
+        let start = BootRecord { incarnation, boot_id, recovered, past: past.clone() };
         let expected = Identity { disk_id: DISK, start };
         assert_eq!(claimed, expected, "a later fresh disk id is not used, every run is kept");
         // Some runs end before they open the stream.
-        let recovered = if incarnation % 3 == 0 { Start::UNOPENED } else { incarnation };
+        let recovered = if incarnation % 3 == 0 { BootRecord::UNOPENED } else { incarnation };
         if recovered == incarnation {
             claimed.opened(&*disk.mount(), recovered).unwrap();
         }
@@ -319,17 +319,20 @@ fn an_old_disk_copy_stays_refused_and_the_original_disk_is_accepted() {
     Identity::claim(&*peer.mount(), OTHER_DISK, BOOT).unwrap();
     let mut memory = PeerMemory::open(peer.mount()).unwrap();
     memory.admit(NodeId(2), claim(&disk)).unwrap();
-    for _ in 0..STARTS_KEPT {
-        let told = claim(&copy);
-        assert!(!memory.record_reported_start(NodeId(2), told.clone()).unwrap(), "{told:?}");
-        let refused = memory.admit(NodeId(2), told).unwrap_err();
+    for _ in 0..BOOTS_KEPT {
+        let reported = claim(&copy);
+        assert!(
+            !memory.record_reported_start(NodeId(2), reported.clone()).unwrap(),
+            "{reported:?}"
+        );
+        let refused = memory.admit(NodeId(2), reported).unwrap_err();
         assert!(
             refused.to_string().ends_with("this is an old copy; start node 2 on its original disk")
                 || matches!(refused, AdmitError::Refused(PeerRefused::TwoCopies { .. })),
             "{refused}"
         );
     }
-    for _ in 0..STARTS_KEPT {
+    for _ in 0..BOOTS_KEPT {
         claim(&disk);
     }
     assert_eq!(memory.admit(NodeId(2), claim(&disk)).unwrap(), Admission::Remembered);
@@ -354,9 +357,9 @@ fn a_disk_copied_from_a_running_node_stays_refused_even_if_its_log_grows() {
     memory.reached(NodeId(2)).unwrap().raise(25);
     assert!(memory.is_persist_due(NodeId(2), 15) && !memory.is_persist_due(NodeId(2), 16));
 
-    let told = open(&copy, 24);
-    assert!(!memory.record_reported_start(NodeId(2), told.clone()).unwrap());
-    let refused = memory.admit(NodeId(2), told.clone()).unwrap_err();
+    let reported = open(&copy, 24);
+    assert!(!memory.record_reported_start(NodeId(2), reported.clone()).unwrap());
+    let refused = memory.admit(NodeId(2), reported.clone()).unwrap_err();
     let shorter = PeerRefused::ShorterLog { node_id: NodeId(2), presented: 24, remembered: 25 };
     assert!(matches!(&refused, AdmitError::Refused(refused) if *refused == shorter), "{refused}");
     assert!(

@@ -67,7 +67,7 @@ impl ResponseBody {
             };
             self.uncounted = data.len().saturating_sub(self.largest);
             self.largest += self.uncounted;
-            let held = self.call.hold_answer(data.len())?;
+            let held = self.call.charge_response(data.len())?;
             let data = attach_charge(data, held);
             if data.len() <= CHUNK_BYTES_MAX {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(data)))));
@@ -89,7 +89,7 @@ impl ResponseBody {
         // memory.
         let piece = Bytes::copy_from_slice(&answer.rest.split_to(length));
         drop(answer);
-        let held = self.call.hold_answer(length)?;
+        let held = self.call.charge_response(length)?;
         Ok(Some(attach_charge(piece, held)))
     }
 

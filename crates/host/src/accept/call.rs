@@ -96,7 +96,7 @@ impl Call {
     }
 
     /// Charges response bytes to the connection until the returned value is dropped.
-    pub(crate) fn hold_answer(self: &Arc<Self>, bytes: usize) -> Result<HeldBytes, Full> {
+    pub(crate) fn charge_response(self: &Arc<Self>, bytes: usize) -> Result<HeldBytes, Full> {
         self.slot.hold(&**self, bytes)?;
         self.answers.fetch_add(bytes, Ordering::Relaxed);
         self.slot.add_unread(bytes);
@@ -305,11 +305,11 @@ impl CallInfo {
     ///
     /// # Errors
     /// [`Fault::OutcomeUnknown`] if `bytes` exceeds a memory limit, or the connection was closed.
-    pub async fn wait_out_burst(&self, items: usize, bytes: usize) -> Result<(), Fault> {
+    pub async fn wait_for_work_budget(&self, items: usize, bytes: usize) -> Result<(), Fault> {
         let waits =
             |slot: &ConnectionSlot| slot.work().is_bursting() && !slot.free_items.take(items);
         let Some(call) = self.call.as_ref().filter(|call| waits(&call.slot)) else { return Ok(()) };
-        call.slot.wait_out_burst(bytes).await.map_err(|Full(limit)| {
+        call.slot.wait_for_work_budget(bytes).await.map_err(|Full(limit)| {
             let why = format!("the response was dropped: {}", limit.reached());
             Fault::OutcomeUnknown { why }
         })
@@ -321,7 +321,9 @@ impl CallInfo {
     /// Fails if the client does not read its responses. End the call with the returned error.
     pub fn hold(&self, bytes: usize) -> Result<HeldBytes, Problem> {
         match &self.call {
-            Some(call) => call.hold_answer(bytes).map_err(|Full(limit)| slow_reader_error(limit)),
+            Some(call) => {
+                call.charge_response(bytes).map_err(|Full(limit)| slow_reader_error(limit))
+            }
             None => Ok(HeldBytes { call: None, bytes }),
         }
     }
@@ -350,7 +352,7 @@ mod tests {
     async fn a_large_response_waits_until_earlier_ones_are_read_or_time_out() {
         let slot = SlotTable::new(2).take(source(1, 1));
         let unread = [OpenCall::new(&slot), OpenCall::new(&slot)];
-        let answers = unread.each_ref().map(|call| call.hold_answer(3 << 20).expect("room"));
+        let answers = unread.each_ref().map(|call| call.charge_response(3 << 20).expect("room"));
         let next = CallInfo {
             call: Some(OpenCall::new(&slot).clone()),
             ..CallInfo::of(&Request::new(()))

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::accept::frames::{FrameCounts, Http2Frames};
-use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
+use crate::accept::slot::{ConnectionSlot, STALL_TIMEOUT};
 use crate::accept::work::{FREE_WORK, ROUND_WORK, frame_work};
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
@@ -144,7 +144,7 @@ struct HeadTimeout {
 
 impl HeadTimeout {
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let start = || Box::pin(sleep(SILENCE_MAX));
+        let start = || Box::pin(sleep(STALL_TIMEOUT));
         if self.has_begun && self.timer.get_or_insert_with(start).as_mut().poll(context).is_ready()
         {
             return Err(io::ErrorKind::TimedOut.into());
@@ -159,7 +159,7 @@ impl Connection {
         slot: Arc<ConnectionSlot>,
         needs_accepted_call: bool,
     ) -> Self {
-        let timer = Box::pin(sleep(SILENCE_MAX));
+        let timer = Box::pin(sleep(STALL_TIMEOUT));
         let probation = Some(Probation { needs_accepted_call, timer });
         let input = Input {
             preface: PREFACE,
@@ -194,7 +194,7 @@ impl Connection {
             } else {
                 // The client gets more time, because a member's first call may be a long one, such
                 // as a snapshot.
-                probation.timer.as_mut().reset(Instant::now() + SILENCE_MAX);
+                probation.timer.as_mut().reset(Instant::now() + STALL_TIMEOUT);
             }
         }
         Ok(())
@@ -216,7 +216,7 @@ impl Connection {
             self.stalled = None;
             return written;
         }
-        let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX)));
+        let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
         timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }

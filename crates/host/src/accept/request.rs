@@ -17,8 +17,8 @@ use tonic::codegen::StdError;
 
 use crate::accept::call::Call;
 use crate::accept::frames::{Messages, data_frame_bytes};
-use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
-use crate::accept::work::{DECODED_BYTES_PER_WORK, UNDECODED_FREE};
+use crate::accept::slot::{ENDED, Full, MemoryUser as _, STALL_TIMEOUT};
+use crate::accept::work::{DECODED_BYTES_PER_WORK, FREE_DECODE_BYTES};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
@@ -83,7 +83,7 @@ impl<B> RequestBody<B> {
 
     fn charge_decoding(&mut self) {
         let bytes = std::mem::take(&mut self.undecoded);
-        if bytes > UNDECODED_FREE {
+        if bytes > FREE_DECODE_BYTES {
             self.call.slot.work().add(bytes / DECODED_BYTES_PER_WORK);
         }
     }
@@ -129,7 +129,7 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
         let this = &mut *self;
-        if this.undecoded > UNDECODED_FREE && this.call.slot.work().is_bursting() {
+        if this.undecoded > FREE_DECODE_BYTES && this.call.slot.work().is_bursting() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -221,7 +221,7 @@ impl From<Full> for Status {
 
 fn too_slow_status() -> Status {
     Status::deadline_exceeded(format!(
-        "the request arrived too slowly: a message may not pause for {SILENCE_MAX:?}, and needs \
+        "the request arrived too slowly: a message may not pause for {STALL_TIMEOUT:?}, and needs \
          at least {BYTES_PER_SECOND_MIN} bytes a second"
     ))
 }
@@ -236,11 +236,11 @@ struct IdleTimeout {
 
 impl IdleTimeout {
     fn new() -> Self {
-        Self { left: SILENCE_MAX, waits_since: None, timer: None }
+        Self { left: STALL_TIMEOUT, waits_since: None, timer: None }
     }
 
     fn renew(&mut self) {
-        (self.left, self.waits_since) = (SILENCE_MAX, None);
+        (self.left, self.waits_since) = (STALL_TIMEOUT, None);
     }
 
     fn pause(&mut self) {
@@ -251,7 +251,7 @@ impl IdleTimeout {
 
     fn extend_for_bytes(&mut self, bytes: usize) {
         let earned = Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND_MIN as f64);
-        self.left = SILENCE_MAX.min(self.left + earned);
+        self.left = STALL_TIMEOUT.min(self.left + earned);
     }
 
     fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -401,7 +401,7 @@ mod tests {
             assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
             assert_eq!(slot.charged() - before, 1_000);
         }
-        assert!(tokio::time::timeout(SILENCE_MAX, next(&mut body)).await.is_err());
+        assert!(tokio::time::timeout(STALL_TIMEOUT, next(&mut body)).await.is_err());
         assert_eq!(slot.charged() - before, 1_000);
         drop((body, call));
         assert_eq!(slot.charged(), before);
@@ -414,13 +414,13 @@ mod tests {
             let message = Bytes::from_static(&[0, 0, 0, 0, 1, 9]);
             sender.send(message.clone()).expect("it reads");
             let mut read = tokio::spawn(async move { next(&mut body).await });
-            assert!(tokio::time::timeout(SILENCE_MAX / 4, &mut read).await.is_err());
+            assert!(tokio::time::timeout(STALL_TIMEOUT / 4, &mut read).await.is_err());
             if is_stream {
                 call.set_answered()
             } else {
                 drop(sender)
             }
-            let frame = tokio::time::timeout(SILENCE_MAX / 4, read).await.expect("it is woken");
+            let frame = tokio::time::timeout(STALL_TIMEOUT / 4, read).await.expect("it is woken");
             assert_eq!(frame.unwrap().unwrap().unwrap().data_ref(), Some(&message));
         }
     }

@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout};
 use crate::accept::work::{CallerWork, FreeItems, HTTP1_CALL_WORK, requeue};
 
 /// How long a client may pause within a message, or leave its responses unread.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server delays large responses while a connection has more unread response bytes than this.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
@@ -145,7 +145,7 @@ impl SlotTable {
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
         let only_of = (own >= self.max.div_ceil(2)).then_some(source.caller);
         if only_of.is_some() || taken.slots.len() >= self.max {
-            taken.make_room(only_of);
+            taken.evict_connections(only_of);
         }
         let caller = taken.callers.entry(source.caller).or_default().clone();
         caller.connections.fetch_add(1, Ordering::Relaxed);
@@ -220,7 +220,7 @@ impl SlotTable {
 }
 
 impl OccupiedSlots {
-    fn make_room(&mut self, only_of: Option<Caller>) {
+    fn evict_connections(&mut self, only_of: Option<Caller>) {
         let now = Instant::now();
         let slots = self.slots.iter().filter(|(_, slot)| slot.matches_caller(only_of));
         let candidates = slots.map(|(number, slot)| (slot.source, slot.priority(now), *number));
@@ -293,7 +293,7 @@ impl ConnectionSlot {
     }
 
     /// Waits until the caller is back within its work budget. Charges `bytes` while waiting.
-    pub(crate) async fn wait_out_burst(&self, bytes: usize) -> Result<(), Full> {
+    pub(crate) async fn wait_for_work_budget(&self, bytes: usize) -> Result<(), Full> {
         struct ChargeGuard<'a>(&'a ConnectionSlot, usize);
         impl Drop for ChargeGuard<'_> {
             fn drop(&mut self) {
@@ -463,8 +463,8 @@ impl ConnectionSlot {
         self.unread.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 
-    /// Waits until the client has read enough. After each [`SILENCE_MAX`] without reading, ends the
-    /// call with the most unread bytes.
+    /// Waits until the client has read enough. After each [`STALL_TIMEOUT`] without reading, ends
+    /// the call with the most unread bytes.
     pub(crate) async fn wait_until_read(&self) {
         let _first = self.first_to_answer.lock().await;
         loop {
@@ -472,7 +472,7 @@ impl ConnectionSlot {
             if !self.exceeds_unread_limit() {
                 return;
             }
-            if timeout(SILENCE_MAX, read).await.is_err()
+            if timeout(STALL_TIMEOUT, read).await.is_err()
                 && let Some(unread) = self.largest_call(|call| call.unread())
             {
                 unread.end();
@@ -575,7 +575,7 @@ pub(crate) mod tests {
         for slot in take(&slots, [(1, 1), (1, 2), (1, 3), (1, 4), (2, 5)]) {
             let (done, slots) = (done.clone(), slots.clone());
             tokio::spawn(async move {
-                slot.wait_out_burst(1_000).await.expect("room");
+                slot.wait_for_work_budget(1_000).await.expect("room");
                 slot.work().add(BURST_WORK + 1);
                 done.send((slot.source.connection, slots.bytes.load(Ordering::Relaxed))).unwrap();
             });
@@ -625,9 +625,9 @@ pub(crate) mod tests {
         let held: Vec<_> = calls[..5]
             .iter()
             .zip([20, 32, 30, 20, 25])
-            .map(|(call, mib)| call.hold_answer(mib << 20).expect("room"))
+            .map(|(call, mib)| call.charge_response(mib << 20).expect("room"))
             .collect();
-        let honest = calls[5].hold_answer(2 << 20);
+        let honest = calls[5].charge_response(2 << 20);
         assert!(honest.is_ok() && closed(&taken) == [2], "{:?}", closed(&taken));
         drop((held, honest));
         assert!(taken.iter().all(|slot| slot.bytes() == 0));

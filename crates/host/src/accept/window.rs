@@ -28,11 +28,11 @@ pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The unread bytes that one connection may have. This is enough for the overhead limit of `h2`
-/// when the windows of `STREAMS_FULL` streams are full of the smallest messages.
-pub const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAMS_FULL * STREAM_OVERHEAD_BYTES;
+/// when the windows of `FULL_WINDOW_STREAMS_MAX` streams are full of the smallest messages.
+pub const CONNECTION_WINDOW_BYTES: u32 = 2 * FULL_WINDOW_STREAMS_MAX * STREAM_OVERHEAD_BYTES;
 
 /// How many streams of one connection may have full windows at the same time.
-const STREAMS_FULL: u32 = 256;
+const FULL_WINDOW_STREAMS_MAX: u32 = 256;
 /// The overhead that `h2` counts for a stream full of the smallest messages.
 const STREAM_OVERHEAD_BYTES: u32 =
     STREAM_WINDOW_BYTES / MESSAGE_BYTES_MIN * (SMALL_FRAME_BYTES - MESSAGE_BYTES_MIN);

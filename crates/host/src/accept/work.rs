@@ -38,7 +38,7 @@ pub(crate) const BURST_WORK: usize = 512 * CALL_WORK;
 pub(crate) const FREE_WORK: usize = 4 * CALL_WORK;
 /// The bytes that a call may decode for free. Further bytes are charged to its caller as work,
 /// because a client could save up hundreds of messages and complete them all at once.
-pub(crate) const UNDECODED_FREE: usize = 1 << 10;
+pub(crate) const FREE_DECODE_BYTES: usize = 1 << 10;
 
 /// The work for HTTP/2 frames excluding their payload, on a connection that uses `memory` bytes.
 pub(crate) fn frame_work(counts: &FrameCounts, memory: usize) -> usize {

@@ -69,7 +69,7 @@ impl Converter {
         convert: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Fault> {
         if bytes <= SMALL_BYTES_MAX {
-            call.wait_out_burst(bytes / BYTES_PER_ITEM, 0).await?;
+            call.wait_for_work_budget(bytes / BYTES_PER_ITEM, 0).await?;
             call.add_work(bytes / BYTES_PER_ITEM);
             return Ok(convert());
         }

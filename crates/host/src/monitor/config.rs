@@ -101,7 +101,7 @@ impl Prefixes {
     }
 
     /// Whether this resource group can contain a name that starts with `prefix`.
-    pub fn may_have(&self, group: usize, prefix: &str) -> bool {
+    pub fn may_contain(&self, group: usize, prefix: &str) -> bool {
         group == self.group_of(prefix) || self.0.get(group).is_some_and(|it| it.starts_with(prefix))
     }
 }

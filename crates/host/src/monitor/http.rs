@@ -24,7 +24,7 @@ use crate::tls::server::TlsServer;
 pub const HTTP_THREAD: &str = "leasehold-http";
 
 /// `/livez` fails if a thread is stuck for this long.
-const STUCK_MAX: Duration = Duration::from_secs(30);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before each scrape, and before each readiness check. These requests need no
 /// permission, so they must not keep the daemon or its database busy.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -105,7 +105,7 @@ impl Monitor {
     /// Ignores the quorum and the database, because restarting the daemon would not fix them.
     fn check_live(&self) -> Result<(), String> {
         let threads = self.threads.lock();
-        let stuck = threads.iter().find(|(_, ticked)| ticked.elapsed() >= STUCK_MAX);
+        let stuck = threads.iter().find(|(_, ticked)| ticked.elapsed() >= LIVENESS_TIMEOUT);
         stuck.map_or(Ok(()), |(name, ticked)| {
             Err(format!("the thread for {name} has been stuck for {}s", ticked.elapsed().as_secs()))
         })
@@ -184,10 +184,10 @@ mod tests {
     async fn liveness_fails_on_a_stuck_thread_and_readiness_fails_during_startup_and_shutdown() {
         let monitor = Monitor::new(DaemonKind::Node, Default::default(), Arc::new(MachineClock));
         let ticks = tokio::spawn(monitor.watch_thread("clients"));
-        tokio::time::sleep(2 * STUCK_MAX).await;
+        tokio::time::sleep(2 * LIVENESS_TIMEOUT).await;
         assert_eq!(monitor.check_live(), Ok(()));
         ticks.abort();
-        tokio::time::sleep(STUCK_MAX).await;
+        tokio::time::sleep(LIVENESS_TIMEOUT).await;
         assert!(monitor.check_live().is_err_and(|why| why.contains("clients has been stuck")));
         assert!(monitor.check_ready().await.is_err_and(|why| why.contains("starting")));
         monitor.begin_stop();

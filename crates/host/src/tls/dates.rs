@@ -35,7 +35,7 @@ impl ExpiringCertificates {
     const CLIENTS_MAX: usize = 64;
     /// How long an expired certificate stays listed. Its client can no longer connect to refresh
     /// the entry.
-    const KEPT_MS: u64 = 3_600_000;
+    const RETENTION_MS: u64 = 3_600_000;
 
     pub(crate) fn note(&self, client: &Principal, der: &CertificateDer<'_>) {
         let Some(new) = dates_of(client.to_string(), der) else { return };
@@ -49,6 +49,6 @@ impl ExpiringCertificates {
 
     /// Lists the expiring certificates. The `file` field contains the client's principal.
     pub fn list(&self, now_ms: u64) -> Vec<Certificate> {
-        self.0.lock().iter().filter(|it| it.end_ms + Self::KEPT_MS > now_ms).cloned().collect()
+        self.0.lock().iter().filter(|it| it.end_ms + Self::RETENTION_MS > now_ms).cloned().collect()
     }
 }

@@ -111,8 +111,8 @@ pub trait Connector: Debug + Send + Sync + 'static {
     /// fails. Connecting then reports the error.
     ///
     /// Waits without a time limit for the first lookup of a name, and is ready immediately
-    /// afterwards. The lookup continues if the future is dropped. [`no_answer`](crate::no_answer)
-    /// provides the error text for a timeout.
+    /// afterwards. The lookup continues if the future is dropped.
+    /// [`no_response_message`](crate::no_response_message) provides the error text for a timeout.
     #[doc(hidden)]
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         ready(vec![endpoint.clone()]).boxed()

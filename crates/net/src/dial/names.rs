@@ -21,7 +21,7 @@ const REFRESH_WAIT: Duration = Duration::from_millis(50);
 /// A lookup that takes this long is reported in the log and in errors.
 const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// The shortest time between two warnings about one name.
-const WARNING_GAP: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Maximum number of names. A full cache is cleared.
 const NAMES_MAX: usize = 1_024;
 /// Maximum number of addresses per name.
@@ -96,7 +96,7 @@ impl DnsEntry {
                     }
                 }
             }
-            if state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP) {
+            if state.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL_MIN) {
                 let failure = state.error.as_ref().filter(|_| !state.known.is_empty());
                 let failure =
                     failure.map(|error| format!("{error}; the last known addresses are used"));
@@ -182,7 +182,7 @@ pub fn describe_slow_lookup(address: &Address) -> Option<String> {
 }
 
 /// The error text for an address that has not responded in time. Mentions a slow lookup.
-pub fn no_answer(address: &Address) -> String {
+pub fn no_response_message(address: &Address) -> String {
     let cause = describe_slow_lookup(address).map(|slowness| format!(": {slowness}"));
     format!("{address} did not respond in time{}", cause.unwrap_or_default())
 }

@@ -21,9 +21,9 @@ use crate::tls::config::TlsClient;
 /// The delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// Upper limit for doubling the connect timeout.
-const CONNECT_CEILING: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Time limit for a TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the connections of one channel.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Dialer {
             ip: host.parse().ok(),
             port: uri.port_u16().unwrap_or(80),
             tls,
-            connect_timeout: connect.unwrap_or(CONNECT_CEILING),
+            connect_timeout: connect.unwrap_or(CONNECT_TIMEOUT_MAX),
             doublings: AtomicU32::new(0),
         }
     }
@@ -96,8 +96,8 @@ impl Dialer {
         address.set_port(self.port);
         let stream = self.connect_tcp(address).await?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let handshake = timeout(HANDSHAKE_MAX, tls.connect(&self.name, stream)).await;
-        match handshake.map_err(|_| timeout_error("TLS handshake", HANDSHAKE_MAX))? {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, tls.connect(&self.name, stream)).await;
+        match handshake.map_err(|_| timeout_error("TLS handshake", HANDSHAKE_TIMEOUT))? {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) if tls.plain_text && indicates_plaintext_peer(&error) => {
                 Ok(Box::new(self.connect_tcp(address).await?))
@@ -111,7 +111,7 @@ impl Dialer {
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let (began, doublings) = (Instant::now(), self.doublings.load(Ordering::Relaxed));
         let doubled = self.connect_timeout.saturating_mul(2_u32.saturating_pow(doublings));
-        let limit = doubled.min(CONNECT_CEILING).max(self.connect_timeout);
+        let limit = doubled.min(CONNECT_TIMEOUT_MAX).max(self.connect_timeout);
         let Ok(stream) = timeout(limit, TcpStream::connect(address)).await else {
             self.doublings.store(doublings.saturating_add(1), Ordering::Relaxed);
             return Err(timeout_error("connection", limit));
@@ -150,7 +150,7 @@ pub(crate) mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::{Connector, TcpConnector, endpoint, no_answer};
+    use crate::{Connector, TcpConnector, endpoint, no_response_message};
 
     const TIMEOUT: Duration = Duration::from_secs(60);
     const SHORT: Duration = Duration::from_millis(20);
@@ -196,7 +196,9 @@ pub(crate) mod tests {
         let (address, listener, answer) = name("slow").await;
         let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, TIMEOUT));
         let calls = async {
-            while !no_answer(&address).contains("the DNS lookup of slow is still running after") {
+            while !no_response_message(&address)
+                .contains("the DNS lookup of slow is still running after")
+            {
                 let call = channel.clone().oneshot(Request::default());
                 assert!(timeout(SHORT, call).await.is_err(), "the call waits");
             }
@@ -204,7 +206,7 @@ pub(crate) mod tests {
         timeout(TIMEOUT, calls).await.unwrap();
         answer.send("127.0.0.1").unwrap();
         timeout(TIMEOUT, listener.accept()).await.expect("without another call").unwrap();
-        assert!(no_answer(&address).contains("the DNS lookup of slow took"));
+        assert!(no_response_message(&address).contains("the DNS lookup of slow took"));
     }
 
     #[test]
@@ -225,7 +227,7 @@ pub(crate) mod tests {
         answer.send("127.0.0.1").unwrap();
         answer.send("a failure").unwrap();
         let moves = async {
-            while !no_answer(&address).contains("still running") {
+            while !no_response_message(&address).contains("still running") {
                 dial.open().await.unwrap();
                 old.accept().await.unwrap();
                 tokio::time::sleep(SHORT).await;

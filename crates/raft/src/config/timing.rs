@@ -50,7 +50,7 @@ pub struct Timing {
     /// up.
     pub barrier_deadline: Duration,
     /// Timeout of a leadership transfer. When it expires, the old leader steps down.
-    pub hand_over: Duration,
+    pub transfer_leadership: Duration,
     /// How long a member must be unreachable before the leader replaces it by a node on an empty
     /// disk that has the same name and address. Zero disables this.
     pub replace_emptied: Duration,
@@ -75,7 +75,7 @@ impl Timing {
             leaderless_timeout: election_max * 3,
             proposal_deadline: (election_max * 6).max(Duration::from_secs(2)),
             barrier_deadline: election_max * 3,
-            hand_over: election_max * 3,
+            transfer_leadership: election_max * 3,
             replace_emptied: Duration::ZERO,
         }
     }

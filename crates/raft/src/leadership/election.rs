@@ -33,7 +33,7 @@ use super::crash_detector;
 use crate::config::timing::Timing;
 use crate::library::types::{Vote, VoteRequest, VoteResponse, is_majority};
 use crate::library::wire;
-use crate::peer::failure_detector::SilenceTimer;
+use crate::peer::failure_detector::LastContactTimer;
 use crate::peer::latency::Priority;
 use crate::peer::leader_view::LeaderView;
 use crate::peer::quorum_gate::Majority;
@@ -53,7 +53,7 @@ pub(crate) struct Elections<RT: AsyncRuntime> {
 struct Candidacy<I> {
     phase: Phase,
     /// The time in this phase, or since the last round of pre-votes.
-    since: SilenceTimer<I>,
+    since: LastContactTimer<I>,
     /// Whether this node has yielded since it last was a candidate or had a leader.
     has_yielded: bool,
     /// The last term whose leader this node knows.
@@ -77,14 +77,15 @@ enum Phase {
 
 impl<I: Instant> Candidacy<I> {
     fn enter(&mut self, phase: Phase) {
-        (self.phase, self.since) = (phase, SilenceTimer::since(I::now()));
+        (self.phase, self.since) = (phase, LastContactTimer::since(I::now()));
     }
 }
 
 impl<RT: AsyncRuntime> Elections<RT> {
     pub(crate) fn new(replica: Arc<Replica<RT>>) -> Self {
         let now = RT::Instant::now();
-        let (since, abstains_until) = (SilenceTimer::since(now), now + replica.timing.election_min);
+        let (since, abstains_until) =
+            (LastContactTimer::since(now), now + replica.timing.election_min);
         let candidacy = Candidacy {
             phase: Phase::Waiting,
             since,

@@ -23,7 +23,7 @@ use crate::status::NodeFailure;
 /// A leader transfers leadership after this many consecutive probe rounds have found a
 /// better-connected member. One round is not enough, because peers recover at different times after
 /// an outage.
-const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
+const ROUNDS_BEFORE_TRANSFER: u32 = 3;
 
 /// Runs until the node stops. A slow probe stays in flight while the next ones start.
 pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc<Sealer<RT>>) {
@@ -49,14 +49,14 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
         rounds = if better.is_some() { rounds + 1 } else { 0 };
         // Transfer at most once per term, because a second successor would split the votes.
         let term = Some(replica.metrics().current_term);
-        let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && handed_over_in != term;
+        let is_due = rounds >= ROUNDS_BEFORE_TRANSFER && handed_over_in != term;
         if let Some(successor) = better.filter(|_| is_due) {
             handed_over_in = term;
             tracing::warn!(
                 %successor,
                 "transferring leadership: a majority cannot reach this leader, or its disk hangs"
             );
-            replica.hand_over(successor);
+            replica.transfer_leadership(successor);
         }
     }
 }

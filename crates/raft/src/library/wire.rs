@@ -308,14 +308,14 @@ pub(crate) fn transfer_reply_from_wire<RT: AsyncRuntime>(
 }
 
 pub(crate) fn fault_to_wire(fault: &Fault) -> pb::ForwardFault {
-    let facts = fault.facts().into_iter().map(|(name, fact)| (name.to_owned(), fact));
-    pb::ForwardFault { reason: fault.reason().to_owned(), facts: facts.collect() }
+    let metadata = fault.metadata().into_iter().map(|(name, value)| (name.to_owned(), value));
+    pb::ForwardFault { reason: fault.reason().to_owned(), metadata: metadata.collect() }
 }
 
 /// Converts a fault from the leader into the fault that this node returns to its client. A reason
 /// that this version does not know becomes [`Fault::OutcomeUnknown`].
 pub(crate) fn fault_from_wire(fault: &pb::ForwardFault) -> Fault {
-    match Fault::from_facts(&fault.reason, &|name| fault.facts.get(name).cloned()) {
+    match Fault::from_metadata(&fault.reason, &|name| fault.metadata.get(name).cloned()) {
         // The leader is stopping, not this node. Another node will lead.
         Some(Fault::ShuttingDown) => Fault::NoLeader { leader_address: None },
         Some(fault @ Fault::Storage { .. }) => {

@@ -240,7 +240,7 @@ impl<RT: AsyncRuntime> Members<RT> {
                 let has_successor =
                     self.replica.successor(&metrics, |id| after.contains(&id)).is_some();
                 if has_successor || after.is_subset(&voters) {
-                    self.hand_over_to_one_of(&metrics, &after);
+                    self.transfer_leadership_to_one_of(&metrics, &after);
                     return Err(self.no_leader());
                 }
                 // Only a voter can become the leader, so keep this leader until the new members are
@@ -364,9 +364,9 @@ impl<RT: AsyncRuntime> Members<RT> {
 
     /// Transfers leadership away from a leader that is being removed. A remaining member completes
     /// the change, so the cluster keeps a leader, and no node ever stores its own removal.
-    fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
+    fn transfer_leadership_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
         if let Some(successor) = self.replica.successor(metrics, |id| stay.contains(&id)) {
-            self.replica.hand_over(successor);
+            self.replica.transfer_leadership(successor);
         }
     }
 
@@ -377,7 +377,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         goal: &BTreeSet<NodeId>,
     ) -> Result<(), Problem> {
         if !goal.contains(&metrics.id) {
-            self.hand_over_to_one_of(metrics, goal);
+            self.transfer_leadership_to_one_of(metrics, goal);
             return Err(self.no_leader());
         }
         self.propose(metrics, ChangeMembers::ReplaceAllVoters(goal.clone())).await

@@ -14,7 +14,7 @@ use crate::replica::Replica;
 const CLAIMS_PER_STEP: u64 = 200_000;
 /// If the log is larger than the state, entries of this age are purged. This frees the memory after
 /// a burst, even if the cluster then goes idle.
-const ENTRY_AGE: Duration = Duration::from_secs(60);
+const PURGE_AGE: Duration = Duration::from_secs(60);
 /// A log below this size is not purged by age, because that would free little memory.
 const SMALL_LOG_BYTES: u64 = 2 << 20;
 /// A generous estimate of a claim's size in a snapshot.
@@ -72,7 +72,7 @@ impl<RT: AsyncRuntime> Compactor<RT> {
                 replica.log.purge_index_for(LOG_BYTES_KEPT.value as u64).min(Some(applied));
             return by_size.max(applied.checked_sub(self.policy.keep));
         }
-        if self.checked.0.elapsed() < ENTRY_AGE {
+        if self.checked.0.elapsed() < PURGE_AGE {
             return None;
         }
         let (_, old) = std::mem::replace(&mut self.checked, (RT::Instant::now(), applied));

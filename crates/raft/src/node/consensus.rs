@@ -45,7 +45,7 @@ pub(crate) trait Consensus: Any + Send + Sync {
     async fn change(&self, add: Vec<Member>, remove: &NodeIds) -> Result<MembersChange, Problem>;
     async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem>;
     async fn ping(&self, node_id: NodeId) -> Option<LinkTest>;
-    async fn hand_over_to(&self, successor: Option<NodeId>) -> bool;
+    async fn transfer_leadership_to(&self, successor: Option<NodeId>) -> bool;
     async fn take_snapshot(&self);
     async fn shutdown(&self);
 }
@@ -124,19 +124,20 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         Some(self.replica.peers.test_link(&member?, within).await)
     }
 
-    async fn hand_over_to(&self, successor: Option<NodeId>) -> bool {
+    async fn transfer_leadership_to(&self, successor: Option<NodeId>) -> bool {
         let Replica { raft, timing, .. } = &*self.replica;
         let leads = || self.replica.metrics().state == ServerState::Leader;
         let Some(successor) = successor else { return !leads() };
         tracing::info!(%successor, "transferring leadership");
         let term = self.replica.metrics().current_term;
-        self.replica.hand_over(successor);
+        self.replica.transfer_leadership(successor);
         let mut metrics = raft.metrics();
         let elected = metrics.wait_until(|now| {
             let is_new_term = now.last_applied.is_some_and(|id| id.leader_id.term > term);
             now.current_leader.is_some_and(|id| id != now.id || is_new_term)
         });
-        matches!(self.replica.timeout(timing.hand_over, elected).await, Some(Err(_))) || !leads()
+        matches!(self.replica.timeout(timing.transfer_leadership, elected).await, Some(Err(_)))
+            || !leads()
     }
 
     async fn take_snapshot(&self) {

@@ -271,19 +271,19 @@ impl Node {
     }
 
     /// If this node is the leader, transfers leadership to the follower with the longest log. Waits
-    /// for the election, but at most [`crate::Timing::hand_over`]. Retries once if this node is
-    /// re-elected. Returns true if this node is no longer the leader.
-    pub async fn hand_over_leadership(&self) -> bool {
+    /// for the election, but at most [`crate::Timing::transfer_leadership`]. Retries once if this
+    /// node is re-elected. Returns true if this node is no longer the leader.
+    pub async fn transfer_leadership(&self) -> bool {
         let term = self.status().term;
-        self.hand_over_to(|_| true).await
-            || self.status().term > term && self.hand_over_to(|_| true).await
+        self.transfer_leadership_to(|_| true).await
+            || self.status().term > term && self.transfer_leadership_to(|_| true).await
     }
 
-    /// Like [`Node::hand_over_leadership`], but without a retry, and only to a node that `fit`
+    /// Like [`Node::transfer_leadership`], but without a retry, and only to a node that `fit`
     /// accepts.
-    pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
+    pub async fn transfer_leadership_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
         let successor = self.inner.consensus.successor(&fit);
-        self.inner.consensus.hand_over_to(successor).await
+        self.inner.consensus.transfer_leadership_to(successor).await
     }
 
     /// Starts a snapshot in the background, even if none is due.

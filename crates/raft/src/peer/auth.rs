@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
-use leasehold_disk::{Start, SyncedGroup};
+use leasehold_disk::{BootRecord, SyncedGroup};
 
 use super::rollback::RollbackDetector;
-use super::rollback::facts::{malformed, start_to_facts};
+use super::rollback::peer_info::{malformed, to_peer_info};
 use super::transport::PeerFault;
 use crate::config::Member;
 use crate::identity::ClusterIdentity;
@@ -24,7 +24,7 @@ pub(crate) struct PeerAuth {
     pub(crate) own: Member,
     /// The identity that this node sends to peers. `reached` and `cluster_id` are added for each
     /// message.
-    facts: pb::Facts,
+    peer_info: pb::PeerInfo,
     /// How far this node's log is synced: the number of the newest synced group. A group consists
     /// of the records that are written with one fsync.
     pub(crate) reached: SyncedGroup,
@@ -35,19 +35,19 @@ pub(crate) struct PeerAuth {
 impl PeerAuth {
     pub(crate) fn new(
         own: Member,
-        start: &Start,
+        start: &BootRecord,
         reached: SyncedGroup,
         identity: ClusterIdentity,
         rollback: RollbackDetector,
     ) -> Self {
-        let facts = pb::Facts {
+        let peer_info = pb::PeerInfo {
             name: own.name.to_string(),
             client_address: own.client_address.to_string(),
             peer_address: own.peer_address.to_string(),
             data_version: DataVersion::NEWEST.number().into(),
-            ..start_to_facts(own.node_id(), start, 0)
+            ..to_peer_info(own.node_id(), start, 0)
         };
-        Self { own, facts, reached, identity, rollback }
+        Self { own, peer_info, reached, identity, rollback }
     }
 
     /// `None` if this node belongs to no cluster yet.
@@ -79,18 +79,18 @@ impl PeerAuth {
 
     /// This node's identity, sent with every call and response. It includes the synced log
     /// position, so call this only after the request has been processed.
-    pub(crate) fn facts(&self) -> pb::Facts {
+    pub(crate) fn peer_info(&self) -> pb::PeerInfo {
         let cluster_id = self.cluster().map(|it| it.id.as_str().to_owned()).unwrap_or_default();
-        pb::Facts { reached: self.reached.get(), cluster_id, ..self.facts.clone() }
+        pb::PeerInfo { reached: self.reached.get(), cluster_id, ..self.peer_info.clone() }
     }
 
     pub(crate) fn call_to(&self, member: &Member) -> pb::Call {
-        pb::Call { from: Some(self.facts()), to_node_id: member.node_id().0 }
+        pb::Call { from: Some(self.peer_info()), to_node_id: member.node_id().0 }
     }
 
     /// The caller's identity, if the call is meant for this node.
-    pub(crate) fn caller<'a>(&self, call: &'a pb::Call) -> Result<&'a pb::Facts, PeerFault> {
-        if call.to_node_id != self.facts.node_id {
+    pub(crate) fn caller<'a>(&self, call: &'a pb::Call) -> Result<&'a pb::PeerInfo, PeerFault> {
+        if call.to_node_id != self.peer_info.node_id {
             let why = format!("expected another node at this address, but found {}", self.own.name);
             return Err(PeerFault::Rejected { why });
         }
@@ -99,7 +99,11 @@ impl PeerAuth {
 
     /// Verifies the node that answered a call to `expected`. May write to the disk, unless
     /// [`RollbackDetector::recognises`] that node.
-    pub(crate) fn verify_answer(&self, expected: &Member, by: &pb::Facts) -> Result<(), PeerFault> {
+    pub(crate) fn verify_answer(
+        &self,
+        expected: &Member,
+        by: &pb::PeerInfo,
+    ) -> Result<(), PeerFault> {
         let (expected_id, name) = (expected.node_id().0, &expected.name);
         if by.node_id != expected_id {
             let why = format!(
@@ -172,17 +176,17 @@ mod tests {
         peer.identity.learn(&list(record.clone())).expect("its first cluster");
         let good = peer.call_to(&node.own);
         let called = |call: &pb::Call| node.admit(call).and_then(|()| node.verify_call(call));
-        let old = pb::Facts { cluster_id: peer.facts().cluster_id, ..earlier.facts() };
+        let old = pb::PeerInfo { cluster_id: peer.peer_info().cluster_id, ..earlier.peer_info() };
         for wrong in [
-            pb::Facts { cluster_id: "other".to_owned(), ..peer.facts() },
-            pb::Facts { node_id: 1, ..peer.facts() },
-            pb::Facts { boot_id: old.boot_id.clone(), ..peer.facts() },
-            pb::Facts { incarnation: old.incarnation, ..peer.facts() },
-            pb::Facts { past: Bytes::new(), ..peer.facts() },
-            pb::Facts { recovered: 8, ..peer.facts() },
-            pb::Facts { name: String::new(), ..peer.facts() },
-            pb::Facts { client_address: String::new(), ..peer.facts() },
-            pb::Facts { peer_address: String::new(), ..peer.facts() },
+            pb::PeerInfo { cluster_id: "other".to_owned(), ..peer.peer_info() },
+            pb::PeerInfo { node_id: 1, ..peer.peer_info() },
+            pb::PeerInfo { boot_id: old.boot_id.clone(), ..peer.peer_info() },
+            pb::PeerInfo { incarnation: old.incarnation, ..peer.peer_info() },
+            pb::PeerInfo { past: Bytes::new(), ..peer.peer_info() },
+            pb::PeerInfo { recovered: 8, ..peer.peer_info() },
+            pb::PeerInfo { name: String::new(), ..peer.peer_info() },
+            pb::PeerInfo { client_address: String::new(), ..peer.peer_info() },
+            pb::PeerInfo { peer_address: String::new(), ..peer.peer_info() },
             old,
         ] {
             assert_eq!(called(&good), Ok(()));
@@ -193,7 +197,7 @@ mod tests {
         }
         assert!(node.admit(&earlier.call_to(&node.own)).is_err(), "it belongs to no cluster");
         assert!(called(&peer.call_to(&Member::example(3))).is_err(), "meant for another node");
-        assert!(node.verify_answer(&Member::example(3), &peer.facts()).is_err());
+        assert!(node.verify_answer(&Member::example(3), &peer.peer_info()).is_err());
 
         let secret = ClusterSecret::read(&[1; 16]).expect("16 bytes");
         let cluster = Arc::new(ClusterKey { secret, ..(*record.cluster).clone() });
@@ -207,7 +211,9 @@ mod tests {
 
         // After a restart that this node learned of indirectly, the peer may run an older binary.
         assert_eq!(node.rollback.directory.version(NodeId(2)), DataVersion::NEWEST);
-        node.rollback.record_starts(&[start(&disk, 2, 4, 7).0.facts()]).expect("the disk works");
+        node.rollback
+            .record_starts(&[start(&disk, 2, 4, 7).0.peer_info()])
+            .expect("the disk works");
         assert_eq!(node.rollback.directory.version(NodeId(2)), DataVersion::OLDEST);
         assert!(called(&good).is_err(), "this start is over");
     }
@@ -284,8 +290,8 @@ mod tests {
     fn a_peer_call_is_malformed_if_its_recovered_position_exceeds_its_synced_position() {
         let (peer, _) = start(&FakeDisk::new(1), 1, 1, 0);
         let (node, _) = start(&FakeDisk::new(2), 2, 2, 7);
-        for (recovered, reached) in [(8, 7), (Start::UNOPENED, Start::UNOPENED)] {
-            let from = Some(pb::Facts { recovered, reached, ..node.facts() });
+        for (recovered, reached) in [(8, 7), (BootRecord::UNOPENED, BootRecord::UNOPENED)] {
+            let from = Some(pb::PeerInfo { recovered, reached, ..node.peer_info() });
             let answer = peer.verify_call(&pb::Call { from, ..node.call_to(&peer.own) });
             assert!(matches!(answer, Err(PeerFault::Malformed { .. })), "{answer:?}");
         }

@@ -70,14 +70,14 @@ impl<RT: AsyncRuntime> Peers<RT> {
         work(&self.auth)
     }
 
-    /// Runs `check` for a peer with the identity `facts`, and persists the peers' log positions if
-    /// due.
+    /// Runs `check` for a peer with the identity `peer_info`, and persists the peers' log positions
+    /// if due.
     pub(crate) async fn verify(
         &self,
-        facts: &pb::Facts,
+        peer_info: &pb::PeerInfo,
         check: impl FnOnce(&PeerAuth) -> Result<(), PeerFault> + Send + 'static,
     ) -> Result<(), PeerFault> {
-        self.with_auth(|auth| !auth.rollback.recognises(facts), check).await?;
+        self.with_auth(|auth| !auth.rollback.recognises(peer_info), check).await?;
         self.save_if_due().await
     }
 

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 /// Measures the time since the last contact with another node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SilenceTimer<I> {
+pub(crate) struct LastContactTimer<I> {
     lasted: Duration,
     counted_until: I,
 }
 
-impl<I: Instant> SilenceTimer<I> {
+impl<I: Instant> LastContactTimer<I> {
     /// Starts the timer, with `now` as the time of the last contact.
     pub(crate) fn since(now: I) -> Self {
         Self { lasted: Duration::ZERO, counted_until: now }
@@ -36,7 +36,7 @@ impl<I: Instant> SilenceTimer<I> {
 /// reporting a leader that has been unresponsive for a long time.
 #[derive(Debug)]
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
-    silence: Mutex<Option<SilenceTimer<RT::Instant>>>,
+    silence: Mutex<Option<LastContactTimer<RT::Instant>>>,
     tick: Duration,
 }
 
@@ -47,7 +47,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
 
     /// Records that a message from the leader has arrived.
     pub(crate) fn record_contact(&self) {
-        *self.silence.lock() = Some(SilenceTimer::since(RT::Instant::now()));
+        *self.silence.lock() = Some(LastContactTimer::since(RT::Instant::now()));
     }
 
     /// Whether the leader is considered alive.
@@ -85,7 +85,7 @@ mod tests {
     fn after_ticks(ticks: &[u64]) -> Duration {
         SimRuntime::with_seed(1).block_on(async {
             let began = At::now();
-            let mut silence = SilenceTimer::since(began);
+            let mut silence = LastContactTimer::since(began);
             ticks.iter().for_each(|&at| silence.tick(began + ms(at), ms(50)));
             silence.lasted
         })

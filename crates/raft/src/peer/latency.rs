@@ -14,7 +14,7 @@ use leasehold_types::{Name, NodeId};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-use super::failure_detector::SilenceTimer;
+use super::failure_detector::LastContactTimer;
 use crate::config::Member;
 use crate::config::timing::Timing;
 use crate::library::types::{Membership, is_majority};
@@ -127,7 +127,7 @@ struct Peer<I> {
     /// Whether the peer has reported that it cannot call this node.
     cannot_reach_us: bool,
     priority: Option<Priority>,
-    silence: SilenceTimer<I>,
+    silence: LastContactTimer<I>,
     answers: bool,
     /// When the peer's last outage ended.
     answers_since: I,
@@ -149,7 +149,7 @@ struct State<I> {
     slowest: Duration,
     priority: Priority,
     /// The time since the last probe that any member has sent to this node.
-    unprobed: SilenceTimer<I>,
+    unprobed: LastContactTimer<I>,
     log: SlownessLog<I>,
 }
 
@@ -179,7 +179,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             majority: Duration::ZERO,
             slowest: Duration::ZERO,
             priority: Priority::HIGH,
-            unprobed: SilenceTimer::since(RT::Instant::now()),
+            unprobed: LastContactTimer::since(RT::Instant::now()),
             log: SlownessLog(None),
         };
         Self { own, syncs, commits: Histogram::short(), state: Mutex::new(state), timing }
@@ -198,7 +198,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 sync: Duration::ZERO,
                 cannot_reach_us: false,
                 priority: None,
-                silence: SilenceTimer::since(RT::Instant::now()),
+                silence: LastContactTimer::since(RT::Instant::now()),
                 answers: true,
                 answers_since: RT::Instant::now(),
                 fault: None,
@@ -209,7 +209,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// Records that a member's probe has reached this node.
     pub(crate) fn record_incoming_probe(&self) {
-        self.state.lock().unprobed = SilenceTimer::since(RT::Instant::now());
+        self.state.lock().unprobed = LastContactTimer::since(RT::Instant::now());
     }
 
     /// Records the response to a probe.
@@ -237,7 +237,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
         (peer.sync, peer.priority) = (Duration::from_micros(sync_us), Some(Priority(priority)));
         peer.cannot_reach_us = reply.unreachable_node_ids.contains(&self.own.0);
-        (peer.silence, peer.answers, peer.fault) = (SilenceTimer::since(now), true, None);
+        (peer.silence, peer.answers, peer.fault) = (LastContactTimer::since(now), true, None);
     }
 
     pub(crate) fn record_probe_failure(&self, id: NodeId, fault: String) {

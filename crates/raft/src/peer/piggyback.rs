@@ -110,11 +110,11 @@ mod tests {
                 Sim::sleep_until(began + Duration::from_micros(micros)).await;
                 Some((request, rest))
             });
-            let told = |request: AppendRequest<Sim>| {
+            let summarise = |request: AppendRequest<Sim>| {
                 let committed = request.leader_commit.map_or(0, |at| at.index);
                 (began.elapsed().as_micros(), request.entries.len(), committed)
             };
-            piggyback::<Sim>(requests.boxed()).map(told).collect().await
+            piggyback::<Sim>(requests.boxed()).map(summarise).collect().await
         })
     }
 

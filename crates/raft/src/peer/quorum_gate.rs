@@ -21,7 +21,7 @@ use openraft::ServerState;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-use super::failure_detector::SilenceTimer;
+use super::failure_detector::LastContactTimer;
 use crate::config::timing::Timing;
 use crate::library::types::Metrics;
 
@@ -57,9 +57,9 @@ struct Leadership<I> {
 #[derive(Debug)]
 struct Follower<I> {
     /// The time since the follower's last response of any kind.
-    silence: SilenceTimer<I>,
+    silence: LastContactTimer<I>,
     /// How long the follower has lagged without responding to an append.
-    stall: SilenceTimer<I>,
+    stall: LastContactTimer<I>,
     /// The reference count is above 1 while a snapshot is being sent to the follower.
     snapshot: Arc<()>,
     is_stall_logged: bool,
@@ -72,7 +72,7 @@ impl<I: Instant> Leadership<I> {
 
     fn follower(&mut self, id: NodeId) -> &mut Follower<I> {
         self.followers.entry(id).or_insert_with(|| {
-            let silence = SilenceTimer::since(I::now());
+            let silence = LastContactTimer::since(I::now());
             Follower { silence, stall: silence, snapshot: Arc::default(), is_stall_logged: false }
         })
     }
@@ -84,12 +84,12 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
     }
 
     pub(crate) fn record_heartbeat_response(&self, peer: NodeId) {
-        self.leadership.lock().follower(peer).silence = SilenceTimer::since(RT::Instant::now());
+        self.leadership.lock().follower(peer).silence = LastContactTimer::since(RT::Instant::now());
     }
 
     pub(crate) fn record_append_response(&self, peer: NodeId) {
         let (mut leadership, now) =
-            (self.leadership.lock(), SilenceTimer::since(RT::Instant::now()));
+            (self.leadership.lock(), LastContactTimer::since(RT::Instant::now()));
         let follower = leadership.follower(peer);
         (follower.silence, follower.stall) = (now, now);
     }
@@ -116,7 +116,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             follower.stall.tick(now, tick);
             let has_all = matched.map(|last| last.index) >= metrics.last_log_index;
             if has_all || Arc::strong_count(&follower.snapshot) > 1 {
-                follower.stall = SilenceTimer::since(now);
+                follower.stall = LastContactTimer::since(now);
             }
             let (silence, stall) =
                 (follower.silence.elapsed(now, tick), follower.stall.elapsed(now, tick));
@@ -134,7 +134,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             silences.insert(*id, silence.max(stall));
         }
         let of_majority = |set: &BTreeSet<NodeId>| {
-            majority_silence(
+            time_since_quorum_contact(
                 set.iter().map(|id| silences.get(id).copied().unwrap_or_default()).collect(),
             )
         };
@@ -174,7 +174,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
 
 /// The shortest time within which a majority of the voters has responded. For example 40 ms, if
 /// three voters responded 0, 40 and 900 ms ago.
-fn majority_silence(mut silences: Vec<Duration>) -> Duration {
+fn time_since_quorum_contact(mut silences: Vec<Duration>) -> Duration {
     silences.sort_unstable();
     silences.get(silences.len() / 2).copied().unwrap_or_default()
 }
@@ -203,9 +203,12 @@ mod tests {
 
     #[test]
     fn time_since_quorum_contact_is_determined_by_the_slowest_voter_in_the_quorum() {
-        assert_eq!(majority_silence(vec![ms(0)]), ms(0));
-        assert_eq!(majority_silence(vec![ms(0), ms(900)]), ms(900));
-        assert_eq!(majority_silence(vec![ms(900), ms(0), ms(40)]), ms(40));
-        assert_eq!(majority_silence(vec![ms(0), ms(900), ms(40), ms(70), ms(900)]), ms(70));
+        assert_eq!(time_since_quorum_contact(vec![ms(0)]), ms(0));
+        assert_eq!(time_since_quorum_contact(vec![ms(0), ms(900)]), ms(900));
+        assert_eq!(time_since_quorum_contact(vec![ms(900), ms(0), ms(40)]), ms(40));
+        assert_eq!(
+            time_since_quorum_contact(vec![ms(0), ms(900), ms(40), ms(70), ms(900)]),
+            ms(70)
+        );
     }
 }

@@ -4,9 +4,9 @@
 //! the calls. [`crate::grpc`] connects links and handlers over the network; tests and the simulator
 //! connect them in memory.
 //!
-//! Every call and every response carries the identity of its sender ([`pb::Facts`]). The receiver
-//! verifies this identity first. On an untrusted network, the transport must also authenticate both
-//! sides.
+//! Every call and every response carries the identity of its sender ([`pb::PeerInfo`]). The
+//! receiver verifies this identity first. On an untrusted network, the transport must also
+//! authenticate both sides.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -43,15 +43,15 @@ pub enum Lane {
 
 /// A response with the identity of the node that gave it.
 #[derive(Clone, Debug)]
-pub struct PeerAnswer<T> {
+pub struct IdentifiedResponse<T> {
     /// The responding node. Verify it before using `reply`.
-    pub by: pb::Facts,
+    pub by: pb::PeerInfo,
     /// The reply message.
     pub reply: T,
 }
 
 /// The future result of a call.
-pub type AnswerFuture<T> = BoxFuture<'static, Result<PeerAnswer<T>, PeerFault>>;
+pub type IdentifiedFuture<T> = BoxFuture<'static, Result<IdentifiedResponse<T>, PeerFault>>;
 
 /// A stream of messages.
 pub type Messages<T> = BoxStream<'static, T>;
@@ -140,7 +140,7 @@ pub trait PeerLink: Send + Sync + Debug + 'static {
         call: pb::Call,
         request: PeerRequest,
         within: Duration,
-    ) -> AnswerFuture<PeerReply>;
+    ) -> IdentifiedFuture<PeerReply>;
 
     /// Resolves when the connection of the last call has closed. It does not keep that connection
     /// open.
@@ -154,20 +154,20 @@ impl dyn PeerLink {
         call: pb::Call,
         rpc: R,
         within: Duration,
-    ) -> Result<PeerAnswer<R::Reply>, PeerFault> {
-        let PeerAnswer { by, reply } = self.send(call, rpc.into_request(), within).await?;
-        Ok(PeerAnswer { by, reply: unwrap_reply::<R>(reply)? })
+    ) -> Result<IdentifiedResponse<R::Reply>, PeerFault> {
+        let IdentifiedResponse { by, reply } = self.send(call, rpc.into_request(), within).await?;
+        Ok(IdentifiedResponse { by, reply: unwrap_reply::<R>(reply)? })
     }
 }
 
 /// Handles calls from peers; see [`crate::Node::peer_handler`].
 ///
 /// The receiving end of a transport passes each call to this handler, and sends
-/// [`PeerHandler::facts`] with each response. It must call that method after the response is ready,
-/// because the result includes the synced log position.
+/// [`PeerHandler::peer_info`] with each response. It must call that method after the response is
+/// ready, because the result includes the synced log position.
 pub trait PeerHandler: Send + Sync + 'static {
     /// This node's identity, and its synced log position.
-    fn facts(&self) -> pb::Facts;
+    fn peer_info(&self) -> pb::PeerInfo;
 
     /// Refuses a caller of another cluster before its message is read. `None` does not
     /// mean that the caller is accepted: [`PeerHandler::handle`] still checks it.

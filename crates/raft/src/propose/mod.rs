@@ -158,7 +158,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             }
             LeaderView::Leaderless => self.leave_leadership(),
         }
-        self.answer_overdue(&leader_view);
+        self.refuse_overdue(&leader_view);
     }
 
     fn leave_leadership(&mut self) {
@@ -172,7 +172,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     /// Refuses commands that have waited too long. They were never sent, so they had no effect.
-    fn answer_overdue(&mut self, leader_view: &LeaderView) {
+    fn refuse_overdue(&mut self, leader_view: &LeaderView) {
         let now = RT::Instant::now();
         let is_early = |searched| now.saturating_duration_since(searched) < IDLE_MAX;
         if self.searched.is_some_and(is_early) {
@@ -203,7 +203,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             self.hold_until = Some(RT::Instant::now() + self.replica.timing.heartbeat / 2);
             self.last_stamp = LeaseTime::default();
         }
-        self.queue.give_back(result.unsent);
+        self.queue.requeue_front(result.unsent);
     }
 
     /// Whether sending is paused: shortly after a refusal, and while this leader has lost its

@@ -65,7 +65,7 @@ fn fill_batch<I: Copy>(
             let bytes = part.waiter.bytes;
             budget.fits(bytes);
             batch.push(part);
-            lane.serve_part(bytes);
+            lane.record_partially_served(bytes);
         } else if budget.fits(next.waiter.bytes) {
             batch.extend(lane.take_next());
         } else {
@@ -188,12 +188,12 @@ impl<I: Copy> Queue<I> {
 
     /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits,
     /// because the queue had accepted these commands before.
-    pub(crate) fn give_back(&self, batch: Vec<QueuedCommand<I>>) {
+    pub(crate) fn requeue_front(&self, batch: Vec<QueuedCommand<I>>) {
         let mut lanes = self.lanes.lock();
         lanes.has_peers |= batch.iter().any(is_from_peer);
         for queued in batch.into_iter().rev() {
             let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
-            lanes.lane_of(&queued.command).give_back(source, bytes, queued);
+            lanes.lane_of(&queued.command).requeue_front(source, bytes, queued);
         }
     }
 
@@ -204,7 +204,7 @@ impl<I: Copy> Queue<I> {
         timeout: Duration,
     ) -> Vec<QueuedCommand<I>> {
         let is_overdue = |queued: &QueuedCommand<I>| waited(&queued.waiter) >= timeout;
-        self.lanes.lock().remove_matching(|lane| lane.take_from_fronts(is_overdue))
+        self.lanes.lock().remove_matching(|lane| lane.take_while_per_connection(is_overdue))
     }
 
     pub(crate) fn take_from_peers(&self) -> Vec<QueuedCommand<I>> {
@@ -432,7 +432,7 @@ mod tests {
             Err(QUEUE_BYTES.with(400).share().exceeded())
         );
         let batch = queue.take();
-        queue.give_back(batch);
+        queue.requeue_front(batch);
         assert!(put(&queue, acquire(&"y".repeat(100))).is_err());
         assert_eq!(queue.take().len(), 1);
         assert_eq!(put(&queue, acquire(&"y".repeat(100))), Ok(()));
@@ -445,7 +445,7 @@ mod tests {
             put(&queue, acquire(name)).expect("the queue has room");
         }
         let batch = queue.take();
-        queue.give_back(batch);
+        queue.requeue_front(batch);
         assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b")]);
     }
 

@@ -111,7 +111,7 @@ impl SimCluster {
             if leader == host {
                 return;
             }
-            self.nodes[&leader].hand_over_to(|id| id == successor).await;
+            self.nodes[&leader].transfer_leadership_to(|id| id == successor).await;
             SimRuntime::sleep(Duration::from_millis(20)).await;
         }
         panic!("the node on host {host} does not take over");
@@ -250,7 +250,7 @@ fn an_unrenewed_lease_expires_within_twice_its_ttl_despite_failovers() {
                 lived.push(asked - since);
                 since = asked;
             }
-            sim.nodes[&leader].hand_over_leadership().await;
+            sim.nodes[&leader].transfer_leadership().await;
             SimRuntime::sleep(Duration::from_secs(1)).await;
         }
         for node in sim.nodes.values() {

@@ -45,7 +45,7 @@ async fn wipe(cluster: &mut Cluster, id: u64) {
 }
 
 /// Waits until `node` has persisted `start`, another node's boot record.
-async fn wait_until_start_is_recorded(cluster: &Cluster, node: u64, start: &pb::Facts) {
+async fn wait_until_start_is_recorded(cluster: &Cluster, node: u64, start: &pb::PeerInfo) {
     let heard = timeout(WAIT_TIMEOUT, async {
         loop {
             let known =
@@ -185,27 +185,27 @@ async fn a_follower_detects_a_peer_disk_rollback_from_incarnations_reported_by_t
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     cluster.settle().await;
-    let [copied, told] = cluster.others(leader)[..] else { panic!("three nodes") };
-    // These two nodes must not communicate, so that `told` learns of the restart only from the
+    let [copied, witness] = cluster.others(leader)[..] else { panic!("three nodes") };
+    // These two nodes must not communicate, so that `witness` learns of the restart only from the
     // leader.
     let deaf = |cluster: &Cluster| {
-        cluster.net.cut(copied, told);
-        cluster.net.cut(told, copied);
+        cluster.net.cut(copied, witness);
+        cluster.net.cut(witness, copied);
     };
     cluster.kill(copied).await;
     let copy = cluster.disks[&copied].image();
     deaf(&cluster);
     cluster.start_node(copied).await;
-    let later = cluster.node(copied).peer_handler().facts();
-    wait_until_start_is_recorded(&cluster, told, &later).await;
-    cluster.kill(told).await;
+    let later = cluster.node(copied).peer_handler().peer_info();
+    wait_until_start_is_recorded(&cluster, witness, &later).await;
+    cluster.kill(witness).await;
     deaf(&cluster);
     grant(cluster.node(leader), "acknowledged", 600_000).await;
     cluster.kill(leader).await;
     cluster.kill(copied).await;
     cluster.disks.insert(copied, copy);
     cluster.start_node(copied).await;
-    cluster.start_node(told).await;
+    cluster.start_node(witness).await;
     assert_unavailable(&cluster).await;
     assert_recovers_with(cluster, leader).await;
 }
@@ -219,7 +219,7 @@ async fn an_old_disk_copy_is_still_refused_after_many_restarts() {
     cluster.kill(copied).await;
     let copy = cluster.disks[&copied].image();
     cluster.start_node(copied).await;
-    let later = cluster.node(copied).peer_handler().facts();
+    let later = cluster.node(copied).peer_handler().peer_info();
     wait_until_start_is_recorded(&cluster, away, &later).await;
     cluster.kill(away).await;
     grant(cluster.node(leader), "acknowledged", 600_000).await;
@@ -231,7 +231,7 @@ async fn an_old_disk_copy_is_still_refused_after_many_restarts() {
         cluster.kill(copied).await;
     }
     cluster.start_node(copied).await;
-    assert!(cluster.node(copied).peer_handler().facts().incarnation > later.incarnation);
+    assert!(cluster.node(copied).peer_handler().peer_info().incarnation > later.incarnation);
     cluster.start_node(away).await;
     assert_unavailable(&cluster).await;
     let answer = cluster
@@ -291,18 +291,18 @@ async fn a_restarted_follower_detects_a_peer_disk_rollback_from_reported_log_pos
     let mut cluster = Cluster::start(Options { limits, ..Options::default() }).await;
     let leader = cluster.leader().await;
     cluster.settle().await;
-    let [copied, told] = cluster.others(leader)[..] else { panic!("three nodes") };
+    let [copied, witness] = cluster.others(leader)[..] else { panic!("three nodes") };
     let copy = cluster.disks[&copied].image();
-    cluster.net.cut(copied, told);
-    cluster.net.cut(told, copied);
+    cluster.net.cut(copied, witness);
+    cluster.net.cut(witness, copied);
     grant(cluster.node(leader), "known to all", 600_000).await;
     let noted = timeout(WAIT_TIMEOUT, async {
-        while !would_refuse(&cluster, told, copied, &copy) {
+        while !would_refuse(&cluster, witness, copied, &copy) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
     noted.await.expect("the leader reports the log positions of the other followers");
-    cluster.kill(told).await;
+    cluster.kill(witness).await;
     grant(cluster.node(leader), "acknowledged", 600_000).await;
     cluster.kill(leader).await;
     cluster.kill(copied).await;
@@ -313,7 +313,7 @@ async fn a_restarted_follower_detects_a_peer_disk_rollback_from_reported_log_pos
         cluster.kill(copied).await;
     }
     cluster.start_node(copied).await;
-    cluster.start_node(told).await;
+    cluster.start_node(witness).await;
     assert_unavailable(&cluster).await;
     assert_recovers_with(cluster, leader).await;
 }

@@ -188,7 +188,7 @@ async fn a_refused_call_has_no_side_effects_even_if_authenticated() {
     for forged in [later(cluster.call(from, to)), further, unknown] {
         let astray = pb::Call { to_node_id: from, ..forged.clone() };
         handler.answer(astray, rpc::Introduce(pb::IntroduceRequest::default())).await.unwrap_err();
-        let known = vec![forged.from.clone().unwrap(), pb::Facts::default()];
+        let known = vec![forged.from.clone().unwrap(), pb::PeerInfo::default()];
         for request in [
             PeerRequest::PreVote(pb::VoteRequest { vote, ..Default::default() }),
             PeerRequest::Vote(Default::default()),

@@ -162,7 +162,7 @@ fn membership_matches_the_model_and_invalid_changes_are_refused() {
         let has_log = || sim.nodes[&20].status().applied_index == leader.status().last_log_index;
         SimRuntime::sleep(Duration::from_millis(100)).await;
         until("the learner has the log", has_log).await;
-        assert!(!leader.hand_over_to(|id| id.0 == 20).await);
+        assert!(!leader.transfer_leadership_to(|id| id.0 == 20).await);
         sim.net.hold_entries(20);
         for _ in 0..17 {
             leader.propose(Source::NODE, Command::Pulse).unwrap().await.expect("it still leads");

@@ -222,7 +222,7 @@ fn leadership_is_not_transferred_to_a_voter_that_cannot_send_vote_requests() {
         sim.net.block_calls(mute, leader);
         sim.net.block_calls(mute, other);
         SimRuntime::sleep(Duration::from_secs(3)).await;
-        assert!(!sim.nodes[&leader].hand_over_to(|id| id.0 == mute).await);
+        assert!(!sim.nodes[&leader].transfer_leadership_to(|id| id.0 == mute).await);
         sim.assert_stable_leader(leader, "later").await;
         assert_eq!(sim.leader().await.term, term);
         sim.shutdown().await;

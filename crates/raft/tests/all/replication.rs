@@ -141,7 +141,7 @@ async fn acknowledged_commands_survive_killing_all_nodes() {
 async fn leadership_is_transferred_on_request() {
     let cluster = Cluster::start(Options::default()).await;
     let old = cluster.leader().await;
-    assert!(cluster.node(old).hand_over_leadership().await);
+    assert!(cluster.node(old).transfer_leadership().await);
     until(cluster.node(old), "another leader", |status| {
         status.role == Role::Follower
             && status.leader.as_ref().is_some_and(|l| l.node_id() != NodeId(old))

@@ -35,7 +35,7 @@ async fn cluster_with_lagging_follower() -> (Cluster, u64, FencingToken) {
 }
 
 /// The state of the claim on the resource "held", according to this node.
-async fn held_claim_standing(node: &Node) -> Option<Standing> {
+async fn held_claim_state(node: &Node) -> Option<Standing> {
     let held = node.query(|state| state.get("held")).await.expect("initialised");
     held.map(|view| view.lease.as_ref().expect("held").claim.standing)
 }
@@ -56,7 +56,7 @@ async fn a_lagging_follower_installs_a_snapshot_and_notifies_subscribers() {
     });
     assert!(installed.await.expect("a snapshot is installed") > 100);
     cluster.settle().await;
-    assert_eq!(held_claim_standing(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(Standing::Held { token }));
     cluster.shutdown().await;
 }
 
@@ -158,7 +158,7 @@ async fn a_snapshot_installed_from_the_leader_survives_a_power_cut() {
     }
     // The node is isolated, so no other node can send the snapshot again.
     cluster.start_node(behind).await;
-    assert_eq!(held_claim_standing(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(Standing::Held { token }));
     cluster.net.heal();
     cluster.shutdown().await;
 }

@@ -74,7 +74,7 @@ async fn timestamps_and_revisions_never_decrease_across_failovers() {
             answered.push(ask(cluster.node(through), release(&resource, token)).await);
         }
         let leader = cluster.leader().await;
-        cluster.node(leader).hand_over_leadership().await;
+        cluster.node(leader).transfer_leadership().await;
     }
     assert!(answered.is_sorted_by(|a, b| a.at <= b.at && a.revision < b.revision));
     cluster.settle().await;

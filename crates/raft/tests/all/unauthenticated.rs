@@ -26,7 +26,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 struct Attacker {
     transport: Arc<dyn Transport>,
     members: BTreeMap<NodeId, Member>,
-    facts: BTreeMap<u64, pb::Facts>,
+    peer_info: BTreeMap<u64, pb::PeerInfo>,
 }
 
 impl Attacker {
@@ -35,15 +35,15 @@ impl Attacker {
         let config = cluster.config(1);
         let transport = grpc::transport(Arc::new(TcpConnector), &config.timing, &config.limits);
         let known = |(id, running): (&u64, &support::loopback::Running)| {
-            (*id, running.node.peer_handler().facts())
+            (*id, running.node.peer_handler().peer_info())
         };
-        let facts = cluster.running.iter().map(known).collect();
-        Self { transport, members: cluster.members.clone(), facts }
+        let peer_info = cluster.running.iter().map(known).collect();
+        Self { transport, members: cluster.members.clone(), peer_info }
     }
 
     /// A call that claims to come from the node `from`.
     fn call(&self, from: u64, to: u64) -> pb::Call {
-        pb::Call { from: self.facts.get(&from).cloned(), to_node_id: to }
+        pb::Call { from: self.peer_info.get(&from).cloned(), to_node_id: to }
     }
 
     fn link(&self, to: u64) -> Arc<dyn PeerLink> {
@@ -69,7 +69,7 @@ impl Attacker {
             previous,
             entries: vec![entry.clone()],
             committed: entry.log_id,
-            known: self.facts.values().cloned().collect(),
+            known: self.peer_info.values().cloned().collect(),
             reached: u64::MAX - 1,
             others: Vec::new(),
         };
@@ -166,22 +166,22 @@ async fn an_attacker_cannot_prevent_initialisation() {
     for member in attacker.members.values_mut() {
         member.disk_id.0[8..].fill(0xDD);
     }
-    let named = |node_id| pb::Facts {
+    let named = |node_id| pb::PeerInfo {
         node_id,
         incarnation: 1,
         boot_id: Bytes::from_static(&[0xBB; 16]),
-        ..pb::Facts::default()
+        ..pb::PeerInfo::default()
     };
     for known in [false, true] {
         for (from, to) in [(3, 2), (3, 1), (2, 1), (1, 2)] {
             if !known {
-                attacker.facts.insert(from, named(from));
+                attacker.peer_info.insert(from, named(from));
             }
             attacker
                 .send_mutating_calls(&attacker.call(from, to), to, 7, &init_entry(&attacker))
                 .await;
         }
-        attacker.facts = Attacker::targeting(&cluster).facts;
+        attacker.peer_info = Attacker::targeting(&cluster).peer_info;
     }
     cluster.run(3, last).await;
     cluster.init().await;
@@ -249,7 +249,7 @@ async fn every_unauthenticated_call_gets_the_same_error() {
         panic!("three nodes")
     };
     let known = attacker.call(from, to);
-    let with = |change: fn(&mut pb::Facts)| {
+    let with = |change: fn(&mut pb::PeerInfo)| {
         let mut call = known.clone();
         call.from.as_mut().map(change);
         Some(seal(&call))
@@ -260,9 +260,9 @@ async fn every_unauthenticated_call_gets_the_same_error() {
         ("nobody", Some(seal(&pb::Call { from: None, ..known.clone() }))),
         ("wrong callee", Some(seal(&attacker.call(from, from)))),
         ("a valid identity", with(|_| {})),
-        ("another cluster", with(|facts| facts.cluster_id.push('0'))),
-        ("no member", with(|facts| facts.node_id = 77)),
-        ("the callee itself", with(|facts| facts.node_id = 2)),
+        ("another cluster", with(|peer_info| peer_info.cluster_id.push('0'))),
+        ("no member", with(|peer_info| peer_info.node_id = 77)),
+        ("the callee itself", with(|peer_info| peer_info.node_id = 2)),
         ("a later start", Some(seal(&later(known.clone())))),
         ("no callee", Some(seal(&pb::Call { to_node_id: 0, ..known.clone() }))),
     ];

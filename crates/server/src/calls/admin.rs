@@ -30,7 +30,7 @@ use crate::pipeline::{Call, Pipeline};
 /// How long a transfer of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many of the longest-lasting claims a backup lists.
-const LONGEST_MAX: usize = 10;
+const LONGEST_CLAIMS_LISTED: usize = 10;
 /// The maximum grace period of a new cluster.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
@@ -338,7 +338,7 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
         let allowed = "0, or the id of another voter";
         return Err(BadField::new("to_node_id", to.to_string(), allowed).into());
     }
-    if node.hand_over_to(|id| to == 0 || id.0 == to).await {
+    if node.transfer_leadership_to(|id| to == 0 || id.0 == to).await {
         // The node's status is updated slightly later, so wait for it.
         let mut status = node.watch_status();
         let is_new = |status: &NodeStatus| {
@@ -358,7 +358,7 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
 /// Builds the backup response. Slow for a large state, because it scans every claim.
 pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
     let Summary { settings, next_token, grace_period_ms, claims, longest } =
-        state.summary(LONGEST_MAX);
+        state.summary(LONGEST_CLAIMS_LISTED);
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
         holder: lease.holder.to_string(),

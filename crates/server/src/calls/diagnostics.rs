@@ -102,8 +102,8 @@ impl Call for pb::HistoryRequest {
         answer.more_resources = live.len() > RESOURCES_MAX;
         live.truncate(RESOURCES_MAX);
         let (times, ended) = (history.view(), answer.claims.len());
-        for (view, crowd, slot_map) in live {
-            let mut claims = live_claims(&view, &crowd, now, &times);
+        for (view, resource_claims, slot_map) in live {
+            let mut claims = live_claims(&view, &resource_claims, now, &times);
             let has_ended = |held: &pb::ClaimRecord| {
                 let is_same = |it: &pb::ClaimRecord| {
                     (it.token, it.since_ms) == (held.token, held.since_ms)
@@ -140,9 +140,9 @@ async fn read_live(
         let mut budget = SlotMap::LEASES_MAX;
         let live = views.into_iter().map(|view| {
             let name = view.resource.as_str();
-            let (crowd, slot_map) =
+            let (resource_claims, slot_map) =
                 (state.resource_claims(name, limit), state.slot_map(name, &mut budget));
-            (view, crowd, slot_map)
+            (view, resource_claims, slot_map)
         });
         (state.revision(), state.now(), live.collect())
     };
@@ -157,7 +157,7 @@ async fn read_live(
 
 fn live_claims(
     view: &ResourceView,
-    crowd: &ResourceClaims,
+    resource_claims: &ResourceClaims,
     now: LeaseTime,
     times: &View<'_>,
 ) -> Vec<pb::ClaimRecord> {
@@ -184,12 +184,13 @@ fn live_claims(
             ..Default::default()
         }
     };
-    let held = view.lease.iter().chain(&crowd.others).map(|lease| {
+    let held = view.lease.iter().chain(&resource_claims.others).map(|lease| {
         let LeaseView { claim, note, held_for_ms, .. } = lease;
         pb::ClaimRecord { note: note.to_string(), ..record(claim, *held_for_ms) }
     });
-    let waiting = crowd.waiting.iter().map(|(claim, _, waited_ms)| record(claim, *waited_ms));
-    let closed = crowd.lock_delays.iter().map(|lease| pb::ClaimRecord {
+    let waiting =
+        resource_claims.waiting.iter().map(|(claim, _, waited_ms)| record(claim, *waited_ms));
+    let closed = resource_claims.lock_delays.iter().map(|lease| pb::ClaimRecord {
         resource: view.resource.to_string(),
         holder: lease.holder.to_string(),
         token: lease.token.get(),

@@ -44,8 +44,9 @@ impl Call for pb::GetRequest {
         let resource = ResourceName::try_from(self)?;
         catch_up(pipeline, &context).await?;
         let answer = read_resource(pipeline, &context, &resource, SMALL_GET_CLAIMS_MAX).await?;
-        let crowd = |it: &pb::ResourceState| it.holders.max(it.queue_length).max(it.in_lock_delay);
-        if answer.state.as_ref().map_or(0, crowd) <= SMALL_GET_CLAIMS_MAX as u64 {
+        let claim_count =
+            |it: &pb::ResourceState| it.holders.max(it.queue_length).max(it.in_lock_delay);
+        if answer.state.as_ref().map_or(0, claim_count) <= SMALL_GET_CLAIMS_MAX as u64 {
             return Ok(answer);
         }
         pipeline.admission.wait_for_large_response_turn(&context).await?;
@@ -97,7 +98,9 @@ impl Call for pb::ListRequest {
         Ok(pb::ListResponse {
             resources: items
                 .iter()
-                .map(|(view, crowd)| taken_resource_to_wire(&context, view, crowd))
+                .map(|(view, resource_claims)| {
+                    taken_resource_to_wire(&context, view, resource_claims)
+                })
                 .collect(),
             next_page_token: next.unwrap_or_default(),
             revision: revision.0,
@@ -135,11 +138,12 @@ async fn read_resource(
         let slot_map = state.slot_map(name, &mut budget).map(Into::into);
         (state.get(name), state.resource_claims(name, limit), slot_map, state.revision())
     };
-    let (view, crowd, slot_map, revision) = pipeline.node.query(read).await?;
+    let (view, resource_claims, slot_map, revision) = pipeline.node.query(read).await?;
     let state = match &view {
-        Some(view) => {
-            pb::ResourceState { slot_map, ..taken_resource_to_wire(context, view, &crowd) }
-        }
+        Some(view) => pb::ResourceState {
+            slot_map,
+            ..taken_resource_to_wire(context, view, &resource_claims)
+        },
         None => pb::ResourceState { resource: resource.to_string(), ..Default::default() },
     };
     Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
@@ -148,7 +152,7 @@ async fn read_resource(
 fn taken_resource_to_wire(
     context: &Context,
     view: &ResourceView,
-    crowd: &ResourceClaims,
+    resource_claims: &ResourceClaims,
 ) -> pb::ResourceState {
     let may_force = context.may(Permission::Force, view.resource.as_str());
     let shown = |name: &PrincipalName| if may_force { name.as_str() } else { "" }.to_owned();
@@ -160,7 +164,7 @@ fn taken_resource_to_wire(
             ..lease
         })
     };
-    let queue = crowd.waiting.iter().filter_map(|(claim, owner, waited_ms)| {
+    let queue = resource_claims.waiting.iter().filter_map(|(claim, owner, waited_ms)| {
         let Standing::Waiting { place } = claim.standing else { return None };
         let (principal, waited_for) = (shown(owner), Some(duration_from_ms(*waited_ms)));
         Some(pb::Waiting {
@@ -169,7 +173,7 @@ fn taken_resource_to_wire(
             ..waiting_from_answer(&redact_request_id(claim), place)
         })
     });
-    let lock_delays = crowd.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
+    let lock_delays = resource_claims.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
         token: lease.token.get(),
         holder: lease.holder.to_string(),
         principal: shown(&lease.principal),
@@ -185,7 +189,7 @@ fn taken_resource_to_wire(
         in_lock_delay: view.in_lock_delay,
         lock_delay_ends_in: view.lock_delay_ends_in_ms.map(duration_from_ms),
         principal: shown(&view.principal),
-        other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
+        other_leases: resource_claims.others.iter().filter_map(lease_to_wire).collect(),
         queue: queue.collect(),
         lock_delays: lock_delays.collect(),
         slot_map: None,

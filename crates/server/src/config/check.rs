@@ -11,10 +11,10 @@ use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
 
 use super::sections::{LOG_FILTER, RUNTIME_THREADS, RawCluster, RawConfig};
-use super::{Config, TimingSection, WrittenSettings};
+use super::{Config, ExplicitSettings, TimingSection};
 
 /// The leader commits lease time at least this many times within `ttl_min`.
-const STAMPS_PER_TTL: u64 = 4;
+const TIMESTAMPS_PER_TTL: u64 = 4;
 
 impl TryFrom<RawConfig> for Config {
     type Error = BadField;
@@ -54,7 +54,7 @@ impl TryFrom<RawConfig> for Config {
             snapshots: checked_snapshots(raw.snapshots).map_err(|bad| bad.inside("snapshots"))?,
             cluster: checked_cluster(&raw.cluster, &Settings::default())
                 .map_err(|bad| bad.inside("cluster"))?,
-            written_settings: WrittenSettings::from(&raw.cluster),
+            written_settings: ExplicitSettings::from(&raw.cluster),
             log: raw.log.checked(LOG_FILTER)?,
         })
     }
@@ -82,8 +82,8 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
         LeaseTtl::from_ms(ms).map_err(|bad| BadField { field: field.into(), ..bad })
     };
     let ttl_min = ttl("ttl_min", raw.ttl_min, base.ttl_min)?;
-    if ttl_min.as_ms() < STAMPS_PER_TTL {
-        let allowed = format!("{STAMPS_PER_TTL} ms or more");
+    if ttl_min.as_ms() < TIMESTAMPS_PER_TTL {
+        let allowed = format!("{TIMESTAMPS_PER_TTL} ms or more");
         return Err(BadField::new("ttl_min", ttl_min.to_string(), allowed));
     }
     let lock_delay_max = ms("lock_delay_max", raw.lock_delay_max, base.lock_delay_max.as_ms())?;
@@ -103,7 +103,9 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
         ended_memory_max: raw.ended_memory_max.unwrap_or(base.ended_memory_max),
         stamp_interval_ms: match ttl_min == base.ttl_min {
             true => base.stamp_interval_ms,
-            false => Settings::default().stamp_interval_ms.min(ttl_min.as_ms() / STAMPS_PER_TTL),
+            false => {
+                Settings::default().stamp_interval_ms.min(ttl_min.as_ms() / TIMESTAMPS_PER_TTL)
+            }
         },
         ends_per_entry: base.ends_per_entry,
     };

@@ -27,7 +27,7 @@ use leasehold_types::{Address, Name};
 
 pub use sections::TimingSection;
 pub(crate) use setting::{settings_as_text, with_setting, with_settings};
-pub use written::WrittenSettings;
+pub use written::ExplicitSettings;
 
 /// A node's configuration, every value checked.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,7 +68,7 @@ pub struct Config {
     /// Initial values of the replicated settings, used only when the cluster is initialised.
     pub cluster: Settings,
     /// The keys of `cluster` that the operator has set explicitly.
-    pub written_settings: WrittenSettings,
+    pub written_settings: ExplicitSettings,
     /// Log format and filter. The program must set up logging before it calls [`crate::serve()`].
     pub log: LogConfig,
 }

@@ -17,15 +17,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The keys of `[cluster]` that the file or a variable sets, with their values.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct WrittenSettings(Table);
+pub struct ExplicitSettings(Table);
 
-impl From<&RawCluster> for WrittenSettings {
+impl From<&RawCluster> for ExplicitSettings {
     fn from(raw: &RawCluster) -> Self {
         Self(table(raw))
     }
 }
 
-impl WrittenSettings {
+impl ExplicitSettings {
     /// Renders the `[cluster]` section for the output of `--check`. Empty if no key is set.
     pub(super) fn to_toml(&self) -> String {
         if self.0.is_empty() {

@@ -34,7 +34,7 @@ const LATENCY_MIN: Duration = Duration::from_millis(250);
 /// The time in which a follower usually notices that its leader is gone.
 const LEADER_LOSS_DETECTION_MS: u64 = 2_000;
 /// Expired and force-released leases get an extra 1/N of `history_records_max`.
-const LOST_DIVISOR: usize = 20;
+const LOST_LEASES_DIVISOR: usize = 20;
 
 /// A lease that has ended.
 #[derive(Clone, Debug)]
@@ -131,8 +131,8 @@ impl History {
         let (started_ms, groups) =
             (monitor.clock.wall_clock_ms(), monitor.prefixes.labels().count());
         let epoch_ms = started_ms as i64 - monitor.clock.read().boot.as_millis() as i64;
-        let sizes =
-            [records_max, records_max.div_ceil(LOST_DIVISOR)].map(|all| all.div_ceil(groups));
+        let sizes = [records_max, records_max.div_ceil(LOST_LEASES_DIVISOR)]
+            .map(|all| all.div_ceil(groups));
         let rings = sizes.repeat(groups).into_iter();
         let rings = rings.map(|records_max| Ring { records_max, ..Ring::default() }).collect();
         let downtimes = [pb::Gap { from_ms: 0, to_ms: u64::MAX, leases_missing: false }].into();

@@ -44,7 +44,7 @@ impl History {
         let prefixes = &self.monitor.prefixes;
         let groups = (0..prefixes.labels().count()).filter(|group| match request.exact {
             true => *group == prefixes.group_of(&request.prefix),
-            false => prefixes.may_have(*group, &request.prefix),
+            false => prefixes.may_contain(*group, &request.prefix),
         });
         groups.flat_map(|group| [2 * group, 2 * group + 1])
     }

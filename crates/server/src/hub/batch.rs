@@ -43,7 +43,7 @@ impl IndexedBatch {
         claims: &Claims,
         first: Revision,
     ) -> impl Iterator<Item = &Event> {
-        let events = if self.may_have(claims) { events_after(&self.batch, first) } else { &[] };
+        let events = if self.may_contain(claims) { events_after(&self.batch, first) } else { &[] };
         events.iter().filter(|event| {
             let found = claims.binary_search_by_key(&event.request, |(id, _)| *id);
             found.is_ok_and(|at| event.revision > claims[at].1)
@@ -52,7 +52,7 @@ impl IndexedBatch {
 
     /// Whether the batch may have a wanted event of these claims. There are no false negatives. The
     /// cost is bounded by the batch size, because a session can ask for thousands of claims.
-    fn may_have(&self, claims: &Claims) -> bool {
+    fn may_contain(&self, claims: &Claims) -> bool {
         let events = &self.batch.events;
         // A later event of a claim replaces the earlier one in the map.
         let index = || events.iter().map(|event| (event.request, event.revision)).collect();
@@ -83,7 +83,7 @@ mod tests {
                     let happened = indexed.batch.events.iter();
                     let happened = happened.filter(|e| e.request == request && e.revision > after);
                     assert!(state.iter().copied().eq(happened), "{number} {after:?} {count}");
-                    let (may, has) = (indexed.may_have(&claims), !state.is_empty());
+                    let (may, has) = (indexed.may_contain(&claims), !state.is_empty());
                     assert!(may || !has, "claim {number} after {after:?} of {count}");
                     assert!(
                         count <= UNINDEXED_EVENTS_MAX as u64 || may == has,

@@ -193,19 +193,19 @@ impl Model {
     }
 
     /// Whether the hub must still retain all events after this revision.
-    fn must_know(&self, after: Revision) -> bool {
+    fn must_retain(&self, after: Revision) -> bool {
         after >= self.from && self.events_after(after).len() <= self.events_max
     }
 
     fn follow(&mut self, who: usize, places: &[u16], after: Revision) {
-        let must_know = self.must_know(after);
+        let must_retain = self.must_retain(after);
         let requests: Vec<_> = places.iter().map(|place| self.request(*place)).collect();
         let (listener, mut claims) = (&mut self.listeners[who], Vec::new());
         for request in requests {
             if let std::collections::btree_map::Entry::Vacant(new) = listener.claims.entry(request)
             {
                 new.insert(after);
-                listener.may_miss |= !must_know;
+                listener.may_miss |= !must_retain;
                 claims.push((request, after));
             }
         }
@@ -248,7 +248,7 @@ impl Model {
         let reached = self.hub.ring.reached();
         loop {
             let Ok(chunk) = self.hub.ring.read_some(at, enough) else {
-                prop_assert!(!self.must_know(at), "{at:?} is not retained");
+                prop_assert!(!self.must_retain(at), "{at:?} is not retained");
                 return Ok(());
             };
             let (events, covered) = chunk.matching(prefix, limit);

@@ -103,7 +103,9 @@ impl Task {
             let due = self.schedule.next_due().filter(|_| self.under_way.len() < RENEWALS_MAX);
             tokio::select! {
                 biased;
-                Some((claims, outcome)) = self.under_way.next() => self.on_answer(claims, outcome),
+                Some((claims, outcome)) = self.under_way.next() => {
+                    self.on_renewal_result(claims, outcome);
+                }
                 () = self.node.runtime().sleep_until_some(due) => self.renew_due_claims(),
                 arrival = self.inbox.recv() => match arrival {
                     Some(arrival) => self.on_arrival(arrival),
@@ -135,7 +137,7 @@ impl Task {
         }
     }
 
-    fn on_answer(&mut self, claims: Vec<RequestId>, outcome: Result<Outcome, Fault>) {
+    fn on_renewal_result(&mut self, claims: Vec<RequestId>, outcome: Result<Outcome, Fault>) {
         let (revision, at, items) = match outcome {
             Ok(Outcome { revision, at, answer: Answer::Renewed(items) }) => (revision, at, items),
             Ok(other) => {

@@ -9,9 +9,9 @@ use tracing::{error, warn};
 
 use crate::fault::StorageFault;
 
-/// A transaction that takes this long is logged, at most once per [`SLOW_LOG_GAP`].
+/// A transaction that takes this long is logged, at most once per [`SLOW_LOG_INTERVAL`].
 const SLOW: Duration = Duration::from_millis(200);
-const SLOW_LOG_GAP: Duration = Duration::from_secs(30);
+const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The health of the storage. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ impl SlowLog {
     pub(super) fn record(&mut self, health: &Health, storage: &str, began: Instant) {
         let took = began.elapsed();
         health.syncs.observe(took);
-        if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_GAP) {
+        if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_INTERVAL) {
             warn!("{storage} is slow: a transaction with its fsync took {took:.1?}");
             self.0 = Some(Instant::now());
         }

@@ -289,10 +289,10 @@ impl Receiver {
     }
 
     /// Requeues a job at the front of its connection's queue.
-    pub(super) fn give_back(&self, job: Job) {
+    pub(super) fn requeue_front(&self, job: Job) {
         let mut state = self.state.lock();
         let queue = state.queue(job.is_large, job.stream.is_some());
-        queue.give_back(job.source, job.request.bytes(), job);
+        queue.requeue_front(job.source, job.request.bytes(), job);
     }
 }
 

@@ -24,7 +24,7 @@ use crate::rules;
 /// Writes of one stream that were read but not yet answered.
 const IN_FLIGHT_MAX: usize = 256;
 /// The memory charged to the connection for the response to each in-flight write.
-const ANSWER_BYTES: usize = 1 << 10;
+const BYTES_PER_RESPONSE: usize = 1 << 10;
 /// The maximum memory charged for a decoded write. Its values are in the stream's buffer, which is
 /// charged separately.
 const DECODED_BYTES_MAX: usize = 96 << 10;
@@ -94,7 +94,8 @@ impl Reader {
         };
         let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
         let (pipeline, context) = &*self.shared;
-        let (held, ticket) = (context.call.hold(ANSWER_BYTES)?, RequestInfo::of(write.as_ref()));
+        let (held, ticket) =
+            (context.call.hold(BYTES_PER_RESPONSE)?, RequestInfo::of(write.as_ref()));
         let pending = match self.prepare(write) {
             Err(problem) => Err(problem),
             Ok(write) => {

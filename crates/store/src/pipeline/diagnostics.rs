@@ -17,7 +17,7 @@ use super::{Answer, Call, Operation, Pipeline};
 const REFUSALS_MAX: usize = 1_000;
 /// Refusals of the same token are deduplicated within this many recent records, so that a retrying
 /// client does not evict other records from the history.
-const REPEATS_WITHIN: usize = 32;
+const DEDUPLICATION_WINDOW: usize = 32;
 /// How long a probe waits for the disk or the database.
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
@@ -48,7 +48,7 @@ impl Pipeline {
         };
         let StaleRefusals { counts, recent, dropped_ms } = &mut *self.stale.lock();
         counts[self.monitor.prefixes.group_of(&resource)] += 1;
-        let mut last = recent.iter_mut().rev().take(REPEATS_WITHIN);
+        let mut last = recent.iter_mut().rev().take(DEDUPLICATION_WINDOW);
         let is_same = |it: &&mut pb::StaleRefusal| {
             (it.token, it.is_write) == (token, is_write) && it.resource == resource
         };

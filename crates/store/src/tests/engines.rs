@@ -18,7 +18,7 @@ fn scenario() -> impl Strategy<Value = Vec<Vec<Request>>> {
     })
 }
 
-async fn answers_as_the_model_does(store: &Store, scenario: Vec<Vec<Request>>) {
+async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
     let (mut model, stream) = (Model::new(), std::sync::Arc::default());
     for group in &scenario {
         if let [step @ Request::Prune(..)] = &group[..] {
@@ -80,7 +80,7 @@ proptest! {
         let (_, storage) = new_store();
         Runtime::new().expect("starts").block_on(async {
             let store = start(storage, 100);
-            answers_as_the_model_does(&store, scenario).await;
+            assert_matches_model(&store, scenario).await;
             store.stop().await.expect("closes");
         });
     }
@@ -120,7 +120,7 @@ mod postgres {
                 let database = database();
                 empty(&database).await;
                 let store = Store::connect(&database, &Config::default()).await.expect("connects");
-                answers_as_the_model_does(&store, scenario).await;
+                assert_matches_model(&store, scenario).await;
                 store.stop().await.expect("stops");
             });
         }

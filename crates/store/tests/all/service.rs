@@ -48,18 +48,18 @@ async fn every_refusal_is_a_grpc_status_with_a_reason_and_metadata() {
     let status = refused(write("another", 7, 1, [])).await;
     assert_refused(&status, Code::ResourceExhausted, "TOO_MANY_RESOURCES");
     let limit_in = |status: &Status| {
-        let facts = failure(status).metadata;
-        assert!(status.message().contains(&facts["name"]), "{status}");
-        ["name", "limit", "per_caller"].map(|fact| facts[fact].clone())
+        let metadata = failure(status).metadata;
+        assert!(status.message().contains(&metadata["name"]), "{status}");
+        ["name", "limit", "per_caller"].map(|value| metadata[value].clone())
     };
     assert_eq!(limit_in(&status), ["resources_max", "1", "false"]);
 
     let compare = pb::Mutation { expected_version: Some(5), ..put("k", "w") };
     let status = refused(write("r", 7, 3, [compare])).await;
     assert_refused(&status, Code::Aborted, "VERSION_MISMATCH");
-    let facts = failure(&status).metadata;
-    let told = ["mutation", "key", "expected_version", "actual_version"].map(|k| &*facts[k]);
-    assert_eq!(told, ["0", "k", "5", "1"]);
+    let metadata = failure(&status).metadata;
+    let actual = ["mutation", "key", "expected_version", "actual_version"].map(|k| &*metadata[k]);
+    assert_eq!(actual, ["0", "k", "5", "1"]);
     let full = put("full", vec![0; 1 << 20]);
     let status = refused(write("r", 7, 4, [full, append("full", "x")])).await;
     assert_refused(&status, Code::ResourceExhausted, "VALUE_TOO_LARGE");
@@ -139,11 +139,11 @@ fn bad_lists() -> Vec<(&'static str, pb::ListRequest)> {
     ]
 }
 
-fn assert_names(status: &Status, field: &str) {
+fn assert_invalid_field(status: &Status, field: &str) {
     assert_refused(status, Code::InvalidArgument, "BAD_FIELD");
-    let facts = failure(status).metadata;
-    assert_eq!(facts["field"], field);
-    assert!(!facts["got"].is_empty() && !facts["allowed"].is_empty(), "{facts:?}");
+    let metadata = failure(status).metadata;
+    assert_eq!(metadata["field"], field);
+    assert!(!metadata["got"].is_empty() && !metadata["allowed"].is_empty(), "{metadata:?}");
 }
 
 #[tokio::test]
@@ -157,15 +157,15 @@ async fn every_invalid_request_field_is_reported_without_side_effects() {
     let before = status(store.client.clone()).await;
     for (field, request) in bad_writes() {
         let status = store.client.write(request).await.expect_err(field);
-        assert_names(&status, field);
+        assert_invalid_field(&status, field);
     }
     for (field, request) in bad_gets() {
         let status = store.client.get(request).await.expect_err(field);
-        assert_names(&status, field);
+        assert_invalid_field(&status, field);
     }
     for (field, request) in bad_lists() {
         let status = store.client.list(request).await.expect_err(field);
-        assert_names(&status, field);
+        assert_invalid_field(&status, field);
     }
     let huge = write("r", 9, 9, [put("k", vec![0; 5 << 20])]);
     let too_long = store.client.write(huge).await.expect_err("is longer than any message");

@@ -23,7 +23,7 @@ const CALL: &str = "leasehold-call-bin";
 
 type CapturedMetadata = Arc<Mutex<Vec<MetadataMap>>>;
 
-/// The caller's `Facts` message as raw bytes, which preserves credentials in unknown fields.
+/// The caller's `PeerInfo` message as raw bytes, which preserves credentials in unknown fields.
 #[derive(Clone, PartialEq, Message)]
 struct RawCall {
     #[prost(bytes = "vec", tag = "1")]
@@ -89,13 +89,13 @@ fn forged_pre_vote(
     to: u64,
     cluster_id: &str,
 ) -> Request<pb::VoteRequest> {
-    let facts = SpoofedIdentity::of(from).facts;
+    let peer_info = SpoofedIdentity::of(from).peer_info;
     let call = captured.get_bin(CALL).and_then(|call| unseal::<RawCall>(call.to_bytes().ok()?));
     let call = match call {
         // In protobuf, the last value of a field wins.
-        Some(call) => seal(&RawCall { from: [call.from, facts.encode_to_vec()].concat() }),
+        Some(call) => seal(&RawCall { from: [call.from, peer_info.encode_to_vec()].concat() }),
         None => {
-            let from = Some(pb::Facts { cluster_id: cluster_id.to_owned(), ..facts });
+            let from = Some(pb::PeerInfo { cluster_id: cluster_id.to_owned(), ..peer_info });
             seal(&pb::Call { from, to_node_id: to })
         }
     };

@@ -24,7 +24,7 @@ const HUGE: u64 = 1 << 40;
 /// A forged node identity, built from public information.
 #[derive(Clone, Debug)]
 pub(super) struct SpoofedIdentity {
-    pub(super) facts: pb::Facts,
+    pub(super) peer_info: pb::PeerInfo,
 }
 
 impl SpoofedIdentity {
@@ -34,7 +34,7 @@ impl SpoofedIdentity {
         let past = Bytes::from(vec![7; 128 * 12]);
         let random = || Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes());
         Self {
-            facts: pb::Facts {
+            peer_info: pb::PeerInfo {
                 node_id,
                 name: "attacker".to_owned(),
                 client_address: "127.0.0.1:1".to_owned(),
@@ -52,7 +52,7 @@ impl SpoofedIdentity {
 
     /// A request that claims to come from this node.
     fn request<M>(&self, to_node_id: u64, message: M) -> Request<M> {
-        let call = pb::Call { from: Some(self.facts.clone()), to_node_id };
+        let call = pb::Call { from: Some(self.peer_info.clone()), to_node_id };
         let mut request = Request::new(message);
         let value = MetadataValue::from_bytes(&leasehold_api::seal(&call));
         request.metadata_mut().insert_bin("leasehold-call-bin", value);
@@ -73,7 +73,7 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
         let nodes = node_infos(&target.cluster, &target).await;
         for (to, from) in pairs(nodes.len()) {
             let (mut identity, to_node) = (SpoofedIdentity::of(nodes[from].0), nodes[to].0);
-            identity.facts.cluster_id.clone_from(&nodes[to].1);
+            identity.peer_info.cluster_id.clone_from(&nodes[to].1);
             let mut client = client(&target, to);
             target.findings.count("forged calls", 1);
             let introduced =
@@ -108,7 +108,7 @@ async fn forge(
     identity: &SpoofedIdentity,
     to: u64,
 ) {
-    let node_id = identity.facts.node_id;
+    let node_id = identity.peer_info.node_id;
     let vote = |committed| Some(pb::Vote { term: HUGE, node_id, committed });
     let log_id = Some(pb::LogId { term: HUGE, index: HUGE });
     let ask = pb::VoteRequest { vote: vote(false), last_log_id: log_id, leadership_transfer: true };

@@ -24,7 +24,7 @@ pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A third of the timeout, as in ZooKeeper's own clients.
 const PING_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of requests that are written together.
-const TOGETHER: usize = 1_024;
+const WRITE_BATCH_MAX: usize = 1_024;
 
 // Operations and reserved request numbers of the protocol.
 const CREATE: i32 = 1;
@@ -189,13 +189,13 @@ async fn write(
     mut requests: mpsc::UnboundedReceiver<Request>,
     shared: Arc<Shared>,
 ) {
-    let (mut number, mut together) = (0_i32, Vec::with_capacity(TOGETHER));
+    let (mut number, mut together) = (0_i32, Vec::with_capacity(WRITE_BATCH_MAX));
     let mut bytes = BytesMut::new();
     let mut ping = tokio::time::interval(PING_EVERY);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            count = requests.recv_many(&mut together, TOGETHER) => if count == 0 { return },
+            count = requests.recv_many(&mut together, WRITE_BATCH_MAX) => if count == 0 { return },
             _ = ping.tick() => together.push(Request {
                 number: PING_NUMBER,
                 operation: PING,

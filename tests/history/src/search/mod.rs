@@ -69,7 +69,7 @@ fn search_one(calls: &ResourceCalls) -> Verdict {
         }
         // Calls sent after the first outstanding response must be linearized after that response's
         // call.
-        let Some(horizon) = first_outstanding_answer(calls, &here) else {
+        let Some(horizon) = first_outstanding_response(calls, &here) else {
             return Verdict::Linearizable;
         };
         stack.extend(here.next(calls, horizon));
@@ -82,7 +82,7 @@ fn search_one(calls: &ResourceCalls) -> Verdict {
 }
 
 /// The earliest response of a call that is not finished. `None` if all answered calls are finished.
-fn first_outstanding_answer(calls: &ResourceCalls, here: &Configuration) -> Option<u64> {
+fn first_outstanding_response(calls: &ResourceCalls, here: &Configuration) -> Option<u64> {
     let outstanding = calls.calls.iter().enumerate().filter(|(at, call)| {
         let has_begun = here.begun & (1 << at) != 0;
         !has_begun || here.state.keeps_waiting(call)

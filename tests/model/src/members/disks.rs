@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use leasehold_disk::{BootId, Start, StartHistory, check_start};
+use leasehold_disk::{BootHistory, BootId, BootRecord, check_start};
 use leasehold_types::NodeId;
 
 use crate::coverage::CoveragePoint;
@@ -29,7 +29,7 @@ pub(crate) struct Disk {
 /// because only their existence matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DiskReport {
-    start: Arc<Start>,
+    start: Arc<BootRecord>,
     group: u64,
 }
 
@@ -60,13 +60,14 @@ impl DiskReport {
     /// The report at the moment of the copy.
     fn first() -> Self {
         let boot_id = BootId([0; 16]);
-        let start = Start { incarnation: 1, boot_id, recovered: 0, past: StartHistory::default() };
+        let start =
+            BootRecord { incarnation: 1, boot_id, recovered: 0, past: BootHistory::default() };
         Self { start: Arc::new(start), group: 0 }
     }
 
     fn restarted(&self, is_copy: bool) -> Self {
-        let Start { incarnation, boot_id, recovered, past } = (*self.start).clone();
-        let start = Start {
+        let BootRecord { incarnation, boot_id, recovered, past } = (*self.start).clone();
+        let start = BootRecord {
             incarnation: incarnation + 1,
             boot_id: BootId([incarnation as u8 * 2 + u8::from(is_copy); 16]),
             recovered: self.group,
@@ -82,8 +83,8 @@ impl DiskReport {
 
     /// Whether a node that has received this report accepts the `presented` incarnation of the same
     /// disk.
-    fn accepts(&self, config: &Config, presented: &Start) -> bool {
-        let check = |group, presented: &Start| {
+    fn accepts(&self, config: &Config, presented: &BootRecord) -> bool {
+        let check = |group, presented: &BootRecord| {
             self.start.as_ref() == presented
                 || check_start(NodeId(0), &self.start, group, presented).is_ok()
         };
@@ -91,7 +92,7 @@ impl DiskReport {
             Mutant::StaleCopyAccepted => true,
             Mutant::SyncPositionIgnored => check(0, presented),
             Mutant::StartHistoryIgnored => {
-                check(self.group, &Start { past: StartHistory::default(), ..presented.clone() })
+                check(self.group, &BootRecord { past: BootHistory::default(), ..presented.clone() })
             }
             _ => check(self.group, presented),
         }

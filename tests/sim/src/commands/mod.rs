@@ -1,7 +1,7 @@
 //! The subcommands, one file each, with their arguments and help.
 
-pub(crate) mod crowd;
 pub(crate) mod damage;
+pub(crate) mod load;
 pub(crate) mod meta;
 pub(crate) mod mutations;
 pub(crate) mod run;

@@ -96,7 +96,7 @@ impl Cluster {
         let clocks = MachineClocks::new(Duration::from_secs(1_000 * id), 0, 0, true);
         let port = Arc::new(SimTransport { network: self.network.clone(), node: id });
         let fresh = self.fresh_disk[&id];
-        let (tell, told) = oneshot::channel();
+        let (tell, start_result) = oneshot::channel();
         process::spawn_in(pid, async move {
             let started = async {
                 let identity = Identity::claim(&*disk, fresh, boot);
@@ -115,7 +115,7 @@ impl Cluster {
             // The receiver exists, because `start` waits for the result.
             let _ = tell.send(started.await);
         });
-        match told.await {
+        match start_result.await {
             Ok(Ok(node)) => {
                 self.network.attach(id, pid, node.peer_handler());
                 self.running.insert(id, (pid, node));
@@ -263,10 +263,10 @@ impl Cluster {
 
     /// The reason why another node refuses this one, if one does.
     pub(crate) async fn peer_refusal(&self, id: u64) -> Option<String> {
-        let facts = self.node(id)?.peer_handler().facts();
+        let peer_info = self.node(id)?.peer_handler().peer_info();
         for (_, (_, node)) in self.running.iter().filter(|(other, _)| **other != id) {
             let to_node_id = node.own().node_id().0;
-            let call = pb::Call { from: Some(facts.clone()), to_node_id };
+            let call = pb::Call { from: Some(peer_info.clone()), to_node_id };
             let asked = rpc::ReadIndex(pb::ReadIndexRequest {});
             if let Err(PeerFault::Rejected { why }) = node.peer_handler().answer(call, asked).await
             {

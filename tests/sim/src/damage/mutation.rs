@@ -7,7 +7,7 @@
 use std::fmt;
 
 use leasehold_disk::{
-    BootId, DiskId, Identity, OwnedRecord, PeerMemory, RecordRef, RecordStream, Start,
+    BootId, BootRecord, DiskId, Identity, OwnedRecord, PeerMemory, RecordRef, RecordStream,
     StreamOptions, read_checked, replace_atomically,
 };
 use leasehold_types::NodeId;
@@ -84,7 +84,7 @@ impl Mutation {
         let disk = image.disk(0);
         let mount = disk.mount();
         let open = || PeerMemory::open(mount.clone()).expect("an undamaged peers file");
-        let seen: Vec<(NodeId, Start)> =
+        let seen: Vec<(NodeId, BootRecord)> =
             open().seen().map(|(node, start)| (node, start.clone())).collect();
         replace_atomically(&*mount, "peers", &[]).expect("a fake disk works");
         if self == Self::ReachForgotten {

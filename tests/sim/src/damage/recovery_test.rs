@@ -151,9 +151,9 @@ impl RecoveryTest {
         for (acked, outcome) in settled.iter().zip(&outcomes) {
             let status = ClaimStatus::from_answer(&outcome.answer);
             if status != Ok(acked.status) {
-                let (acquire, told) = (&acked.acquire, acked.status);
+                let (acquire, expected) = (&acked.acquire, acked.status);
                 return Err(format!(
-                    "LOST: {} {:?} was acknowledged as {told:?}, but is now {status:?}",
+                    "LOST: {} {:?} was acknowledged as {expected:?}, but is now {status:?}",
                     acquire.resource, acquire.request
                 ));
             }
@@ -163,9 +163,9 @@ impl RecoveryTest {
         match ClaimStatus::from_answer(&outcome.answer) {
             Ok(ClaimStatus::Held(token)) if token.get() > self.acks.token => {}
             other => {
-                let told = self.acks.token;
+                let expected = self.acks.token;
                 return Err(format!(
-                    "token {told} was acknowledged, but the next grant has {other:?}"
+                    "token {expected} was acknowledged, but the next grant has {other:?}"
                 ));
             }
         }

@@ -60,8 +60,8 @@ fn success_reply(request: &pb::AppendRequest) -> pb::AppendReply {
 }
 
 impl PeerHandler for FaultyVoter {
-    fn facts(&self) -> pb::Facts {
-        self.node.facts()
+    fn peer_info(&self) -> pb::PeerInfo {
+        self.node.peer_info()
     }
 
     fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {

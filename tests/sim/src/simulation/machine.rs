@@ -250,7 +250,7 @@ fn voter(
 
 /// Shuts a node down, as after SIGTERM.
 pub(crate) async fn shut_down(node: Node, id: u64, reporter: EventSender) {
-    node.hand_over_leadership().await;
+    node.transfer_leadership().await;
     node.shutdown().await;
     reporter.emit(SimEvent::ShutDown { node: id });
 }

@@ -18,7 +18,6 @@
 mod calls;
 mod client;
 pub(crate) mod clocks;
-mod crowd;
 mod delays;
 mod event;
 mod fault_free;
@@ -26,6 +25,7 @@ mod faults;
 mod faulty_voter;
 pub(crate) mod fingerprint;
 pub(crate) mod lifecycle;
+mod load;
 mod log_on_disk;
 mod lying_disk;
 mod machine;
@@ -50,7 +50,7 @@ mod trace_log;
 pub(crate) mod transport;
 pub(crate) mod world;
 
-pub use crowd::{CheckError, burst, churn};
+pub use load::{CheckError, burst, churn};
 pub use oracles::Violation;
 pub use plan::{FaultClass, Mutation};
 pub use report::Stats;

@@ -84,7 +84,7 @@ const EXPECTED_SLOWNESS: [(&str, u64); 5] = [
     ("drops by firewalls", 10_000),
 ];
 /// Minimum counts for slow scenarios only.
-const EXPECTED_IN_SLOW_WORLDS: [(&str, u64); 5] = [
+const EXPECTED_IN_SLOW_SCENARIOS: [(&str, u64); 5] = [
     ("requests answered in time", 10_000),
     ("leases kept", 500),
     ("leaders replaced", 200),
@@ -199,7 +199,7 @@ impl Stats {
     pub fn missing(&self) -> Vec<String> {
         let least = |of_a_thousand: u64| (self.seeds * of_a_thousand / 1_000).max(1);
         let is_slow = self.of("slow scenarios") > 0;
-        let expected = if is_slow { &EXPECTED_IN_SLOW_WORLDS[..] } else { &EXPECTED };
+        let expected = if is_slow { &EXPECTED_IN_SLOW_SCENARIOS[..] } else { &EXPECTED };
         let counts = expected.iter().chain(&EXPECTED_SLOWNESS);
         let counts = counts.chain(EXPECTED_SECURITY.iter().filter(|_| !is_slow));
         let counts = counts.map(|(what, often)| (*what, self.of(what), least(*often)));

@@ -409,7 +409,7 @@ impl Scenario<'_> {
                     network.cut(peer, node);
                     network.cut(node, peer);
                 }
-                self.hand_over(leader, id);
+                self.transfer_leadership(leader, id);
             }
         }
         self.world.reporter.emit(SimEvent::Fault(format!("node {id} {fault:?}; {leader:?} leads")));
@@ -422,11 +422,11 @@ impl Scenario<'_> {
         Ok(deposes.then(|| if is_quick { QUICK_FAILOVER } else { self.bounds.recovery() }))
     }
 
-    fn hand_over(&self, leader: Host, to: u64) {
+    fn transfer_leadership(&self, leader: Host, to: u64) {
         let successor = self.world.machines[&to].node.as_ref().map(|node| node.own().node_id());
         let node = self.world.leader().expect("there is a leader");
         process::spawn_in(self.world.pid_of(leader).expect("the leader is running"), async move {
-            node.hand_over_to(|id| Some(id) == successor).await;
+            node.transfer_leadership_to(|id| Some(id) == successor).await;
         });
     }
 

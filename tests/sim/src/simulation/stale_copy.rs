@@ -20,7 +20,7 @@ pub(crate) fn is_refused(copy: &FakeDisk, disk_id: DiskId, by: &FakeDisk) -> boo
     by.crash_keeping(|_| false);
     // `admit` writes to the disk. A full disk or a planned fault must not change the result.
     by.set_capacity(None);
-    by.forget_faults();
+    by.cancel_pending_faults();
     let Ok(mut memory) = PeerMemory::open(by.mount()) else { return false };
     // A peer that has never seen this node admits it.
     matches!(memory.admit(disk_id.node_id(), claimed.start), Err(AdmitError::Refused(_)))

@@ -126,7 +126,7 @@ impl StoreFile {
         self.0.lock().operations_left = Some(operation);
     }
 
-    pub(crate) fn forget_faults(&self) {
+    pub(crate) fn cancel_pending_faults(&self) {
         self.0.lock().operations_left = None;
     }
 

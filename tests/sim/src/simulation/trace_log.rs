@@ -52,11 +52,11 @@ impl TraceLog {
     }
 
     pub(crate) fn tail(&self) -> Vec<String> {
-        let told = self.last.iter().map(|(at, told)| match told {
+        let recorded = self.last.iter().map(|(at, recorded)| match recorded {
             TraceLine::Event(sim_event) => line(*at, &format!("{sim_event:?}")),
             TraceLine::Text(words) => line(*at, words),
         });
-        told.collect()
+        recorded.collect()
     }
 }
 

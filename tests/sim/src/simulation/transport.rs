@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_raft::transport::{
-    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest,
-    Transport,
+    IdentifiedFuture, IdentifiedResponse, Lane, Messages, PeerFault, PeerLink, PeerReply,
+    PeerRequest, Transport,
 };
 use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, pb};
 use tokio::sync::{mpsc, oneshot};
@@ -133,7 +133,7 @@ impl PeerLink for Link {
         call: pb::Call,
         request: PeerRequest,
         within: Duration,
-    ) -> AnswerFuture<PeerReply> {
+    ) -> IdentifiedFuture<PeerReply> {
         let link = self.clone();
         let (here, there) = (Host::Node(self.from), Host::Node(self.to));
         let again = self.repeats.then(|| duplicate(&request)).flatten();
@@ -165,9 +165,9 @@ impl PeerLink for Link {
                 process::spawn_in(pid, async move {
                     let reply = handler.handle(call, request).await;
                     let reply = reply.map(|reply| far.wrap_reply(reply));
-                    let by = handler.facts();
+                    let by = handler.peer_info();
                     if let Some(requester) = requester {
-                        let reply = reply.map(|reply| PeerAnswer { by, reply });
+                        let reply = reply.map(|reply| IdentifiedResponse { by, reply });
                         far.network.reply(there, here, requester, reply);
                     }
                 });

@@ -321,7 +321,7 @@ impl World {
             SimEvent::Booted { node, outcome: Ok(handle) } => {
                 if let Some(machine) = self.machines.get_mut(&node) {
                     if let Some(reached) = machine.flipped.take() {
-                        machine.is_excluded = handle.peer_handler().facts().recovered < reached;
+                        machine.is_excluded = handle.peer_handler().peer_info().recovered < reached;
                     }
                     let lost = machine.is_excluded && machine.saved_disk.is_none();
                     machine.node = Some(handle);

@@ -7,7 +7,7 @@ use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting};
 use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_BYTES_PER_CLIENT};
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, HERE, Severity, comma_separated, group_by_value};
+use super::{Checks, LOCAL_MACHINE, Severity, comma_separated, group_by_value};
 use crate::handle::format_duration;
 use crate::inspector::clocks::{ClockSamples, Estimate, outliers};
 use crate::inspector::history::{rounded, utc};
@@ -41,7 +41,7 @@ impl Checks<'_> {
         let servers = self.servers;
         let clocks = |estimate: fn(&ClockSamples) -> Option<Estimate>| {
             let all = servers.iter().filter_map(|it| Some((&*it.name, estimate(&it.clock)?)));
-            Vec::from_iter(all.chain([(HERE, Estimate::default())]))
+            Vec::from_iter(all.chain([(LOCAL_MACHINE, Estimate::default())]))
         };
         for (name, other, Estimate { value, uncertainty }) in
             outliers(clocks(ClockSamples::rate_ppm), 200.0)

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::inspector::survey::{Server, newest_report};
 use crate::node::Member;
 
-const MISTAKE: &str = "if a node was initialised by mistake, stop it";
+const ACCIDENTAL_INIT_HINT: &str = "if a node was initialised by mistake, stop it";
 
 impl Checks<'_> {
     pub(super) fn report_wrong_cluster(&mut self, pinned: &str) {
@@ -18,7 +18,7 @@ impl Checks<'_> {
         if count > 1 {
             problem = format!("the endpoints belong to {count} clusters that grant leases: {each}");
             remedy = format!(
-                "{MISTAKE}, {EMPTY}. Otherwise list the nodes of only one cluster in \
+                "{ACCIDENTAL_INIT_HINT}, {EMPTY}. Otherwise list the nodes of only one cluster in \
                 --endpoints"
             );
         }
@@ -115,7 +115,7 @@ impl Checks<'_> {
                     self.add(
                         Down,
                         "OTHER_CLUSTER",
-                        [name, &problem, &format!("{MISTAKE}, {EMPTY}")],
+                        [name, &problem, &format!("{ACCIDENTAL_INIT_HINT}, {EMPTY}")],
                     );
                 }
                 (Some(Member { is_voter: false, node_id, .. }), Some(_)) => {

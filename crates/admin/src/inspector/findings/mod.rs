@@ -21,7 +21,7 @@ use crate::unreachable::EXPIRED;
 use Severity::{Degraded, Down, Warning};
 
 /// The name of the caller's machine in findings.
-const HERE: &str = "this machine";
+const LOCAL_MACHINE: &str = "this machine";
 const GRACE: &str = "DURATION is the longest ttl plus lock-delay of any client";
 const EMPTY: &str = "move the files out of its data directory, and start it again";
 
@@ -83,7 +83,7 @@ impl<'a> Checks<'a> {
         checks.spare_voters = spare_voters(working.len(), checks.quorum(), is_linked);
 
         let if_invalid = if checks.responding_servers().next().is_none() { Down } else { Warning };
-        checks.check_certificates(HERE, own, config.clock.wall_clock_ms(), if_invalid);
+        checks.check_certificates(LOCAL_MACHINE, own, config.clock.wall_clock_ms(), if_invalid);
         let if_invalid = if checks.broken_links().is_empty() { Warning } else { checks.impact() };
         for Server { name, answer, .. } in checks.responding_servers() {
             checks.check_certificates(name, &answer.certificates, answer.time_ms, if_invalid);

@@ -48,7 +48,7 @@ use crate::random::Random;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel is exempt.
-pub(crate) const GAP_MIN: Duration = Duration::from_millis(10);
+pub(crate) const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// If a claim still waits this long after its wait limit, the client renews it to learn its state,
 /// because its end event may have been lost.
 const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
@@ -302,7 +302,7 @@ impl Claim {
         self.in_flight = Some(attempt);
         self.must_renew_again = false;
         self.send_at = step.at;
-        self.not_before = step.at + GAP_MIN;
+        self.not_before = step.at + SEND_INTERVAL_MIN;
         match &mut self.phase {
             Phase::Acquiring => {
                 self.first_sent.get_or_insert(step.at);

@@ -22,7 +22,7 @@ const WAITING_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// How long a failure is remembered after its backoff ends.
-const FAILURE_MEMORY: Duration = Duration::from_secs(30);
+const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 /// The last failure of a shard's work.
 struct Failure {
@@ -68,7 +68,7 @@ impl<'a> Balancer<'a> {
     ) -> Result<Infallible, Error> {
         let (options, runtime, failing_until) = (self.options, self.runtime(), self.failing_until);
         // A claim waits through outages, so it fails only for a cause such as a full quota.
-        let report = |_: &Error| _ = failing_until.send_replace(runtime.now() + FAILURE_MEMORY);
+        let report = |_: &Error| _ = failing_until.send_replace(runtime.now() + FAILURE_RETENTION);
         let attempt = || IntoFuture::into_future(options.slot.clone()).inspect_err(report);
         let claim = || options.retry(attempt).boxed();
         let mut waiting = Vec::new();
@@ -129,7 +129,7 @@ impl<'a> Balancer<'a> {
         self.failures.retain(|_, failure| failure.counts_until > now);
         let last = self.failures.get(&lease.slot());
         let backoff = last.map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
-        let counts_until = now + backoff + FAILURE_MEMORY;
+        let counts_until = now + backoff + FAILURE_RETENTION;
         self.failures.insert(lease.slot(), Failure { backoff, counts_until });
         // One shard can fail because of its input. If all fail, the cause is probably this worker.
         if self.active.values().all(|shard| self.failures.contains_key(&shard.slot())) {

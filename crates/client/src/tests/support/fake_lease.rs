@@ -385,7 +385,7 @@ impl LeaseService for FakeNode {
             while let Some(Ok(request)) = requests.next().await {
                 let Some(sender) = weak.upgrade() else { return };
                 let answers = node.answers(request);
-                node.while_slow().await;
+                node.wait_while_slow().await;
                 for answer in answers {
                     let _ = sender.send(Ok(answer)).await;
                 }
@@ -526,14 +526,14 @@ impl FakeNode {
         vec![response(request.attempt, answer); if twice { 2 } else { 1 }]
     }
 
-    async fn while_slow(&self) {
+    async fn wait_while_slow(&self) {
         let is_slow = || self.cluster.shared.lock().nodes[&self.node].faults.slow;
         super::until("the slowness ends", || (!is_slow()).then_some(())).await;
     }
 
     async fn unary(&self, command: Command) -> Result<Reply, Status> {
         let answer = self.cluster.take(self.node, command);
-        self.while_slow().await;
+        self.wait_while_slow().await;
         match answer {
             Some(Reply::Failed { problem, .. }) => Err(problem.into()),
             Some(answer) => Ok(answer),

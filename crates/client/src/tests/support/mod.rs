@@ -32,7 +32,7 @@ pub async fn within<T>(answer: impl IntoFuture<Output = T>) -> T {
 }
 
 /// Like [`until`], but advances the clock by `step` before each poll.
-pub async fn until_as_time_passes<T>(
+pub async fn advance_clock_until<T>(
     what: &str,
     clock: &ManualClock,
     step: Duration,

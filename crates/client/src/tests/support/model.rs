@@ -47,7 +47,7 @@ impl Model {
             }
         }
         self.claims.retain(|claim| !self.ended.contains_key(&claim.ask.request));
-        self.hand_over();
+        self.grant_to_waiters();
     }
 
     /// The token of the current lease.
@@ -98,7 +98,7 @@ impl Model {
                 deadline: self.now + ask.ttl.as_ms(),
                 wait_until: self.now + ask.wait.as_ms(),
             });
-            self.hand_over();
+            self.grant_to_waiters();
         }
         Ok(self.answer(ask.request).expect("it is there"))
     }
@@ -119,11 +119,11 @@ impl Model {
         let before = self.claims.len();
         self.claims.retain(|claim| claim.ask.request != id);
         self.ended.entry(id).or_insert(EndReason::Cancelled);
-        self.hand_over();
+        self.grant_to_waiters();
         self.claims.len() < before
     }
 
-    fn hand_over(&mut self) {
+    fn grant_to_waiters(&mut self) {
         if self.holder().is_none()
             && let Some(next) = self.claims.first_mut()
         {

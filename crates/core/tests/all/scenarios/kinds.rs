@@ -124,7 +124,7 @@ fn first_step(state: &mut LeaseState, release: &Command) -> (usize, Command) {
     let Answer::ReleasedPart { up_to } = applied.outcomes[0].answer else {
         panic!("{:?}", applied.outcomes)
     };
-    (applied.events.len(), release_rest(release, up_to))
+    (applied.events.len(), continue_forced_release(release, up_to))
 }
 
 #[test]

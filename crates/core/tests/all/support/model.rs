@@ -294,14 +294,14 @@ impl Model {
 
     fn grant_freed_resources(&mut self, events: &mut Vec<Event>) {
         for resource in std::mem::take(&mut self.left) {
-            self.hand_over(&resource, events);
+            self.grant_to_waiters(&resource, events);
         }
         self.left.clear();
     }
 
     /// Grants to the waiters in order, until one cannot be granted. An overdue waiter loses its
     /// place.
-    fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
+    fn grant_to_waiters(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         let first = |model: &Self| {
             model.claims.iter().position(|claim| claim.resource == *resource && claim.waits())
         };

@@ -172,7 +172,10 @@ pub(crate) fn set_note_numbered(who: &str, text: &str, sequence: u64) -> Command
 }
 
 /// The next step of a forced release.
-pub(crate) fn release_rest(release: &Command, up_to: leasehold_types::Revision) -> Command {
+pub(crate) fn continue_forced_release(
+    release: &Command,
+    up_to: leasehold_types::Revision,
+) -> Command {
     let Command::Release { resource, token, work_stopped, .. } = release.clone() else {
         panic!("{release:?} is not a release")
     };

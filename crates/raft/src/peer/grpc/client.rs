@@ -23,13 +23,15 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::handshake::{Challenge, Handshake, nonce};
-use super::{CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, PROOF, REJECTED, STOPPING, get, put};
+use super::{
+    CALL, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REJECTED, STOPPING, get, put,
+};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
 use crate::identity::ClusterIdentity;
 use crate::peer::transport::{
-    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest, Replies,
-    Transport,
+    IdentifiedFuture, IdentifiedResponse, Lane, Messages, PeerFault, PeerLink, PeerReply,
+    PeerRequest, Replies, Transport,
 };
 
 /// Creates the gRPC transport, with one long-lived connection for each peer and lane.
@@ -176,7 +178,7 @@ impl GrpcLink {
         message: M,
         within: Duration,
         make: impl FnOnce(Client, Request<M>) -> F + Send + 'static,
-    ) -> AnswerFuture<T>
+    ) -> IdentifiedFuture<T>
     where
         M: Send + 'static,
         T: Send + 'static,
@@ -198,9 +200,9 @@ impl GrpcLink {
         async move {
             let late = |_| PeerFault::NoAnswer { why: format!("timeout after {within:?}") };
             let response = tokio::time::timeout(within, answer).await.map_err(late)??;
-            let by = get(response.metadata(), FACTS)
+            let by = get(response.metadata(), PEER_INFO)
                 .map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
-            Ok(PeerAnswer { by, reply: response.into_inner() })
+            Ok(IdentifiedResponse { by, reply: response.into_inner() })
         }
         .boxed()
     }
@@ -231,7 +233,7 @@ impl PeerLink for GrpcLink {
         call: pb::Call,
         request: PeerRequest,
         within: Duration,
-    ) -> AnswerFuture<PeerReply> {
+    ) -> IdentifiedFuture<PeerReply> {
         /// Calls a method of the generated client, and wraps its reply in a [`PeerReply`].
         macro_rules! call {
             ($method:ident($message:expr) -> $reply:expr) => {

@@ -27,7 +27,7 @@ const PROOF: &str = "leasehold-proof-bin";
 /// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
 const CALL: &str = "leasehold-call-bin";
 /// Metadata key: the identity of the responding node.
-const FACTS: &str = "leasehold-facts-bin";
+const PEER_INFO: &str = "leasehold-peer-info-bin";
 /// Metadata key: the fault that the peer's handler returned. Errors of the gRPC library itself do
 /// not have it.
 const FAULT: &str = "leasehold-peer-fault";

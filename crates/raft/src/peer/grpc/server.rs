@@ -15,7 +15,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::handshake::{Handshake, nonce};
 use super::{
-    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, PROOF, REFUSAL, REJECTED, STOPPING, get, put,
+    CALL, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REFUSAL, REJECTED, STOPPING, get,
+    put,
 };
 use crate::config::Limits;
 use crate::node::Node;
@@ -97,7 +98,7 @@ impl GrpcPeers {
             log_refusal(caller, &fault);
             if is_member { fault_to_status(fault) } else { refusal() }
         })?;
-        put(response.metadata_mut(), FACTS, &self.handler.facts());
+        put(response.metadata_mut(), PEER_INFO, &self.handler.peer_info());
         Ok(response)
     }
 }

@@ -20,7 +20,7 @@
 //! them on another thread. The other functions never wait for them, because a slow disk must not
 //! stop the heartbeats.
 
-pub(crate) mod facts;
+pub(crate) mod peer_info;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,12 +28,12 @@ use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
 use leasehold_disk::{
-    Admission, AdmitError, DiskFault, PeerMemory, Start, SyncedGroup, check_start,
+    Admission, AdmitError, BootRecord, DiskFault, PeerMemory, SyncedGroup, check_start,
 };
 use leasehold_types::{Address, BadField, Name, NodeId};
 use parking_lot::Mutex;
 
-use self::facts::{is_same_start, parse_start, start_to_facts};
+use self::peer_info::{is_same_start, parse_start, to_peer_info};
 use super::directory::Directory;
 use super::transport::PeerFault;
 use crate::config::Member;
@@ -46,7 +46,7 @@ pub(crate) struct RollbackDetector {
     known: Mutex<PeerStarts>,
     /// Caches the last accepted boot record and synced log position of each peer. A cache hit skips
     /// the check against `known`.
-    accepted: Mutex<BTreeMap<NodeId, (pb::Facts, SyncedGroup)>>,
+    accepted: Mutex<BTreeMap<NodeId, (pb::PeerInfo, SyncedGroup)>>,
     pub(super) directory: Directory,
     failure: Failure,
     save_every: u64,
@@ -62,7 +62,7 @@ struct PeerStarts {
 
 impl PeerStarts {
     /// The latest boot record of each peer except `to`, and its synced log position.
-    fn others(&self, to: NodeId) -> impl Iterator<Item = (NodeId, &Start, u64)> {
+    fn others(&self, to: NodeId) -> impl Iterator<Item = (NodeId, &BootRecord, u64)> {
         let others = self.memory.seen().filter(move |(id, _)| *id != to);
         others.map(|(id, start)| (id, start, self.memory.reached(id).map_or(0, SyncedGroup::get)))
     }
@@ -87,43 +87,44 @@ impl RollbackDetector {
     }
 
     /// Whether this incarnation of a peer was accepted before.
-    pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
+    pub(crate) fn recognises(&self, peer_info: &pb::PeerInfo) -> bool {
         self.accepted
             .lock()
-            .get(&NodeId(facts.node_id))
-            .is_some_and(|(old, _)| is_same_start(old, facts))
+            .get(&NodeId(peer_info.node_id))
+            .is_some_and(|(old, _)| is_same_start(old, peer_info))
     }
 
     /// Like [`Self::verify`], but does not store the peer's identity.
-    pub(crate) fn check(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
-        if self.recognises(facts) {
+    pub(crate) fn check(&self, peer_info: &pb::PeerInfo) -> Result<(), PeerFault> {
+        if self.recognises(peer_info) {
             return Ok(());
         }
-        let (own, peer, start) = (self.own.node_id(), NodeId(facts.node_id), parse_start(facts)?);
+        let (own, peer, start) =
+            (self.own.node_id(), NodeId(peer_info.node_id), parse_start(peer_info)?);
         let is_old = self.known.lock().others(own).any(|(id, seen, reached)| {
             id == peer && *seen != start && check_start(id, seen, reached, &start).is_err()
         });
         // `verify` refuses a node on a copied disk, and persists the evidence.
-        if is_old || peer == own { self.verify(facts) } else { Ok(()) }
+        if is_old || peer == own { self.verify(peer_info) } else { Ok(()) }
     }
 
     /// Refuses a node on a copy of a disk, and adds any other node to the directory. May write to
     /// the disk, unless [`Self::recognises`] returns true.
-    pub(crate) fn verify(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
-        let node_id = NodeId(facts.node_id);
+    pub(crate) fn verify(&self, peer_info: &pb::PeerInfo) -> Result<(), PeerFault> {
+        let node_id = NodeId(peer_info.node_id);
         if node_id == self.own.node_id() {
             let why = "two nodes run on copies of one disk; stop the one that runs on the copy";
             return Err(PeerFault::Rejected { why: why.to_owned() });
         }
         if let Some((old, reached)) = self.accepted.lock().get(&node_id)
-            && is_same_start(old, facts)
+            && is_same_start(old, peer_info)
         {
-            reached.raise(facts.reached);
+            reached.raise(peer_info.reached);
             return Ok(());
         }
-        let (mut known, start) = (self.known.lock(), parse_start(facts)?);
+        let (mut known, start) = (self.known.lock(), parse_start(peer_info)?);
         let member = self
-            .advertised_member(facts)
+            .advertised_member(peer_info)
             .map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
         // If this incarnation of the peer is new, `admit` writes a small file to disk before it
         // returns.
@@ -136,24 +137,24 @@ impl RollbackDetector {
         })?;
         known.starts_version += u64::from(admitted == Admission::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
-            reached.raise(facts.reached);
-            self.accepted.lock().insert(node_id, (facts.clone(), reached));
+            reached.raise(peer_info.reached);
+            self.accepted.lock().insert(node_id, (peer_info.clone(), reached));
         }
         self.directory.record_advertised(
             node_id,
             member,
-            DataVersion::shared_with(facts.data_version),
+            DataVersion::shared_with(peer_info.data_version),
         );
         Ok(())
     }
 
     /// The name and the addresses of a peer. Peers do not send their disk id.
-    fn advertised_member(&self, facts: &pb::Facts) -> Result<Member, BadField> {
+    fn advertised_member(&self, peer_info: &pb::PeerInfo) -> Result<Member, BadField> {
         Ok(Member {
             disk_id: self.own.disk_id,
-            name: Name::new("facts.name", &facts.name)?,
-            client_address: Address::new("facts.client_address", &facts.client_address)?,
-            peer_address: Address::new("facts.peer_address", &facts.peer_address)?,
+            name: Name::new("peer_info.name", &peer_info.name)?,
+            client_address: Address::new("peer_info.client_address", &peer_info.client_address)?,
+            peer_address: Address::new("peer_info.peer_address", &peer_info.peer_address)?,
         })
     }
 
@@ -187,10 +188,9 @@ impl RollbackDetector {
 
     /// The latest boot records of the other members, for a heartbeat to the peer `to`, and the
     /// version of this list. `None` if that peer has this version already (`sent`).
-    pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::Facts>)> {
+    pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::PeerInfo>)> {
         let known = self.known.try_lock().filter(|known| known.starts_version != sent)?;
-        let starts =
-            known.others(to).map(|(id, start, reached)| start_to_facts(id, start, reached));
+        let starts = known.others(to).map(|(id, start, reached)| to_peer_info(id, start, reached));
         Some((known.starts_version, starts.collect()))
     }
 
@@ -220,25 +220,29 @@ impl RollbackDetector {
     }
 
     /// Whether [`Self::record_starts`] may have to write, or to wait for another write.
-    pub(crate) fn has_new_start(&self, reported: &[pb::Facts]) -> bool {
-        reported.iter().any(|facts| {
+    pub(crate) fn has_new_start(&self, reported: &[pb::PeerInfo]) -> bool {
+        reported.iter().any(|peer_info| {
             let Some(known) = self.known.try_lock() else { return true };
             let mut seen = known.memory.seen();
-            !seen.any(|(id, start)| id.0 == facts.node_id && start.incarnation >= facts.incarnation)
+            !seen.any(|(id, start)| {
+                id.0 == peer_info.node_id && start.incarnation >= peer_info.incarnation
+            })
         })
     }
 
     /// Persists the members' boot records that the leader reports. So this node can refuse an old
     /// copy of a member's disk even if it never talked to that member.
-    pub(crate) fn record_starts(&self, reported: &[pb::Facts]) -> Result<(), PeerFault> {
-        for facts in reported.iter().filter(|facts| facts.node_id != self.own.node_id().0) {
-            let start = parse_start(facts)?;
+    pub(crate) fn record_starts(&self, reported: &[pb::PeerInfo]) -> Result<(), PeerFault> {
+        for peer_info in
+            reported.iter().filter(|peer_info| peer_info.node_id != self.own.node_id().0)
+        {
+            let start = parse_start(peer_info)?;
             let mut known = self.known.lock();
-            let heard = known.memory.record_reported_start(NodeId(facts.node_id), start);
+            let heard = known.memory.record_reported_start(NodeId(peer_info.node_id), start);
             if heard.map_err(|fault| self.fail(&fault))? {
                 known.starts_version += 1;
-                self.accepted.lock().remove(&NodeId(facts.node_id));
-                self.directory.record_restart(NodeId(facts.node_id));
+                self.accepted.lock().remove(&NodeId(peer_info.node_id));
+                self.directory.record_restart(NodeId(peer_info.node_id));
             }
         }
         Ok(())

@@ -226,7 +226,7 @@ pub async fn init(nodes: impl Iterator<Item = &Node>) {
 
 /// Builds the call metadata that `from` would send to `to`.
 pub fn call(from: &Node, to: &Member) -> pb::Call {
-    pb::Call { from: Some(from.peer_handler().facts()), to_node_id: to.node_id().0 }
+    pb::Call { from: Some(from.peer_handler().peer_info()), to_node_id: to.node_id().0 }
 }
 
 /// The number of the host where a member of a [`Cluster`] runs.

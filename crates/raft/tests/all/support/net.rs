@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_raft::transport::{
-    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerHandler, PeerLink, PeerReply,
-    PeerRequest, Transport,
+    IdentifiedFuture, IdentifiedResponse, Lane, Messages, PeerFault, PeerHandler, PeerLink,
+    PeerReply, PeerRequest, Transport,
 };
 use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, TokioRuntime, pb};
 use parking_lot::Mutex;
@@ -164,16 +164,16 @@ impl<RT: AsyncRuntime> Link<RT> {
         &self,
         call: pb::Call,
         request: PeerRequest,
-    ) -> Result<PeerAnswer<PeerReply>, PeerFault> {
+    ) -> Result<IdentifiedResponse<PeerReply>, PeerFault> {
         let (net, from, to) = (&self.net, self.from, self.to);
         self.travel(from, to).await;
         let handler = net.handler(to)?;
         let reply = handler.handle(call, request).await;
-        let by = handler.facts();
+        let by = handler.peer_info();
         self.travel(to, from).await;
         net.handler(to)?;
         *net.answers.lock().entry(to).or_default() += 1;
-        reply.map(|reply| PeerAnswer { by, reply })
+        reply.map(|reply| IdentifiedResponse { by, reply })
     }
 
     /// Delivers the items of a stream, each when the path is open.
@@ -200,7 +200,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
         call: pb::Call,
         request: PeerRequest,
         within: Duration,
-    ) -> AnswerFuture<PeerReply> {
+    ) -> IdentifiedFuture<PeerReply> {
         let link = self.clone();
         let (here, there) = (self.from, self.to);
         let request = match request {
@@ -217,7 +217,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
         async move {
             let answer = RT::timeout(within, link.ask(call, request)).await;
             let lost = |_| Err(PeerFault::NoAnswer { why: "lost".to_owned() });
-            let PeerAnswer { by, reply } = answer.unwrap_or_else(lost)?;
+            let IdentifiedResponse { by, reply } = answer.unwrap_or_else(lost)?;
             let reply = match reply {
                 PeerReply::StreamAppend(replies) => {
                     PeerReply::StreamAppend(link.carry(replies, there, here))
@@ -225,7 +225,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
                 PeerReply::Forward(replies) => PeerReply::Forward(link.carry(replies, there, here)),
                 single => single,
             };
-            Ok(PeerAnswer { by, reply })
+            Ok(IdentifiedResponse { by, reply })
         }
         .boxed()
     }

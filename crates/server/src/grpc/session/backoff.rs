@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub(super) const SHORTEST: Duration = Duration::from_millis(5);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The longest pause. It is much shorter than the usual interval between renewals (a third of the
 /// ttl), so a pause does not make a renewal late.
-const LONGEST: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a
 /// little. So a client is throttled even if only half of its requests are refused.
@@ -23,12 +23,12 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub(super) fn on_refusal(&mut self, now: Instant) {
-        self.length = (self.length * 2).clamp(SHORTEST, LONGEST);
+        self.length = (self.length * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         self.until = Some(now + self.length);
     }
 
     pub(super) fn on_success(&mut self) {
-        self.length = self.length.saturating_sub(SHORTEST);
+        self.length = self.length.saturating_sub(BACKOFF_MIN);
     }
 }
 

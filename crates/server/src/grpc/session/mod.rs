@@ -530,7 +530,7 @@ async fn discard(mut inbound: Inbound, replies: &Replies, runtime: &dyn Runtime)
         }
         if items >= ITEMS_PER_TURN {
             let pauses = u32::try_from(items / ITEMS_PER_TURN).unwrap_or(u32::MAX);
-            runtime.sleep(backoff::SHORTEST.saturating_mul(pauses)).await;
+            runtime.sleep(backoff::BACKOFF_MIN.saturating_mul(pauses)).await;
             items = 0;
         }
     }

@@ -26,18 +26,18 @@ use crate::engine::PostgresConfig;
 
 /// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and
 /// a DNS lookup.
-const CONNECT_MAX: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shortest time between two attempts to connect to one server. A new attempt does not end the
 /// earlier ones.
 const ROUND: Duration = Duration::from_secs(3);
 /// How long to wait for a newer primary after the first primary has responded. A quarter of the
 /// primary's connection time is added.
-const OTHERS_MAX: Duration = Duration::from_millis(300);
+const OTHER_SERVERS_TIMEOUT: Duration = Duration::from_millis(300);
 /// After this time without a response, the store checks whether another server has taken over.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const FAILOVER_CHECK_AFTER: Duration = Duration::from_secs(5);
 /// Limits on the probes that detect a pooler. With high latency, the time limit skips most probes.
 const PROBES_MAX: usize = 20;
-const PROBING_MAX: Duration = Duration::from_millis(200);
+const PROBING_TIME_MAX: Duration = Duration::from_millis(200);
 /// PostgreSQL 15 is the oldest tested version.
 const VERSION_MIN: i32 = 150_000;
 
@@ -99,7 +99,7 @@ impl Connector {
                     asked.push(async move { (at, self.connect_to(at).await, sent.elapsed()) });
                 }
             }
-            let mut until = began + CONNECT_MAX.min(ROUND * round);
+            let mut until = began + CONNECT_TIMEOUT.min(ROUND * round);
             while let Ok(Some((at, answer, took))) = timeout_at(until, asked.next()).await {
                 open[at] -= 1;
                 match answer {
@@ -109,7 +109,7 @@ impl Connector {
                     }
                     Ok(new) if best.as_ref().is_none_or(|best| new.timeline > best.timeline) => {
                         if new.timeline >= least.max(1) {
-                            until = Instant::now() + OTHERS_MAX + took / 4;
+                            until = Instant::now() + OTHER_SERVERS_TIMEOUT + took / 4;
                         }
                         best = Some(new);
                     }
@@ -120,7 +120,7 @@ impl Connector {
                 }
             }
             let is_found = best.as_ref().is_some_and(|new| new.timeline >= least);
-            if is_found || asked.is_empty() || began.elapsed() >= CONNECT_MAX {
+            if is_found || asked.is_empty() || began.elapsed() >= CONNECT_TIMEOUT {
                 break;
             }
             warn!("a host in postgres.url has not responded for {:.1?}", began.elapsed());
@@ -169,8 +169,8 @@ impl Connector {
             opened
         };
         begin(&client, READ_ONLY).await?;
-        let facts = client.query_typed_one(&server_info_query(), &[]).await?;
-        let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
+        let server_info = client.query_typed_one(&server_info_query(), &[]).await?;
+        let (version, encoding): (i32, String) = (server_info.get(0), server_info.get(1));
         if version < VERSION_MIN {
             let found = format!("version {}", version / 10_000);
             return Err(ConnectError::Unsupported(found, "PostgreSQL 15 or later"));
@@ -178,7 +178,7 @@ impl Connector {
         if encoding != "UTF8" {
             return Err(ConnectError::Unsupported(format!("the encoding {encoding}"), "UTF8"));
         }
-        if let Some(owner) = facts.get(4) {
+        if let Some(owner) = server_info.get(4) {
             return Err(ConnectError::Superuser(owner));
         }
         let sql = Statements::prepare(&client).await?;
@@ -188,11 +188,12 @@ impl Connector {
         // A dump copies the stored id. The identifiers of the server and of the database
         // distinguish the copy from its original.
         let database_id = number(&state, "database_id");
-        let found = database_id ^ facts.get::<_, i64>(3).unsigned_abs();
+        let found = database_id ^ server_info.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
             return Err(ConnectError::OtherDatabase);
         }
-        let (single, standbys, timeline) = (self.single, state.get("standbys"), number(&facts, 2));
+        let (single, standbys, timeline) =
+            (self.single, state.get("standbys"), number(&server_info, 2));
         Ok(Session {
             client,
             sql,
@@ -227,7 +228,7 @@ impl Connector {
 
     /// After a while, checks whether another server has taken over.
     async fn is_replaced(&self, session: &Session, began: Instant) -> bool {
-        sleep(ANSWER_MAX).await;
+        sleep(FAILOVER_CHECK_AFTER).await;
         warn!(
             waited = ?began.elapsed(),
             "the database does not respond; if commits wait for a standby, start one (see \
@@ -268,7 +269,7 @@ fn server_info_query() -> String {
 /// A busy pooler can escape detection. In that case `explain` points to the pooler when a statement
 /// fails.
 async fn supports_prepared_statements(client: &Client, other: &Client) -> Result<bool, Error> {
-    let (first, until) = (session_of(client).await?, Instant::now() + PROBING_MAX);
+    let (first, until) = (session_of(client).await?, Instant::now() + PROBING_TIME_MAX);
     for _ in 0..PROBES_MAX {
         if session_of(client).await? != first || session_of(other).await? == first {
             // A pooler that manages statements renames them. The driver's names are s0, s1 and so

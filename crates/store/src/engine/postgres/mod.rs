@@ -56,7 +56,7 @@ const ADOPT_TRIES: u32 = 250;
 const SIZES_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long a stopping store waits for the last commits. They can wait forever if no standby
 /// responds.
-const STOP_MAX: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 struct Postgres {
@@ -108,7 +108,7 @@ impl Engine for Postgres {
     }
 
     async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
-        check_numbers(&request)?;
+        check_integer_range(&request)?;
         if let Request::Adopt { .. } = request {
             let adopted = self.run(source, true, |connection| adopt(connection, request)).await;
             return adopted.map_err(Fault::from)?;
@@ -128,13 +128,13 @@ impl Engine for Postgres {
         request: Request,
         stream: &Arc<StreamState>,
     ) -> Result<PendingOutcome, Problem> {
-        check_numbers(&request)?;
+        check_integer_range(&request)?;
         Ok(self.queue.stream(source, request, stream).await?)
     }
 
     async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem> {
         if let Some(raise) = query.raise() {
-            return self.raise_and_read(source, raise, query).await.map(Lookup::Page);
+            return self.raise_mark_and_read(source, raise, query).await.map(Lookup::Page);
         }
         let presented = query.cluster_id.clone();
         let read = self.run(source, false, |session| async move {
@@ -157,7 +157,7 @@ impl Engine for Postgres {
         query: &Arc<Query>,
     ) -> Result<Option<Page>, Problem> {
         let Some(raise) = query.raise() else { return Ok(None) };
-        check_numbers(&raise)?;
+        check_integer_range(&raise)?;
         let (reply, page) = oneshot::channel();
         self.queue.call_and_read(source, raise, Some((query.clone(), reply)))?.outcome().await?;
         Ok(page.await.ok().filter(|page| !page.more || page.entries.len() == query.page_size))
@@ -225,7 +225,7 @@ impl Engine for Postgres {
     }
 
     async fn stop(&self) {
-        if tokio::time::timeout(STOP_MAX, self.queue.close()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.queue.close()).await.is_err() {
             warn!("the database does not respond; clients must retry their last writes");
         }
     }
@@ -233,7 +233,7 @@ impl Engine for Postgres {
 
 impl Postgres {
     /// Raises the high-water mark and reads a large page, in its own transaction.
-    async fn raise_and_read(
+    async fn raise_mark_and_read(
         &self,
         source: Source,
         raise: Request,
@@ -318,7 +318,7 @@ async fn adopt(
 }
 
 /// Refuses numbers that the database cannot store. No cluster grants such tokens.
-fn check_numbers(request: &Request) -> Result<(), BadField> {
+fn check_integer_range(request: &Request) -> Result<(), BadField> {
     for (field, number) in [("token", request.token().get()), ("sequence", request.sequence())] {
         if i64::try_from(number).is_err() {
             return Err(BadField::new(field, number.to_string(), "at most 9223372036854775807"));

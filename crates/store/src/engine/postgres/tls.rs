@@ -109,7 +109,9 @@ impl ServerCertVerifier for Verifier {
                 all,
             )?;
         }
-        if self.checks_name && !fields.common_name.is_some_and(|name| names_host(&name, host)) {
+        if self.checks_name
+            && !fields.common_name.is_some_and(|name| common_name_matches_host(&name, host))
+        {
             verify_server_name(&parsed.map_err(|_| CertificateError::NotValidForName)?, host)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -145,7 +147,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 /// Whether a common name matches the host name. `*` stands for the first label of a DNS name.
-fn names_host(name: &str, host: &ServerName<'_>) -> bool {
+fn common_name_matches_host(name: &str, host: &ServerName<'_>) -> bool {
     match (name.strip_prefix("*."), host) {
         (Some(domain), ServerName::DnsName(host)) => {
             host.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))

@@ -89,7 +89,7 @@ impl Writer {
                 }
                 Err(TransactionError::RolledBack(_)) if jobs.len() > 1 => {
                     requests_max = jobs.len() / 2;
-                    jobs.into_iter().rev().for_each(|job| self.queue.give_back(job));
+                    jobs.into_iter().rev().for_each(|job| self.queue.requeue_front(job));
                 }
                 Err(error) => {
                     let fault = Fault::from(error);
@@ -125,9 +125,9 @@ impl Writer {
                     self.start_lock_wait(job.request.resource());
                 }
                 job.tries += 1;
-                self.queue.give_back(job);
+                self.queue.requeue_front(job);
             }
-            Err(Skip::NoRoom) => self.queue.give_back(job),
+            Err(Skip::NoRoom) => self.queue.requeue_front(job),
         }
     }
 

@@ -98,7 +98,7 @@ impl Writer {
                 let outcome = txn.apply(job.source.caller, &job.request);
                 needs_room = may_shrink && is_disk_full(&outcome);
                 if needs_room {
-                    self.queue.give_back(job);
+                    self.queue.requeue_front(job);
                     break;
                 }
                 sent += job.request.bytes() as u64;

@@ -29,7 +29,7 @@ pub fn all() -> Vec<Mutation> {
         of("an answered grant is seen by no watch", P::S8Definite, drop_grant_event),
         of("a read returns an older holder", P::S9Reads, read_older_holder),
         of("a read finds a held resource free", P::S9Reads, read_free),
-        of("a list omits a held resource", P::S9Reads, list_lacks_one),
+        of("a list omits a held resource", P::S9Reads, drop_listed_lease),
         of("a later waiter is granted first", P::S10Fifo, later_waiter_first),
     ]
 }
@@ -118,7 +118,7 @@ fn refused_acquires(records: &[Record]) -> Vec<(usize, u64, u64, String)> {
     refused.collect()
 }
 
-fn name_holder(record: &mut Record, token: Token) -> bool {
+fn set_reported_holder(record: &mut Record, token: Token) -> bool {
     let Record::Acquire(call) = record else { return false };
     let Outcome::Refused(no) = &mut call.outcome else { return false };
     (no.held_token, no.revision) = (Some(token), None);
@@ -139,7 +139,7 @@ fn held_by_ended_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) ->
     };
     let places = pairs(&refused_acquires(records), &over, after);
     let Some((refused, past)) = pick(places, random) else { return false };
-    name_holder(&mut records[refused.0], past.2)
+    set_reported_holder(&mut records[refused.0], past.2)
 }
 
 /// A refusal reports a lease that was requested only after the refusal.
@@ -163,7 +163,7 @@ fn held_by_future_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -
     };
     let places = pairs(&refused_acquires(records), &later, before);
     let Some((refused, future)) = pick(places, random) else { return false };
-    name_holder(&mut records[refused.0], future.2)
+    set_reported_holder(&mut records[refused.0], future.2)
 }
 
 fn change_one_copy(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
@@ -331,7 +331,7 @@ fn read_free(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     true
 }
 
-fn list_lacks_one(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+fn drop_listed_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let places = records.iter_mut().filter_map(|record| {
         let Record::List(call) = record else { return None };
         let Outcome::Ok(page) = &mut call.outcome else { return None };

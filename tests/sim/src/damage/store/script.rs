@@ -26,14 +26,14 @@ pub(super) struct StoreContents {
 
 impl StoreContents {
     pub(super) fn compare(&self, now: &Self) -> Result<(), String> {
-        for (resource, told) in &self.resources {
-            if now.resources.get(resource) != Some(told) {
+        for (resource, expected) in &self.resources {
+            if now.resources.get(resource) != Some(expected) {
                 let describe = |(entries, mark): &(Vec<Entry>, Mark)| {
                     let entries = entries.iter().map(|entry| (entry.version, entry.token));
                     format!("{mark:?}, versions and tokens {:?}", entries.collect::<Vec<_>>())
                 };
                 let now = now.resources.get(resource).map(describe);
-                return Err(format!("LOST: {resource} was {}, and is {now:?}", describe(told)));
+                return Err(format!("LOST: {resource} was {}, and is {now:?}", describe(expected)));
             }
         }
         match self == now {

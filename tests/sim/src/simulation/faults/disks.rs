@@ -93,7 +93,7 @@ impl World {
         }
         self.reporter.emit(SimEvent::DiskFaultInjected { node: victim });
         let node = self.machines[&victim].node.as_ref();
-        let reached = node.map_or(0, |node| node.peer_handler().facts().reached);
+        let reached = node.map_or(0, |node| node.peer_handler().peer_info().reached);
         self.kill_node(victim, false);
         let seed = self.rng.u64(..);
         let machine = self.machines.get_mut(&victim)?;
@@ -206,7 +206,7 @@ impl World {
             (machine.disk, machine.disk_id, machine.is_excluded) = (disk, disk_id, false);
             // Clear the faults here, because their scheduled repair was applied to the other disk.
             machine.disk.set_capacity(None);
-            machine.disk.forget_faults();
+            machine.disk.cancel_pending_faults();
         }
         self.schedule_in(Duration::from_millis(200), Action::StartNode(id));
     }

@@ -139,7 +139,7 @@ impl World {
         self.network.set_conditions(NetworkConditions::ideal());
         for id in 1..=self.plan.nodes {
             self.machines[&id].disk.set_capacity(None);
-            self.machines[&id].disk.forget_faults();
+            self.machines[&id].disk.cancel_pending_faults();
             self.wake_up(Host::Node(id));
             self.slew(Host::Node(id), 0);
             if self.machines[&id].saved_disk.is_some() && self.machines[&id].is_excluded {
@@ -151,7 +151,7 @@ impl World {
             self.wake_up(Host::Client(id));
             self.slew(Host::Client(id), 0);
         }
-        self.store.file.forget_faults();
+        self.store.file.cancel_pending_faults();
         self.start_store();
     }
 

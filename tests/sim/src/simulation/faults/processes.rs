@@ -81,7 +81,7 @@ impl World {
         let machine = &self.machines[&id];
         let (pid, node) = (machine.pid?, machine.node.clone()?);
         process::spawn_in(pid, async move {
-            node.hand_over_leadership().await;
+            node.transfer_leadership().await;
         });
         Some(format!("away from node {id}"))
     }

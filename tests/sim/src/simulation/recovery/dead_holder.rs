@@ -55,7 +55,7 @@ impl World {
                 return Err(new_violation("L1 a cluster finds a leader", what));
             }
             if elections && true_time() >= hand_over_at {
-                self.hand_over();
+                self.transfer_leadership();
                 hand_over_at = true_time() + self.election_interval();
             }
             let changes = self.leaderships() - changes_before;
@@ -97,11 +97,11 @@ impl World {
         self.plan.timing.election_max * 3
     }
 
-    fn hand_over(&mut self) {
+    fn transfer_leadership(&mut self) {
         let Some(leader) = self.leader() else { return };
         if let Some(pid) = self.machines[&machine_of(leader.own())].pid {
             process::spawn_in(pid, async move {
-                leader.hand_over_leadership().await;
+                leader.transfer_leadership().await;
             });
         }
     }

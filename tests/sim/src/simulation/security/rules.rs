@@ -23,7 +23,7 @@ const PATTERNS: [&str; 8] =
 /// Number of random rules in a file.
 const RULES: u64 = 8;
 /// The lifetime of a rule, in versions of the file.
-const RULE_STAYS: u64 = 3;
+const RULE_LIFETIME_VERSIONS: u64 = 3;
 
 pub(super) fn principal(client: u64) -> String {
     let hostile = HOSTILE.iter().find(|(id, _)| *id == client);
@@ -60,7 +60,7 @@ struct Rule {
 impl AccessModel {
     pub(super) fn new(seed: u64, version: u64) -> Self {
         let rule = |place: u64| {
-            let age = (version + place) / RULE_STAYS;
+            let age = (version + place) / RULE_LIFETIME_VERSIONS;
             let mut rng = random::stream(seed, &format!("rule {place} {age}"));
             let mut principal = PATTERNS[rng.usize(..PATTERNS.len())];
             // Hostile clients may see the resources of the honest ones, but never change them.

@@ -91,9 +91,9 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
     let mut restored = LeaseState::restore(&state.snapshot()).map_err(|bad| bad.to_string())?;
     let reads = |state: &LeaseState| {
         let resources = state.list("", None, usize::MAX);
-        let crowd = |name: &str| state.resource_claims(name, usize::MAX);
-        let crowds: Vec<_> = resources.iter().map(|one| crowd(one.resource.as_str())).collect();
-        (state.snapshot(), resources, crowds, state.ended_len())
+        let claims_of = |name: &str| state.resource_claims(name, usize::MAX);
+        let claims: Vec<_> = resources.iter().map(|one| claims_of(one.resource.as_str())).collect();
+        (state.snapshot(), resources, claims, state.ended_len())
     };
     if reads(&restored) != reads(&state) {
         return Err("the restored state differs from the original".to_owned());

@@ -1,4 +1,4 @@
-//! `leasehold-sim crowd`: load tests with more concurrent leases, writes and events than fit in any
+//! `leasehold-sim load`: load tests with more concurrent leases, writes and events than fit in any
 //! message, batch or queue.
 
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ Exit codes:
   2  invalid arguments, or the JSON file cannot be written
 
 Examples:
-  leasehold-sim crowd
-  leasehold-sim crowd --sizes 17,1025")]
-pub(crate) struct CrowdArgs {
+  leasehold-sim load
+  leasehold-sim load --sizes 17,1025")]
+pub(crate) struct LoadArgs {
     /// Numbers of leases. By default, each is just above a limit of the production code
     #[arg(long, value_delimiter = ',', default_values_t = [17, 65, 257, 1_025, 4_097, 5_001])]
     sizes: Vec<usize>,
@@ -33,7 +33,7 @@ pub(crate) struct CrowdArgs {
 /// The number of concurrent leases in the churn test.
 const CHURN_LEASES: usize = 65;
 
-pub(crate) fn run(args: &CrowdArgs) -> ExitCode {
+pub(crate) fn run(args: &LoadArgs) -> ExitCode {
     let mut passed = 0;
     let mut judge = |what: String, outcome: Result<(), CheckError>| {
         match &outcome {
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &CrowdArgs) -> ExitCode {
     if !all_passed {
         return ExitCode::from(1);
     }
-    match stats::write(args.json.as_deref(), &json!({ "crowds": passed })) {
+    match stats::write(args.json.as_deref(), &json!({ "load_tests": passed })) {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(2),
     }

@@ -8,17 +8,17 @@ use crate::members::Address;
 use crate::names::{Holder, ResourceName};
 use crate::numbers::FencingToken;
 use crate::refusal::{EndReason, HeldBy};
-use crate::table::{Fact, Facts, FindFact};
+use crate::table::{Metadata, MetadataField, MetadataLookup};
 
 /// Encodes each of these types as a single metadata entry, using `Display`.
-macro_rules! text_facts {
+macro_rules! text_fields {
     ($($type:ty => $read:expr),* $(,)?) => {
-        $(impl Fact for $type {
-            fn write(&self, name: &'static str, facts: &mut Facts) {
-                facts.push((name, self.to_string()));
+        $(impl MetadataField for $type {
+            fn write(&self, name: &'static str, metadata: &mut Metadata) {
+                metadata.push((name, self.to_string()));
             }
 
-            fn read(name: &str, find: &FindFact<'_>) -> Option<Self> {
+            fn read(name: &str, find: &MetadataLookup<'_>) -> Option<Self> {
                 let read: fn(String) -> Option<Self> = $read;
                 find(name).and_then(read)
             }
@@ -26,7 +26,7 @@ macro_rules! text_facts {
     };
 }
 
-text_facts! {
+text_fields! {
     String => Some,
     Cow<'static, str> => |text| Some(text.into()),
     u64 => |text| text.parse().ok(),
@@ -39,32 +39,32 @@ text_facts! {
 }
 
 /// Encodes each of these structs as one metadata entry per field, keyed by the field's name.
-macro_rules! struct_facts {
+macro_rules! struct_fields {
     ($($type:ident { $($field:ident),* })*) => {
-        $(impl Fact for $type {
-            fn write(&self, _: &'static str, facts: &mut Facts) {
-                $(self.$field.write(stringify!($field), facts);)*
+        $(impl MetadataField for $type {
+            fn write(&self, _: &'static str, metadata: &mut Metadata) {
+                $(self.$field.write(stringify!($field), metadata);)*
             }
 
-            fn read(_: &str, find: &FindFact<'_>) -> Option<Self> {
-                Some(Self { $($field: Fact::read(stringify!($field), find)?,)* })
+            fn read(_: &str, find: &MetadataLookup<'_>) -> Option<Self> {
+                Some(Self { $($field: MetadataField::read(stringify!($field), find)?,)* })
             }
         })*
     };
 }
 
-struct_facts! {
+struct_fields! {
     HeldBy { holder, token, held_for_ms, ends_in_ms, queue_length }
     LimitReached { name, limit, unit, per_caller }
 }
 
 /// An optional value is only a hint, so an invalid one reads as `None`.
-impl<F: Fact> Fact for Option<F> {
-    fn write(&self, name: &'static str, facts: &mut Facts) {
-        self.iter().for_each(|value| value.write(name, facts));
+impl<F: MetadataField> MetadataField for Option<F> {
+    fn write(&self, name: &'static str, metadata: &mut Metadata) {
+        self.iter().for_each(|value| value.write(name, metadata));
     }
 
-    fn read(name: &str, find: &FindFact<'_>) -> Option<Self> {
+    fn read(name: &str, find: &MetadataLookup<'_>) -> Option<Self> {
         Some(F::read(name, find))
     }
 }

@@ -206,7 +206,7 @@ impl Scenario {
         let client =
             |id| lease_client(&format!("client-{id}"), NODES, &connector(id), &clocks(), &ids(id));
         Self {
-            names: (0..size).map(|number| format!("crowd/{number}")).collect(),
+            names: (0..size).map(|number| format!("load/{number}")).collect(),
             network: network.clone(),
             nodes,
             disks,

@@ -58,7 +58,7 @@ impl Scenario {
 
     async fn run_round(&self, round: u64) -> Outcome<()> {
         let size = self.names.len();
-        let mut watch = expect_fast("a watch", self.watcher.watch("crowd/", None)).await?;
+        let mut watch = expect_fast("a watch", self.watcher.watch("load/", None)).await?;
         let began = watch.started_after();
         let mut events = Vec::new();
 
@@ -80,7 +80,7 @@ impl Scenario {
         expect_fast("a release by another client", self.callers[0].clone().release(release))
             .await?;
         expect_fast("a lost lease", async { Ok::<_, CheckError>(taken.lost().await) }).await?;
-        let listing = expect_fast("a list", self.watcher.list("crowd/")).await?;
+        let listing = expect_fast("a list", self.watcher.list("load/")).await?;
         let held =
             listing.resources.iter().filter(|one| one.lease.is_some() && one.queue_length == 1);
         if held.count() != size {
@@ -190,7 +190,7 @@ impl Scenario {
         ProcessRuntime::sleep(LATENCY_MAX).await;
         let mut again = Vec::new();
         let mut watch =
-            expect_fast("a second watch", self.watcher.watch("crowd/", Some(start))).await?;
+            expect_fast("a second watch", self.watcher.watch("load/", Some(start))).await?;
         read(&mut watch, &mut again, EventKind::Released, 3 * self.names.len()).await?;
         // A node corrects the time of an event when a later batch arrives with less delay.
         let is_same = |(again, first): (&WatchEvent, &WatchEvent)| {
