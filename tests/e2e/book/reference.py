@@ -69,16 +69,22 @@ def errors():
 
 
 def limits():
-    constants = re.findall(r"(?m)((?:^///.*\n)+)pub const \w+_MAX: usize = ([\d_]+)(?: << (\d+))?;", TYPES_SOURCE)
-    yield markdown_table(["Limit", "Value"], [[uncomment(about)[0], f"{int(base) << int(shift or 0):,}"] for about, base, shift in constants])
+    constants = re.findall(r"(?m)((?:^///.*\n)+)pub const (\w+_MAX): usize = ([\d_]+)(?: << (\d+))?;", TYPES_SOURCE)
+    factors = {"KIB": 1 << 10, "MIB": 1 << 20} | {name: int(base) << int(shift or 0) for _, name, base, shift in constants}
+    assert len(constants) == len(re.findall(r"(?m)^pub const \w+_MAX:", TYPES_SOURCE)), "cannot parse a limit in crates/types"
+    yield markdown_table(["Limit", "Value"], [[uncomment(about)[0], f"{factors[name]:,}"] for about, name, *_ in constants])
 
     yield "## Fixed limits of the servers"
     rows = []
     for group, server in {"node_limits! {": "node", "OF_NODES:": "node", "OF_STORES:": "store", "OF_PORTS:": "both"}.items():
         table = (ROOT / "crates/limits/src/table.rs").read_text().split(group)[1].split("\n}")[0]
-        for name, value, unit in re.findall(r'(\w+_max) = ([1-9][^,]*|MIB),\s+"(.*)", \w+;', table):
-            number = math.prod({"KIB": 1 << 10, "MIB": 1 << 20}.get(factor) or int(factor) for factor in value.split(" * "))
-            rows.append([f"`{name}`", server, f"{number:,} {unit}"])
+        entries = re.findall(r'(\w+_max) = ([^,]+),\s+"(.*)", \w+([,;])', table)
+        assert len(entries) == table.count("_max = "), f"cannot parse a limit in {group}"
+        for name, value, unit, end in entries:
+            # A configurable limit continues with its range. A limit of 0 gets its value at run time.
+            if end == ";" and value != "0":
+                number = math.prod(factors.get(factor) or int(factor) for factor in value.split(" * "))
+                rows.append([f"`{name}`", server, f"{number:,} {unit}"])
     yield markdown_table(["Name", "Server", "Value"], rows)
 
 
