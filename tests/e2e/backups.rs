@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::timing::{stable_cluster_with, status};
+use crate::harness::timing::{stable_cluster_with, status, wait_for_status};
 use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text};
 use crate::operators::metrics::scrape;
 
@@ -66,16 +66,20 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
 async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful_backup() {
     let cluster = start().await;
     let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");
-    let [old, future, newest, foreign] = [2001, 2998, 2999, 2000].map(|it| name("store", it));
+    // Many files in a shuffled order, so that no file system lists them by age. Most are dated in
+    // the future.
+    let mut old = Vec::from_iter((0..20).map(|at| name("store", 2001 + at * 7 % 20 * 50)));
+    let (files, foreign) = (old.join(" "), name("store", 2000));
+    old.sort();
     let script = format!(
         "mkdir all; cd all; leasehold cluster backup . >&2; echo mine > {foreign}
-         leasehold data backup - | tee {old} {future} {newest} > store-1.backup; ls"
+         leasehold data backup - | tee {files} > store-1.backup; ls"
     );
     let before = sh(&cluster, 0, &script);
     sh(&cluster, 1, "leasehold data backup all --keep 1 --cluster-id another");
     sh(&cluster, 2, "leasehold data backup absent --keep 1");
-    let after = sh(&cluster, 0, "leasehold data backup all --keep 2 >&2; ls all");
-    assert_eq!(Vec::from_iter(before.lines().filter(|it| !after.contains(it))), [old, future]);
+    let after = sh(&cluster, 0, "leasehold data backup all --keep 11 >&2; ls all");
+    assert_eq!(Vec::from_iter(before.lines().filter(|it| !after.contains(it))), old[..10]);
     assert_eq!(after.lines().filter(|it| !before.contains(it)).count(), 1);
 }
 
@@ -97,6 +101,28 @@ async fn a_backup_from_a_restarted_node_without_a_quorum_includes_its_last_entry
     cluster.start_wiped(survivor);
     let script = format!("cat saved | {cli} restore - {nodes} --grace-period 0s; {cli} set");
     assert!(sh(&cluster, 0, &script).contains("ttl_max = 7h"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_backup_comes_from_the_most_up_to_date_survivor() {
+    // Two of five nodes cannot elect a leader, so the stale node cannot catch up.
+    let mut cluster = Cluster::start(5).await;
+    let leader = cluster.wait_for_leader().await;
+    let [stale, current, lost @ ..] = [1, 2, 3, 4, 0].map(|at| (leader + at) % 5);
+    wait_for_status(&cluster, stale, |it| it.applied_index > 0).await;
+    cluster.terminate(stale);
+    sh(&cluster, 0, "leasehold acquire newest --ttl 1h --timeout 1m");
+    wait_for_status(&cluster, current, |it| it.claims == 1).await;
+    for node in lost {
+        cluster.kill(node);
+    }
+    cluster.start_node(stale);
+    status(&cluster, stale).await;
+    for order in [[stale, current], [current, stale]] {
+        let nodes = order.map(|it| cluster.address(it)).join(",");
+        let script = format!("leasehold cluster backup --local - --timeout 1m --endpoints {nodes}");
+        assert!(sh(&cluster, 0, &script).contains("newest"));
+    }
 }
 
 /// A proxy that forwards 80 KiB a second from the store, and stalls after `bytes_max`.

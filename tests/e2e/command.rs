@@ -86,6 +86,24 @@ async fn the_data_commands_are_fenced() {
     assert_eq!(code(&run(&["data", "delete", "r", "k", "--token", "4"]).await), 73);
     assert_eq!(code(&run(&["data", "delete", "r", "k", "--token", "5"]).await), 0);
     assert_ne!(code(&run(&["data", "get", "r", "k"]).await), 0, "there is nothing to print");
+
+    let data = async |line: &str| {
+        run(&Vec::from_iter(["data", "--timeout=1m"].into_iter().chain(line.split(' ')))).await
+    };
+    for (line, expected) in [
+        ("put r k a --token 5 --if-version 0", 0),
+        ("put r k b --token 5 --if-version 0", 1),
+        ("append r k c --token 5 --if-version 0", 1),
+        ("delete r k --token 5 --if-version 0", 1),
+        ("get r k --token 6", 0),
+        ("append r k d --token 5", 73),
+        ("list r --token 7", 0),
+        ("append r k e --token 6", 73),
+        ("append r k f --token 7", 0),
+    ] {
+        assert_eq!(code(&data(line).await), expected, "{line}");
+    }
+    assert_eq!(text(&data("get r k").await), "af");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -31,6 +32,9 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
         let mut after = files(directory);
         for (name, content) in before {
             assert!(after.remove(&name) == Some(content), "{arguments} changed {name}");
+        }
+        for name in after.keys() {
+            assert_eq!(fs::metadata(directory.join(name)).unwrap().mode() & 0o777, 0o600, "{name}");
         }
         let pairs = new
             .split_whitespace()

@@ -313,11 +313,12 @@ async fn a_command_receives_its_slot_number_and_can_write_only_to_its_own_resour
             echo $LEASEHOLD_SLOT $LEASEHOLD_FENCED_AS
             leasehold data put $LEASEHOLD_FENCED_AS key value
             leasehold data put pool key value || echo $?
+            leasehold data put other key value || echo $?
             leasehold set-note pool busy
             leasehold lock inner -- printenv LEASEHOLD_SLOT || echo none'
         leasehold lock file --shared -- leasehold data put file key value || echo $?
         leasehold data get 'pool#1' key"#;
-    assert_eq!(shell(&cluster, script).await, "1 pool#1\n2\nnone\n2\nvalue");
+    assert_eq!(shell(&cluster, script).await, "1 pool#1\n2\n2\nnone\n2\nvalue");
 }
 
 #[tokio::test]
@@ -458,6 +459,10 @@ async fn once_records_only_successful_jobs_and_requires_a_reachable_store() {
         leasehold lock job -- leasehold data delete job once/
         leasehold once job -- echo again"#;
     assert_eq!(shell(&cluster, script).await, "1\nran\ntuesday\nagain");
+    // The job succeeds, but the store refuses the completion record.
+    let job = "leasehold data fence late --token $((LEASEHOLD_TOKEN + 1)) && echo ran";
+    let script = format!("leasehold once late -- sh -c '{job}' || echo $?");
+    assert_eq!(shell(&cluster, &script).await, "ran\n73");
     cluster.kill_store();
     assert_eq!(
         shell(&cluster, "leasehold --timeout 2s once new -- echo ran || echo $?").await,

@@ -365,6 +365,7 @@ async fn an_interrupted_replace_with_duplicate_member_names_can_be_completed() {
         let members = tokio::time::timeout(TIMEOUT, steps).await.unwrap();
         assert_eq!(members.iter().filter(|member| member.name == "node-1").count(), 2);
 
+        assert_usage_error(&cluster, &["remove", "node-1"], "several members").await;
         run_ok(&cluster, &["transfer-leader"]).await;
         if !new_votes {
             let error = run_failing(&cluster, &["add", cluster.address(new)]).await;

@@ -116,6 +116,9 @@ async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
     let slot = acquire(&cluster, "order/pool --slots 2 --holder ann").await;
     assert!(run(&cluster, 1, &fence("order/pool#0", slot)).await.contains("data prune"));
     acquire(&cluster, "order/pool --slots 2").await;
+    for younger in ["order/a", "order/z"] {
+        acquire(&cluster, younger).await;
+    }
 
     run(&cluster, 2, "data prune order/pool#").await;
     let pruned = run(&cluster, 0, "data prune order/").await;
@@ -133,4 +136,21 @@ async fn reset_mark_fails_if_the_floor_still_refuses_the_newest_token() {
         Options { store_config: format!("floor = {}", 1_u64 << 62), ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;
     assert!(run(&cluster, 73, "data reset-mark job").await.contains("too small"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reset_mark_fails_if_the_mark_changes_while_it_acquires_the_lease() {
+    let cluster = Cluster::start(1).await;
+    let token = acquire(&cluster, "job").await;
+    let fence = |ahead| format!("data fence job --token {}", token + ahead);
+    run(&cluster, 0, &fence(100)).await;
+    let raise_mark = async {
+        wait_for_status(&cluster, 0, |status| status.claims == 2).await;
+        run(&cluster, 0, &fence(200)).await;
+        run(&cluster, 0, &format!("release job --token {token}")).await;
+    };
+    let reset = cluster.cli(&["data", "reset-mark", "job", "--timeout=2m", "--output=json"]);
+    let (reset, ()) = tokio::join!(reset, raise_mark);
+    assert!(String::from_utf8_lossy(&reset.stderr).contains("MARK_CHANGED"), "{reset:?}");
+    run(&cluster, 73, &fence(199)).await;
 }

@@ -232,6 +232,15 @@ mod tests {
     }
 
     #[test]
+    fn only_rules_with_the_principal_and_the_permission_contribute_resources() {
+        let rules = Rules::read(FILE.as_bytes()).expect("valid");
+        let of =
+            |name| rules.resources_of(&Principal::new(name).expect("a name"), Permission::Hold);
+        assert_eq!(of("bearer:ci"), ["reports", "billing/"]);
+        assert!(of("cn:operator").is_empty());
+    }
+
+    #[test]
     fn a_bearer_token_is_looked_up_by_its_hash() {
         let rules = Rules::read(FILE.as_bytes()).expect("valid");
         assert_eq!(

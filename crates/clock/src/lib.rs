@@ -109,6 +109,9 @@ mod tests {
         let (earlier, slewed) = (reading(0, 0, 0), reading(1_080, 1_000, 1_080));
         assert_eq!(slewed.leader_elapsed_since(&earlier), Duration::from_millis(1_000));
         assert_eq!(slewed.holder_elapsed_since(&earlier), Duration::from_millis(1_080));
+        let slowed = reading(920, 1_000, 920);
+        assert_eq!(slowed.leader_elapsed_since(&earlier), Duration::from_millis(920));
+        assert_eq!(slowed.holder_elapsed_since(&earlier), Duration::from_secs(1));
     }
 
     #[test]
@@ -116,6 +119,8 @@ mod tests {
         let (earlier, woken) = (reading(0, 0, 0), reading(10, 10, 60_010));
         assert_eq!(woken.leader_elapsed_since(&earlier), Duration::from_millis(10));
         assert_eq!(woken.holder_elapsed_since(&earlier), Duration::from_millis(60_010));
+        let slowed = reading(9, 10, 60_009);
+        assert_eq!(slowed.holder_elapsed_since(&earlier), Duration::from_millis(60_010));
     }
 
     #[test]

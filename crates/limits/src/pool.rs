@@ -186,6 +186,17 @@ mod tests {
     }
 
     #[test]
+    fn a_caller_at_its_limit_evicts_its_own_sessions_and_a_new_caller_evicts_others() {
+        let pool = Pool::new(SESSIONS.with(4), STREAMS_PER_CLIENT);
+        let mut permits = [1, 1, 2, 2].map(|caller| pool.take(source(caller, caller)));
+        let mut newly_evicted = || permits.each_mut().map(|it| it.evicted.try_recv().is_ok());
+        let _third = pool.take(source(2, 2));
+        assert_eq!(newly_evicted(), [false, false, true, false]);
+        let _first = pool.take(source(3, 3));
+        assert_eq!(newly_evicted(), [true, false, false, false]);
+    }
+
+    #[test]
     fn a_flooding_connection_evicts_only_its_own_sessions() {
         for flooder in [source(1, 2), source(2, 2)] {
             let pool = Pool::new(SESSIONS.with(10), STREAMS_PER_CLIENT);

@@ -135,6 +135,18 @@ mod tests {
     }
 
     #[test]
+    fn a_dropped_permit_returns_all_its_items_to_the_share_or_to_the_reserve() {
+        let quota = Quota::new(WATCHES.with(1_000), STREAMS_PER_CLIENT);
+        let take = |is_holder| quota.take(Caller::from_number(1), is_holder, 3).ok();
+        let mut ordinary: Vec<_> = std::iter::from_fn(|| take(false)).collect();
+        let mut reserved: Vec<_> = std::iter::from_fn(|| take(true)).collect();
+        reserved.pop();
+        assert!(take(false).is_none() && take(true).is_some());
+        ordinary.pop();
+        assert_eq!(quota.usage().1, 3 * (ordinary.len() + reserved.len()));
+    }
+
+    #[test]
     fn eight_callers_cannot_exhaust_the_quota_and_lease_holders_have_a_reserve() {
         let quota = Quota::new(WATCHES.with(1_000), STREAMS_PER_CLIENT);
         let take = |caller, is_holder| quota.take(Caller::from_number(caller), is_holder, 1).ok();

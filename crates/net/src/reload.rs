@@ -213,6 +213,17 @@ mod tests {
         assert_eq!(*value.get(), "new");
     }
 
+    #[test]
+    fn an_error_hides_a_secret_that_was_given_instead_of_a_file_name() {
+        let is_shown = |name: &str| {
+            with_causes(&contents_of(&[name.into()]).expect_err("no file")).contains(name)
+        };
+        for secret in [&"a1".repeat(16), "-----BEGIN KEY", "postgres://ann:word@host", "c2Vj/w=="] {
+            assert!(!is_shown(secret), "{secret}");
+        }
+        assert!(is_shown("/no/such/directory/of/leasehold/token"));
+    }
+
     /// Each case starts with two files that contain `1`. Each step rewrites or deletes one file.
     /// The cases run concurrently, because a step takes two seconds.
     #[tokio::test]

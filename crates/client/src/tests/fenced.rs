@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
@@ -34,8 +34,14 @@ async fn fixture() -> Fixture {
 
 #[tokio::test]
 async fn writes_include_the_token_the_cluster_id_and_a_sequence_starting_at_one() {
-    let Fixture { store, client, guard, .. } = fixture().await;
-    let fenced = client.fenced(&guard);
+    let Fixture { store, address, guard, .. } = fixture().await;
+    // The cluster id of the lease overrides the configured one.
+    let config = StoreConfig {
+        endpoints: vec![address],
+        cluster_id: "other".into(),
+        ..StoreConfig::default()
+    };
+    let fenced = StoreClient::with_config(config).unwrap().fenced(&guard);
     let written = within(fenced.put("k", "a")).await.unwrap();
     assert_eq!((written.mark.token, written.mark.sequence), (1, 1));
     within(fenced.append("k", "b")).await.unwrap();
@@ -269,6 +275,28 @@ async fn writes_are_not_sent_after_the_lease_is_lost() {
     assert_eq!(within(fenced.get("k")).await, Err(lost.clone()));
     assert_eq!(within(fenced.list("")).await, Err(lost));
     assert!(store.log().is_empty());
+}
+
+#[tokio::test]
+async fn once_does_not_start_its_work_with_a_stale_token_or_a_lease_lost_during_the_read() {
+    let Fixture { store, client, guard, clock, .. } = fixture().await;
+    let fenced = client.fenced(&guard);
+    let once = || within(fenced.once::<(), Error>("today", async { panic!("the work started") }));
+    store.raise_mark(7);
+    assert!(matches!(once().await, Err(Error::Store(StoreRefusal::StaleToken { .. }))));
+    store.raise_mark(0);
+    // `join` polls in order, so the read starts before the suspend.
+    let (result, ()) = join(once(), async { clock.suspend(TTL) }).await;
+    assert_eq!(result, Err(Error::Lost(LostReason::BoundPassed)));
+}
+
+#[tokio::test]
+async fn once_retries_its_record_even_if_the_lease_was_lost_during_the_work() {
+    let Fixture { store, client, guard, .. } = fixture().await;
+    let fenced = client.fenced(&guard);
+    store.inject_faults([WriteFault::NotAppliedOutcomeUnknown]);
+    assert_eq!(within(fenced.once("today", guard.abandon())).await, Ok(Some(())));
+    assert_eq!(store.value(), "done");
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{ManualClock, advance_clock_until, client, ms, until, within};
 use crate::lease::message::{Command, Reply};
 use crate::{Error, LeaseState, LostReason};
+use futures_util::FutureExt;
 use leasehold_clock::Clock;
 use leasehold_types::{
     Acquire, Caller, EndReason, Fault, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
@@ -101,7 +102,8 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let stopping = ["release", "release the set", "by token with", "by id with", "unused"];
-    let others = ["abandon", "drop", "drop the set", "lost", "by token", "by id"];
+    let others =
+        ["abandon", "abandon the set", "drop", "drop the set", "lost", "by token", "by id"];
     for way in stopping.into_iter().chain(others) {
         for kind in ["exclusive", "shared", "slot"] {
             let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
@@ -118,6 +120,7 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 "abandon" => within(one().await.abandon()).await.unwrap(),
                 "drop" => drop(one().await),
                 "release the set" => within(within(all).await.unwrap().release()).await.unwrap(),
+                "abandon the set" => within(within(all).await.unwrap().abandon()).await.unwrap(),
                 "drop the set" => drop(within(all).await.unwrap()),
                 "lost" => {
                     let lost = one().await;
@@ -164,6 +167,19 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
 }
 
 #[tokio::test]
+async fn a_lease_set_applies_max_hold_and_stops_when_any_of_its_leases_ends() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let all = client(cluster.endpoints(), &clock).acquire_all(["a", "b", "c"]);
+    let set = within(all.ttl(TTL).max_hold(STEP)).await.unwrap();
+    let state = || (set.check(), set.should_stop(), set.notice().now_or_never().is_some());
+    assert_eq!(state(), (Ok(()), false, false));
+    within(set[1].end(true)).await.unwrap();
+    assert_eq!(state(), (Err(LostReason::Released), true, true));
+    clock.advance(STEP);
+    assert!(set[0].should_stop() && set[2].should_stop());
+}
+
+#[tokio::test]
 async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let campaign = client(cluster.endpoints(), &clock).campaign("r");
@@ -196,6 +212,15 @@ async fn a_release_that_fails_is_retried() {
     cluster.lead(1);
     advance_clock_until("the release", &clock, STEP, || some_if(release.is_finished())).await;
     within(release).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn an_acquire_that_is_dropped_before_the_session_receives_it_is_never_sent() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    assert!(client.acquire("dropped").into_future().now_or_never().is_none());
+    within(within(client.acquire("later")).await.unwrap().release()).await.unwrap();
+    assert_eq!(cluster.grants("dropped"), 0);
 }
 
 #[tokio::test]

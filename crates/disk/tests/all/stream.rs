@@ -121,6 +121,24 @@ fn a_reserved_record_kind_is_refused_and_the_stream_stays_usable() {
 }
 
 #[test]
+fn an_oversized_payload_is_refused_before_anything_is_written() {
+    let disk = FakeDisk::new(1);
+    let (mut stream, _, _) = open(&disk);
+    let writes = disk.writes();
+    // The zeros need no physical memory, because nothing reads them.
+    let payload = Bytes::from(vec![0; RecordStream::PAYLOAD_BYTES_MAX + 1]);
+    let group = [RecordRef { kind: 7, payload: b"a" }, RecordRef { kind: 7, payload: &payload }];
+    let summary = OwnedRecord { kind: 9, payload: payload.clone() };
+    for (records, summary) in [(&group[..], vec![]), (&group[..1], vec![summary])] {
+        let refused = stream.append_group(records, || summary, false).unwrap_err();
+        assert!(matches!(refused, AppendError::OutOfBounds { field: "payload length", .. }));
+    }
+    assert_eq!(disk.writes(), writes);
+    append(&mut stream, &["b"], false);
+    assert_eq!(payloads(&open(&disk).1), ["b"]);
+}
+
+#[test]
 fn a_failed_fsync_is_permanent_and_never_retried() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);

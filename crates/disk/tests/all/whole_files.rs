@@ -355,6 +355,8 @@ fn a_disk_copied_from_a_running_node_stays_refused_even_if_its_log_grows() {
     memory.admit(NodeId(2), open(&disk, 10)).unwrap();
     let copy = disk.image();
     memory.reached(NodeId(2)).unwrap().raise(25);
+    // A delayed message reports an older record group.
+    memory.reached(NodeId(2)).unwrap().raise(12);
     assert!(memory.is_persist_due(NodeId(2), 15) && !memory.is_persist_due(NodeId(2), 16));
 
     let reported = open(&copy, 24);

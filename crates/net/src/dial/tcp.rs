@@ -239,6 +239,8 @@ pub(crate) mod tests {
             }
         };
         timeout(TIMEOUT, moves).await.unwrap();
+        let known = DnsEntry::for_host("moving").cached_addresses();
+        assert_eq!(known, [SocketAddr::from(([127, 0, 0, 2], 0))], "the old address is dropped");
     }
 
     #[tokio::test]

@@ -346,6 +346,14 @@ mod tests {
     }
 
     #[test]
+    fn a_storage_fault_or_an_unknown_fault_of_the_leader_means_an_unknown_outcome() {
+        let storage = fault_to_wire(&Fault::Storage { why: "full".to_owned() });
+        for fault in [pb::ForwardFault { reason: "NEWER".to_owned(), ..storage.clone() }, storage] {
+            assert!(matches!(fault_from_wire(&fault), Fault::OutcomeUnknown { .. }), "{fault:?}");
+        }
+    }
+
+    #[test]
     fn non_contiguous_entries_are_refused() {
         let read =
             |request| append_from_wire::<TokioRuntime>(request).map(|read| read.entries.len());

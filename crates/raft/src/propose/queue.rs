@@ -386,8 +386,13 @@ mod tests {
     fn a_large_renewal_is_split_but_gets_a_single_response() {
         let queue = Queue::new(NodeLimits::default());
         let (reply, proposal) = Proposal::with_reply();
+        let whole = Renew {
+            tokens: (1..=500).filter_map(FencingToken::new).collect(),
+            requests: (1..=500_u128).map(|id| RequestId::from_bytes(id.to_le_bytes())).collect(),
+            caller: source(1).caller,
+        };
         let large = QueuedCommand::new(
-            renew_many(1_000),
+            Command::Renew(whole.clone()),
             source(1),
             Origin::Client,
             0,
@@ -396,17 +401,20 @@ mod tests {
         );
         queue.put(large).expect("the queue has room");
         put(&queue, renew(1)).expect("the queue has room");
-        let mut items = Vec::new();
+        let (mut tokens, mut requests) = (Vec::new(), Vec::new());
         for queued in
             std::iter::from_fn(|| Some(queue.take()).filter(|batch| !batch.is_empty())).flatten()
         {
             let Command::Renew(renew) = queued.command else { panic!("only renewals are there") };
             if queued.waiter.source == source(1) {
-                items.extend(renew.tokens);
+                assert_eq!(renew.caller, whole.caller);
+                assert!(requests.is_empty() || renew.tokens.is_empty(), "tokens come first");
+                tokens.extend(renew.tokens);
+                requests.extend(renew.requests);
             }
             queued.waiter.answer(Err(Fault::ShuttingDown));
         }
-        assert_eq!(items, (1..=1_000).filter_map(FencingToken::new).collect::<Vec<_>>());
+        assert_eq!((tokens, requests), (whole.tokens, whole.requests));
         assert_eq!(proposal.now_or_never(), Some(Err(Fault::ShuttingDown)));
     }
 

@@ -10,13 +10,16 @@ use crate::support;
 use crate::support::net::Net;
 use crate::support::{Options, config, disk_id, init, renew, token};
 use crate::virtual_clock::{VirtualClock, virtual_now};
+use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 use leasehold_core::Command;
 use leasehold_disk::{BootId, Identity};
 use leasehold_fake_disk::FakeDisk;
-use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime};
+use leasehold_raft::{
+    AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime, Timing, read_offline_state,
+};
 use leasehold_sim_runtime::SimRuntime;
-use leasehold_types::{Caller, FencingToken, Renew, RequestId, Source};
+use leasehold_types::{Caller, Fault, FencingToken, Renew, RequestId, Source};
 
 pub(crate) struct SimCluster {
     pub(crate) net: Net,
@@ -131,6 +134,15 @@ impl SimCluster {
         panic!("no leader in 20 s of virtual time");
     }
 
+    /// Waits until all nodes are up to date and have probed each other. Returns the leader's host,
+    /// then the followers' hosts.
+    async fn settle(&self) -> [u64; 3] {
+        self.leader().await;
+        SimRuntime::sleep(self.options.timing.probe * 2).await;
+        let leader = self.leader().await;
+        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+    }
+
     async fn grant(&mut self, through: u64, resource: &str) -> FencingToken {
         let command = support::acquire(resource, 60_000);
         loop {
@@ -226,6 +238,109 @@ fn a_leader_that_can_send_but_not_receive_is_replaced_within_two_seconds() {
         });
         assert!(took < Duration::from_secs(2), "seed {seed}: {took:?}");
     }
+}
+
+/// Longer than any exchange of messages, and shorter than every timeout.
+const MOMENT: Duration = Duration::from_millis(20);
+
+#[test]
+fn a_read_does_not_reuse_a_read_index_that_was_requested_before_it_arrived() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut sim = SimCluster::start(1).await;
+        let [leader, follower, _] = sim.settle().await;
+        let node = sim.nodes[&follower].clone();
+        // The leader chooses a read index before the write, but its response arrives afterwards.
+        sim.net.hold_entries(follower);
+        sim.net.cut(leader, follower);
+        let mut early = node.barrier().boxed();
+        assert!(SimRuntime::timeout(MOMENT, &mut early).await.is_err());
+        sim.grant(leader, "written").await;
+        let mut late = node.barrier().boxed();
+        assert!(SimRuntime::timeout(MOMENT, &mut late).await.is_err());
+        sim.net.heal_path(leader, follower);
+        assert_eq!(early.await, Ok(()));
+        assert!(SimRuntime::timeout(MOMENT, &mut late).await.is_err(), "the write is not applied");
+        sim.net.heal();
+        assert_eq!(late.await, Ok(()));
+        assert_eq!(node.query(|state| state.get("written").is_some()).await, Ok(true));
+        join_all(sim.nodes.values().map(Node::shutdown)).await;
+    });
+}
+
+#[test]
+fn a_forwarded_command_has_an_unknown_outcome_if_its_response_is_lost() {
+    // Either the call or the proposal times out first.
+    for answer_max in [1, 10].map(Duration::from_secs) {
+        SimRuntime::with_seed(1).block_on(async move {
+            let timing = Timing { answer_max, ..Timing::quick() };
+            let sim = SimCluster::start_with(1, Options { timing, ..Options::default() }).await;
+            let [leader, follower, _] = sim.settle().await;
+            sim.net.cut(leader, follower);
+            let result =
+                support::try_ask(&sim.nodes[&follower], support::acquire("r", 60_000)).await;
+            assert_eq!(sim.nodes[&leader].status().claims, 1);
+            assert!(matches!(result, Err(Fault::OutcomeUnknown { .. })), "{result:?}");
+            join_all(sim.nodes.values().map(Node::shutdown)).await;
+        });
+    }
+}
+
+#[test]
+fn the_state_of_a_single_survivor_includes_entries_that_are_not_known_to_be_committed() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut sim = SimCluster::start(1).await;
+        let [leader, one, other] = sim.settle().await;
+        let node = sim.nodes[&leader].clone();
+        sim.kill(one).await;
+        sim.kill(other).await;
+        for resource in ["first", "second"] {
+            let asked = support::try_ask(&node, support::acquire(resource, 60_000));
+            assert!(SimRuntime::timeout(MOMENT, asked).await.is_err());
+        }
+        assert_eq!(node.state_at_end_of_log().await.unwrap().claims_len(), 2);
+        assert!(node.barrier().await.is_err(), "a normal read needs a quorum");
+        sim.kill(leader).await;
+        let (_, state) = read_offline_state(&sim.disks[&leader].mount()).unwrap().unwrap();
+        assert_eq!(state.claims_len(), 2);
+    });
+}
+
+#[test]
+fn leadership_is_transferred_to_the_follower_with_the_longest_log() {
+    for (ahead, behind) in [(1, 2), (2, 1)] {
+        SimRuntime::with_seed(1).block_on(async move {
+            let mut sim = SimCluster::start(1).await;
+            let hosts = sim.settle().await;
+            sim.net.hold_entries(hosts[behind]);
+            sim.grant(hosts[0], "r").await;
+            // After more heartbeats, the followers differ only in their logs.
+            SimRuntime::sleep(sim.options.timing.heartbeat * 2).await;
+            let transfer = sim.nodes[&hosts[0]].transfer_leadership();
+            assert!(SimRuntime::timeout(MOMENT, transfer).await.is_ok());
+            SimRuntime::sleep(MOMENT).await;
+            assert_eq!(sim.leader().await, hosts[ahead]);
+            join_all(sim.nodes.values().map(Node::shutdown)).await;
+        });
+    }
+}
+
+#[test]
+fn a_purged_log_without_its_snapshot_is_not_read_offline() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut options = Options::default();
+        options.snapshots.keep = 0;
+        let mut sim = SimCluster::start_with(1, options).await;
+        let [leader, ..] = sim.settle().await;
+        sim.nodes[&leader].take_snapshot().await;
+        SimRuntime::sleep(MOMENT).await;
+        join_all(sim.nodes.values().map(Node::shutdown)).await;
+        sim.kill(leader).await;
+        let disk = sim.disks[&leader].mount();
+        assert!(read_offline_state(&disk).unwrap().is_some());
+        disk.remove("snapshot").unwrap();
+        let error = read_offline_state(&disk).map(drop).unwrap_err().to_string();
+        assert!(error.contains("the log begins after entry"), "{error}");
+    });
 }
 
 /// The leader changes several times within each ttl, and no holder renews its lease. If each new

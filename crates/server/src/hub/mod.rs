@@ -359,6 +359,21 @@ mod tests {
     }
 
     #[test]
+    fn watches_of_single_resources_wake_at_their_own_event_and_learn_of_a_gap() {
+        for after_gap in [snapshot(50), batch(50, vec![])] {
+            let mut state = HubState::new(100);
+            // This many resources trigger a sweep of the index.
+            let watches: Vec<_> =
+                (0..2_000).map(|name| state.next_events.subscribe(name.to_string())).collect();
+            state.on_change(batch(9, vec![ended(7, "0", 1), ended(9, "0", 2)]));
+            assert_eq!((*watches[0].borrow(), *watches[1].borrow()), (Some(Revision(6)), None));
+            state.on_lag(1);
+            state.on_change(after_gap);
+            assert!(watches.iter().all(|it| it.borrow().is_some_and(|at| refused(&state, at.0))));
+        }
+    }
+
+    #[test]
     fn events_after_a_gap_can_be_watched() {
         let changes = |last: Vec<Event>| vec![batch(3, vec![ended(2, "a", 1)]), batch(9, last)];
         let state = replayed(1, changes(vec![ended(6, "a", 1), ended(8, "a", 2)]));

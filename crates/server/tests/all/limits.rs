@@ -5,6 +5,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_server::NodeLimits;
 
 use crate::common::*;
 use crate::session::{Session, failure_of, lease_of};
@@ -41,6 +42,34 @@ async fn idle_sessions_are_evicted_before_a_holder_from_the_same_ip() {
     assert!(reason(&end) == "QUEUE_FULL" && end.message().contains("sessions_max"), "{end:?}");
     idle.extend(join_all((0..20).map(|_| open())).await);
     assert!(renews(&mut holder, lease.token).await);
+}
+
+#[tokio::test]
+async fn an_evicted_client_keeps_its_place_in_the_queue() {
+    // One client gets half of each limit, so its second connection or session evicts its first.
+    let limits: [fn(&mut NodeLimits); 2] = [|it| it.connections_max = 2, |it| it.sessions_max = 2];
+    for limit in limits {
+        let cluster = Cluster::start_with(1, limit).await;
+        granted(&mut cluster.lease(0), acquire_long("r")).await;
+        let enqueue = async |holder: &str| {
+            let mut client = cluster.lease(0);
+            let (mut session, _) = Session::open(&mut client).await;
+            let claim = pb::AcquireRequest { holder: holder.into(), ..acquire_waiting("r") };
+            let answer = session.ask(Command::Acquire(Box::new(claim))).await;
+            assert!(matches!(answer, Message::Acquired(_)), "{answer:?}");
+            (client, session)
+        };
+        let (_connection, mut evicted) = enqueue("evicted").await;
+        let (mut client, closed) = enqueue("closed").await;
+        while let Ok(Some(_)) = evicted.next().await {}
+        // This session ends last, so a withdrawal of the first claim would precede its own.
+        closed.close().await;
+        let queue = eventually("a claim is withdrawn", async || {
+            Some(get(&mut client, "r").await.queue).filter(|queue| queue.len() < 2)
+        })
+        .await;
+        assert_eq!(queue.first().map(|it| it.holder.as_str()), Some("evicted"));
+    }
 }
 
 #[tokio::test]

@@ -135,11 +135,12 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     let request_ids = vec![claims[2].request_id.clone()];
     new.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
     new.ask(Command::Acquire(Box::new(claims[3].clone()))).await;
+    let request_ids = vec![claims[1].request_id.clone()];
+    old.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
     drop(old);
     call.abort();
 
-    // All claims have the same ttl, so an expiry would end the older claims before the unary call's
-    // claim.
+    // All claims have the same ttl, so an expiry would end the live claims before the claim "dead".
     wait_for_queue_length(&client, "r", 2).await;
     let state = get(&mut client, "r").await;
     assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);

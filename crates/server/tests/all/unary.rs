@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use leasehold_api::Problem;
+use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{Refusal, WatchRefusal};
 
@@ -103,6 +106,62 @@ async fn an_unknown_token_or_a_token_for_another_resource_is_refused() {
     let unknown = pb::ReleaseRequest { resource: "r".into(), token: u64::MAX, work_stopped: false };
     assert_eq!(reason(&client.release(unknown).await.expect_err("unknown")), "TOKEN_NOT_FOUND");
     assert_eq!(get(&mut client, "r").await.lease.expect("still held").token, lease.token);
+}
+
+#[tokio::test]
+async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_own_resource() {
+    let rules = |may_force: &str| {
+        format!(
+            "rule = [
+                {{ principals = ['anonymous'], may = ['admin', 'hold'], resources = [''] }},
+                {{ principals = ['anonymous'], may = ['inspect'], resources = ['any', 'open/'] }},
+                {{ principals = ['anonymous'], may = ['force'], resources = ['{may_force}'] }},
+            ]"
+        )
+    };
+    let cluster = Cluster::start_with_access(&rules("")).await;
+    let (mut client, mut operator) =
+        (cluster.lease(0), AdminServiceClient::new(cluster.channel(0)));
+    for name in ["open/a", "open/b", "secret/a"] {
+        let token = granted(&mut client, acquire_long(name)).await.token;
+        for asked in ["open/other", "secret/other"] {
+            let wrong = pb::ReleaseRequest { resource: asked.into(), token, work_stopped: false };
+            let refused = problem(&client.release(wrong).await.expect_err("another resource"));
+            let Problem::Refusal(Refusal::WrongResource { actual, .. }) = refused else {
+                panic!("{refused:?}")
+            };
+            assert_eq!(actual.is_some(), name.starts_with("open/"), "{name} as {asked}");
+        }
+        let (resource, reason) = (name.into(), "stuck".into());
+        let force = admin::ForceReleaseRequest { resource, token, reason, work_stopped: true };
+        operator.force_release(force).await.expect("released");
+    }
+
+    let digest = async || cluster.status(0).await.map(|status| status.access_digest);
+    let old = digest().await.expect("a status");
+    std::fs::write(cluster.access_file(), rules("open/a")).unwrap();
+    eventually("the new rules hold", async || digest().await.filter(|new| *new != old)).await;
+    let request = admin::HistoryRequest { prefix: "open/".into(), ..Default::default() };
+    let history = DiagnosticsServiceClient::new(cluster.channel(0)).history(request).await;
+    let forced = history.expect("allowed").into_inner().forced_releases;
+    let forced: Vec<_> = forced.iter().map(|it| (&*it.resource, &*it.principal)).collect();
+    assert_eq!(forced, [("open/a", "anonymous"), ("open/b", "")]);
+}
+
+#[tokio::test]
+async fn concurrent_changes_of_different_settings_all_take_effect() {
+    let cluster = Cluster::start(1).await;
+    let operator = AdminServiceClient::new(cluster.channel(0));
+    let set = async |setting: &str, value: &str| {
+        let request = admin::ConfigureRequest { setting: setting.into(), value: value.into() };
+        with_retries(async || operator.clone().configure(request.clone()).await).await.settings
+    };
+    let names = ["claims_per_client_max", "claims_max"];
+    for value in ["101", "102", "103", "104", "105"] {
+        tokio::join!(set(names[0], value), set(names[1], value));
+        let settings = set("", "").await;
+        assert_eq!(names.map(|name| &settings[name]), [value; 2]);
+    }
 }
 
 #[tokio::test]
@@ -254,11 +313,15 @@ async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(0);
-    let waiting = tokio::spawn(async move { other.acquire(acquire_waiting("r")).await });
+    let request = acquire_waiting("r");
+    let retry = pb::AcquireRequest { wait: None, ..request.clone() };
+    let waiting = tokio::spawn(async move { other.acquire(request).await });
     wait_for_queue_length(&client, "r", 1).await;
     let full = client.acquire(acquire_waiting("r")).await.expect_err("full");
     assert_eq!((full.code(), reason(&full)), (tonic::Code::ResourceExhausted, "QUEUE_FULL"));
     assert!(problem(&full).surely_not_applied());
+    // A retry without `wait` also needs a permit. But it was applied, and its claim is queued.
+    assert_eq!(reason(&within(client.acquire(retry)).await.expect_err("full")), "OUTCOME_UNKNOWN");
     assert_eq!(get(&mut client, "r").await.queue_length, 1);
     waiting.abort();
 }

@@ -388,6 +388,19 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_write_also_fails_the_later_writes_of_only_its_stream() {
+        let ((sender, receiver), stream) = (channel(100, &Health::default()), Arc::default());
+        try_stream(&sender, false, &stream).expect("it is the first");
+        let later = try_stream(&sender, false, &stream).expect("has room");
+        try_stream(&sender, false, &Arc::default()).expect("it is the first");
+        receiver.next(0, 0).expect("the first write").fail(Fault::ShuttingDown);
+        receiver.next(0, 0).expect("the write of the other stream");
+        assert!(receiver.next(0, 0).is_none());
+        let outcome = later.outcome().now_or_never();
+        assert!(matches!(outcome, Some(Err(Problem::Fault(Fault::Database { .. })))));
+    }
+
+    #[test]
     fn a_stream_returns_to_the_small_write_queue_after_its_last_large_write() {
         let ((sender, receiver), stream) = (channel(100, &Health::default()), Arc::default());
         try_stream(&sender, true, &stream).expect("it is the first");

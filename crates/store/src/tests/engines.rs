@@ -18,6 +18,20 @@ fn scenario() -> impl Strategy<Value = Vec<Vec<Request>>> {
     })
 }
 
+/// Prunes nested prefixes in both orders, and tries old and new tokens after each prune.
+fn nested_prunes() -> Vec<Vec<Request>> {
+    // The first prune deletes all three resources. The middle one has the highest revision.
+    let writes = ["r/0", "r/1", "r/1", "r/2"].map(|resource| write(resource, 1, 0, []));
+    let mut groups = vec![writes.to_vec()];
+    for (prefix, floor) in [("r/", 2), ("r/1", 7), ("r", 4), ("r", 3), ("", 5), ("r/", 6)] {
+        let probes = (1..=7).flat_map(|token| {
+            ["r", "r/1", "r/2", "s"].map(|resource| write(resource, token, 0, []))
+        });
+        groups.extend([vec![prune(prefix, floor)], probes.collect()]);
+    }
+    groups
+}
+
 async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
     let (mut model, stream) = (Model::new(), std::sync::Arc::default());
     for group in &scenario {
@@ -86,6 +100,13 @@ proptest! {
     }
 }
 
+#[tokio::test]
+async fn nested_prunes_keep_the_highest_floor_and_revision() {
+    let store = start(new_store().1, 100);
+    assert_matches_model(&store, nested_prunes()).await;
+    store.stop().await.expect("closes");
+}
+
 #[cfg(feature = "postgres")]
 mod postgres {
     use super::*;
@@ -111,18 +132,30 @@ mod postgres {
         done.await.expect("is empty");
     }
 
+    /// Runs one scenario at a time, because the tests share the database.
+    fn run(scenario: Vec<Vec<Request>>) {
+        static DATABASE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _guard = DATABASE.lock();
+        Runtime::new().expect("starts").block_on(async {
+            let database = database();
+            empty(&database).await;
+            let store = Store::connect(&database, &Config::default()).await.expect("connects");
+            assert_matches_model(&store, scenario).await;
+            store.stop().await.expect("stops");
+        });
+    }
+
+    #[test]
+    fn nested_prunes_match_the_model() {
+        run(nested_prunes());
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
         #[test]
         fn the_postgresql_engine_matches_the_model(scenario in scenario()) {
-            Runtime::new().expect("starts").block_on(async {
-                let database = database();
-                empty(&database).await;
-                let store = Store::connect(&database, &Config::default()).await.expect("connects");
-                assert_matches_model(&store, scenario).await;
-                store.stop().await.expect("stops");
-            });
+            run(scenario);
         }
     }
 }

@@ -325,6 +325,7 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
 fn valid_and_invalid_mark_resets_match_the_model() {
     let (backend, mut store) = new_store();
     let (mut model, mut base) = (Model::new(), 0);
+    let long = "x".repeat(4 << 10);
     // The floor is at 2, a valid token at 3, and the forged one at 6.
     for (to, sequence) in [1, 2, 4, 6, 7].into_iter().flat_map(|to| [(to, 0), (to, 1)]) {
         store = restarted(&backend, store);
@@ -336,7 +337,7 @@ fn valid_and_invalid_mark_resets_match_the_model() {
             let before = vec![
                 adopt("home", base + 2),
                 write("r", base + 3, 1, [put("honest", "1")]),
-                write("r", base + 6, sequence, [put("forged", "2")]),
+                write("r", base + 6, sequence, [put("forged", "2"), put("long", &long)]),
                 write("r/1", base + 5, 1, [put("neighbour", "3")]),
             ];
             let set_back = vec![

@@ -72,3 +72,13 @@ fn a_multi_step_prune_frees_the_quota_of_the_creator() {
         assert_eq!(prune_all(&mut store, "", token + 1), (2_500, 0));
     }
 }
+
+#[test]
+fn a_prune_that_only_raises_a_prefix_floor_is_durable() {
+    let (backend, mut store) = new_store();
+    // The second prune changes neither a high-water mark nor the highest prefix floor.
+    for (prefix, floor) in [("a", 9), ("b", 5)] {
+        assert_eq!(prune_all(&mut store, prefix, floor), (0, 0));
+    }
+    assert_eq!(apply(&mut killed(&backend, &options()), raise("b", 4)), below_floor(4, 5));
+}

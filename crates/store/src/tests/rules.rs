@@ -105,6 +105,7 @@ fn a_different_write_that_reuses_a_token_and_sequence_is_refused() {
     let mut store = restarted(&backend, store);
     let others = every_operation("r", 7, 1).into_iter().map(|(_, request)| request).chain([
         write("r", 7, 1, [put("kv", "")]),
+        write("r", 7, 1, [put("j", "v")]),
         write("r", 7, 1, [append("k", "v")]),
         write("r", 7, 1, [at_version(0, put("k", "v"))]),
         write("r", 7, 1, [put("k", "v"), put("k", "v")]),

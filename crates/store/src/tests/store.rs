@@ -285,6 +285,18 @@ async fn only_the_first_read_with_a_new_token_needs_an_fsync() {
     store.stop().await.expect("closes");
 }
 
+#[tokio::test]
+async fn a_read_below_a_floor_is_refused_even_if_its_token_equals_the_high_water_mark() {
+    for raise_floor in [prune("r", 9), adopt("home", 9)] {
+        let (_, store) = store(100);
+        store.write(checked("r", 5, 1, [put("k", "v")])).await.expect("accepted");
+        store.apply(Source::NODE, raise_floor).await.expect("accepted");
+        let refusal = StoreRefusal::BelowFloor { token: 5, floor: 9 };
+        assert_eq!(get(&store, "r", "k", Some(5)).await, Err(refusal.into()));
+        store.stop().await.expect("closes");
+    }
+}
+
 async fn page(store: &Store, prefix: &str, page_size: usize, after: Option<&str>) -> Page {
     let ask = CheckedStoreList {
         resource: ResourceName::new("r").expect("a good name"),

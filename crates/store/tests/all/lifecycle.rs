@@ -116,6 +116,22 @@ async fn the_store_stops_without_acknowledging_writes_if_its_file_is_deleted() {
 }
 
 #[tokio::test]
+async fn reads_and_writes_for_another_database_are_refused() {
+    let dir = temporary();
+    let mut store = start(config(&dir)).await;
+    let client = &mut store.client;
+    let status = client.status(pb::StatusRequest::default()).await.expect("answers");
+    let database_id = !status.into_inner().database_id;
+    for answer in [
+        client.write(pb::WriteRequest { database_id, ..write("r", 9, 0, []) }).await.map(drop),
+        client.get(pb::GetRequest { database_id, ..get("r", "k") }).await.map(drop),
+        client.list(pb::ListRequest { database_id, ..list("r") }).await.map(drop),
+    ] {
+        assert_eq!(failure(&answer.expect_err("another database")).reason, "WRONG_DATABASE");
+    }
+}
+
+#[tokio::test]
 async fn every_call_with_a_wrong_cluster_id_header_is_refused() {
     fn request_for_cluster<T>(cluster: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);

@@ -275,7 +275,47 @@ fn group_by_value<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize
 
 #[cfg(test)]
 mod tests {
+    use leasehold_api::pb::lease::v1 as pb;
+    use leasehold_api::pb::store::v1::StatusResponse as StoreResponse;
+
     use super::*;
+
+    /// A node that lists this many members.
+    fn node(applied_index: u64, members: u64) -> Server {
+        let member = |node_id| pb::Member { node_id, ..Default::default() };
+        let members = (1..=members).map(member).collect();
+        let status = pb::StatusResponse { applied_index, members, ..Default::default() };
+        Server { name: "node".into(), node: Some(status.into()), ..Server::default() }
+    }
+
+    fn findings(endpoints: &[String], servers: &[Server]) -> Vec<(Severity, &'static str)> {
+        let config = ClientConfig { endpoints: endpoints.to_vec(), ..ClientConfig::default() };
+        Checks::run(&config, &[], servers).found.iter().map(|it| (it.severity, it.reason)).collect()
+    }
+
+    #[test]
+    fn the_member_list_comes_from_the_most_up_to_date_node() {
+        let servers = [node(7, 3), node(9, 4), node(8, 5)];
+        assert_eq!(Checks::run(&ClientConfig::default(), &[], &servers).members.len(), 4);
+    }
+
+    #[test]
+    fn init_is_suggested_only_if_all_nodes_respond() {
+        let endpoints = ["a:1", "b:1"].map(String::from);
+        let silent = Server { error: Some(Error::NoAnswer(String::new())), ..Server::default() };
+        assert_eq!(findings(&endpoints, &[node(0, 0), silent]), [(Down, "NO_ANSWER")]);
+        assert_eq!(findings(&endpoints, &[node(0, 0), node(0, 0)]), [(Down, "NO_CLUSTER")]);
+    }
+
+    #[tokio::test]
+    async fn a_store_that_cannot_write_is_an_outage_unless_another_store_can() {
+        let store = Some((Ok(StoreResponse::default().into()), tokio::time::Instant::now()));
+        let good = Server { is_store: true, store, ..Server::default() };
+        let mut full = good.clone();
+        full.answer.unready = "the disk is full".into();
+        assert_eq!(findings(&[], &[full.clone(), good]), [(Degraded, "NO_WRITES")]);
+        assert_eq!(findings(&[], &[full]), [(Down, "NO_WRITES")]);
+    }
 
     #[test]
     fn a_voter_failure_is_tolerated_only_if_a_fully_connected_quorum_remains() {

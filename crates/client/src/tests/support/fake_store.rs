@@ -243,7 +243,8 @@ impl StoreService for FakeStore {
         let mark = self.read(token)?;
         let value = self.shared.lock().value.clone().into();
         let entry = pb::Entry { key, value, version: 1, token: mark.token };
-        Ok(Response::new(pb::GetResponse { entry: Some(entry), mark: Some(mark) }))
+        let entry = (!entry.value.is_empty()).then_some(entry);
+        Ok(Response::new(pb::GetResponse { entry, mark: Some(mark) }))
     }
 
     async fn list(
