@@ -3,18 +3,24 @@ package leasehold_test
 // These tests change the cluster or the store between two requests of one call.
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"io"
+	"iter"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"os/exec"
 	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	leasehold "example.com/leasehold/clients/go"
 )
@@ -87,4 +93,110 @@ func TestOnceDoesNotStartItsWorkIfTheLeaseIsLostDuringTheRead(t *testing.T) {
 	proxy := intercept(t, os.Getenv("LEASEHOLD_STORE"), "Get", func(*http.Request) { _ = lease.Abandon(ctx) })
 	_, err := openStore(t, proxy).Fenced(lease).Once(ctx, "today", func(context.Context) error { return errWork })
 	matches(t, err, leasehold.ErrLost)
+}
+
+// interceptJSON returns a client of the node whose requests for the method pass through hook, one at a time. The hook
+// may change their fields.
+func interceptJSON(t *testing.T, node, method string, hook func(fields map[string]any)) *leasehold.Client {
+	var mu sync.Mutex
+	return connect(t, leasehold.Config{Endpoints: []string{intercept(t, node, method, func(r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		var fields map[string]any
+		if json.NewDecoder(r.Body).Decode(&fields) == nil {
+			hook(fields)
+			body, _ := json.Marshal(fields)
+			r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+		}
+	})}})
+}
+
+func TestAnObserverSeesEachChangeOfTheHolderBetweenItsReadAndItsWatch(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	node := startCluster(t, "")
+	direct := connect(t, leasehold.Config{Endpoints: []string{node}})
+	first := acquire(t, direct, "a", leasehold.Options{})
+	must(t, first.SetNote(ctx, "read"))
+	paused, resume := context.WithCancel(ctx)
+	defer resume()
+	proxy := intercept(t, node, "Watch", func(*http.Request) { <-paused.Done() })
+	client := connect(t, leasehold.Config{Endpoints: []string{proxy}})
+	next, stop := iter.Pull2(client.Observe(ctx, "a"))
+	defer stop()
+	expect := func(note string) { // An empty note stands for no holder.
+		t.Helper()
+		holder, err, _ := next()
+		if must(t, err); (holder == nil) != (note == "") || holder != nil && holder.Note != note {
+			t.Fatalf("got %+v, want the note %q", holder, note)
+		}
+	}
+	expect("read")
+	must(t, first.SetNote(ctx, "changed"))
+	resume()
+	expect("changed")
+
+	// The observer ignores the end of another observer, a longer name, and a shared lease.
+	for range client.Observe(ctx, "a") {
+		break
+	}
+	acquire(t, direct, "ab", leasehold.Options{})
+	must(t, first.Release(ctx))
+	expect("")
+	must(t, acquire(t, direct, "a", leasehold.Options{Shared: true}).Release(ctx))
+	acquire(t, direct, "a", leasehold.Options{Note: "second"})
+	expect("second")
+}
+
+func TestAcquireAllSubtractsTheTimeForOneResourceFromTheWaitForTheNext(t *testing.T) {
+	t.Parallel()
+	delay := sync.OnceValue(func() time.Duration {
+		began := time.Now()
+		_ = exec.Command(binary, "get", "a").Run() // takes much longer than building a request
+		return time.Since(began)
+	})
+	client := interceptJSON(t, startCluster(t, ""), "Acquire", func(fields map[string]any) {
+		wait, _ := time.ParseDuration(fields["wait"].(string))
+		if left := time.Hour - delay(); fields["resource"] == "b" && wait > left {
+			t.Errorf("the wait is %v, but at most %v is left", wait, left)
+		}
+	})
+	must(t, errorOf(client.AcquireAll(t.Context(), []string{"a", "b"}, leasehold.Options{Wait: time.Hour})))
+}
+
+func TestAnUnlimitedWaitQueuesAgainAfterTheLongestWaitOfTheCluster(t *testing.T) {
+	t.Parallel()
+	node := startCluster(t, "")
+	blocker := acquire(t, connect(t, leasehold.Config{Endpoints: []string{node}}), "a", leasehold.Options{})
+	var first any
+	client := interceptJSON(t, node, "Acquire", func(fields map[string]any) {
+		if first == nil || first == fields["requestId"] {
+			first, fields["wait"] = fields["requestId"], "0.001s"
+		} else {
+			_ = blocker.Release(t.Context())
+		}
+	})
+	acquire(t, client, "a", leasehold.Options{Wait: leasehold.Forever})
+}
+
+func TestADelayedNoteDoesNotReplaceALaterNote(t *testing.T) {
+	t.Parallel()
+	var old map[string]any
+	client := interceptJSON(t, startCluster(t, ""), "SetNote", func(fields map[string]any) {
+		switch fields["note"] {
+		case "old":
+			old = fields
+		case "replay":
+			maps.Copy(fields, old)
+		}
+	})
+	lease := acquire(t, client, "a", leasehold.Options{})
+	for _, note := range []string{"old", "new", "replay"} {
+		must(t, lease.SetNote(t.Context(), note))
+	}
+	holders, err := client.Get(t.Context(), "a")
+	if must(t, err); holders[0].Note != "new" {
+		t.Errorf("got %+v", holders)
+	}
 }

@@ -63,6 +63,22 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn store_verify_succeeds_only_for_a_stopped_and_undamaged_store() {
+    let mut cluster = start().await;
+    let verify = "leasehold store --config store.toml --verify --stop-with-stdin";
+    sh(&cluster, 1, verify);
+    cluster.kill_store();
+    assert!(sh(&cluster, 0, verify).contains("1 resources, 1 keys"));
+    let file = cluster.store().data.join("store.redb");
+    let mut bytes = fs::read(&file).unwrap();
+    for part_of_value in bytes.chunks_mut(512).filter(|it| **it == [b'v'; 512]) {
+        part_of_value[0] = b'w';
+    }
+    fs::write(file, bytes).unwrap();
+    sh(&cluster, 1, verify);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful_backup() {
     let cluster = start().await;
     let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");

@@ -3,7 +3,10 @@
 
 use std::fs;
 
+use futures_util::{StreamExt, stream};
+
 use crate::harness::timing::{status, wait_for_status};
+use crate::harness::wire::{retry_until_definite, write};
 use crate::harness::{Cluster, Options, wait_for};
 
 /// Runs a command that must exit with this code. Returns all that it has printed.
@@ -63,6 +66,20 @@ async fn init_with_a_grace_period_binds_a_store_only_on_its_first_run() {
     for expected in ["is bound", "unbound"] {
         wipe_store(&mut cluster).await;
         assert!(run(&cluster, 0, &init).await.contains(expected));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_refuses_to_create_a_cluster_if_the_store_has_a_mark_or_only_a_prefix_floor() {
+    for prunes in [false, true] {
+        let mut cluster = Cluster::start(1).await;
+        let token = acquire(&cluster, "job").await;
+        let fence = format!("data fence job --token {token}");
+        run(&cluster, 0, if prunes { "data prune order/" } else { &fence }).await;
+        let node = cluster.start_new_node();
+        let init = format!("--endpoints {0} cluster init --single {0}", cluster.address(node));
+        let refusal = run(&cluster, 2, &init).await;
+        assert!(refusal.contains(&format!("has seen the token {token}")), "{refusal}");
     }
 }
 
@@ -128,6 +145,23 @@ async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
     for line in [fence("order/pool#0", slot), fence("leader", leader), order(5), "status".into()] {
         run(&cluster, 0, &line).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prune_deletes_and_counts_the_marks_of_every_page() {
+    let cluster = &Cluster::start(1).await;
+    let (token, store) = (acquire(cluster, "job").await, &cluster.store_client());
+    // A page has 1,000 marks. Every 100th resource has data, so its mark is kept.
+    let writes = stream::iter(0..1_100).for_each_concurrent(50, |number| async move {
+        let mut request = write(&format!("order/{number:04}"), token, 1, "key", "value");
+        if number % 100 != 0 {
+            request.mutations.clear();
+        }
+        retry_until_definite(async || store.clone().write(request.clone()).await).await.unwrap();
+    });
+    writes.await;
+    let pruned = run(cluster, 0, "data prune order/").await;
+    assert!(pruned.starts_with("1089 marks deleted, 11 kept"), "{pruned}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

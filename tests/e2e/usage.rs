@@ -185,8 +185,13 @@ fn a_daemon_prints_its_effective_config_without_a_config_file() {
             assert!(printed.contains(line), "{printed}");
         }
         assert_eq!(printed.contains("cluster_id = \"c\""), subcommand == "store", "{printed}");
-        let flagged = leasehold(&[subcommand, "--check", "--ca", "ca.pem"]);
-        assert!(code(&flagged) == Some(2) && stderr(&flagged).contains("tls.ca"), "{flagged:?}");
+        for option in ["--ca", "--cert", "--key", "--bearer-file", "--cluster-id"] {
+            let flagged = leasehold(&[subcommand, "--check", option, "value"]);
+            assert!(
+                code(&flagged) == Some(2) && stderr(&flagged).contains("tls.ca"),
+                "{flagged:?}"
+            );
+        }
         let near_misses = "LEASEHOLD__DATADIR LEASEHOLD_DATADIR LEASEHOLD_DATA_DIR \
                            LEASEHOLD_ACCESS LEASEHOLD_ACCESS_FILE LEASEHOLD_TLS_CA \
                            LEASEHOLD_GRANT_KEY LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \

@@ -195,9 +195,9 @@ mod tests {
     async fn a_failing_guard_callback_postpones_a_reload_but_not_the_initial_load() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let ((agree, agrees), (count, mut asked)) = (watch::channel(false), watch::channel(0));
-        let guard = move |_: &[Vec<u8>], _: &[Vec<u8>]| {
+        let guard = move |old: &[Vec<u8>], new: &[Vec<u8>]| {
             count.send_modify(|count| *count += 1);
-            agrees.borrow().then_some(()).ok_or_else(String::new)
+            (*agrees.borrow() && old != new).then_some(()).ok_or_else(String::new)
         };
         let read = |all: &[Vec<u8>]| String::from_utf8(all[0].clone());
         let mut value =
@@ -211,6 +211,9 @@ mod tests {
         };
         tokio::time::timeout(POLL_INTERVAL * 30, case).await.expect("the guard is asked again");
         assert_eq!(*value.get(), "new");
+        fs::write(&file, "").expect("written");
+        let reverted = tokio::time::timeout(POLL_INTERVAL * 30, value.changed()).await;
+        assert!(reverted.is_ok(), "the guard must compare with the contents that are in use");
     }
 
     #[test]

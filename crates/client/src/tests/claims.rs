@@ -8,7 +8,7 @@ use crate::lease::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::{Error, LostReason};
-use leasehold_api::Problem;
+use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, GrantProof, HeldBy, Holder,
@@ -44,7 +44,8 @@ impl Harness {
     }
 
     fn ask(&mut self, key: ClaimKey, wait_ms: u64) {
-        let request = RequestId::from_bytes([u8::try_from(key.0).unwrap(); 16]);
+        let id = u128::from_le_bytes([1; 16]).wrapping_mul(key.0.into());
+        let request = RequestId::from_bytes(id.to_le_bytes());
         let ask = Acquire {
             resource: ResourceName::new("r").unwrap(),
             holder: Holder::new("h").unwrap(),
@@ -508,6 +509,7 @@ fn a_stale_refusal_does_not_undo_a_grant() {
 #[test]
 fn a_request_id_is_replaced_after_half_of_its_retention_period() {
     let mut harness = Harness::acquiring(120_000);
+    harness.claims.on_stream_opened(Duration::from_secs(40), at(0));
     let (_, first) = harness.single_message_at(0);
     let mut cancelled_at = None;
     for ms in (0..60_000).step_by(10) {
@@ -515,7 +517,7 @@ fn a_request_id_is_replaced_after_half_of_its_retention_period() {
             match command {
                 Command::Acquire(ask) if cancelled_at.is_none() => {
                     assert_eq!(ask.request, id_of(&first));
-                    assert!(ms <= 30_000);
+                    assert!(ms <= 20_000);
                 }
                 Command::Cancel { request, .. } => {
                     assert_eq!(request, id_of(&first));
@@ -848,4 +850,59 @@ fn renewals_have_priority_when_the_send_queue_is_nearly_full() {
     let messages = harness.claims.take_messages(harness.now, 1);
     assert!(matches!(messages[..], [(_, Command::Renew(_))]), "{messages:?}");
     assert_eq!(harness.at(TTL / 3).len(), 8, "the rest follows");
+}
+
+#[test]
+fn a_claim_that_ended_before_its_grant_arrived_retries_and_ignores_responses_for_its_old_id() {
+    for why in [EndReason::Expired, EndReason::Released, EndReason::Forced] {
+        let mut harness = Harness::acquiring(60_000);
+        let (first, _) = harness.single_message_at(0);
+        let (second, _) = harness.single_message_at(1_000);
+        assert_eq!(harness.answer(second, failed(Refusal::Ended { why })), []);
+        let (attempt, command) = harness.next_message().1;
+        let changes = harness.answer(attempt, acquired(&command, held(5), TTL));
+        assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
+        assert_eq!(harness.answer(first, failed(Refusal::Ended { why })), []);
+    }
+}
+
+#[test]
+fn an_acquire_that_is_dropped_while_its_request_id_is_replaced_is_not_sent_again() {
+    let mut harness = Harness::acquiring(60_000);
+    harness.at(0);
+    let (cancel, _) = harness.single_message_at(30_000);
+    harness.claims.give_up(KEY, harness.now);
+    harness.answer(cancel, Reply::Cancelled { was_live: true });
+    assert!(harness.claims.is_empty());
+}
+
+#[test]
+fn renewals_above_the_batch_limit_are_split_into_several_messages() {
+    let mut harness = Harness::new();
+    for key in (1..).take(RENEW_ITEMS_MAX + 1) {
+        harness.ask(ClaimKey(key), 0);
+        let (attempt, command) = harness.single_message_at(0);
+        harness.answer(attempt, acquired(&command, held(key), TTL));
+    }
+    let [(_, Command::Renew(first)), (_, Command::Renew(rest))] = &harness.at(TTL / 3)[..] else {
+        panic!("expected two renewals")
+    };
+    assert_eq!((first.len(), rest.len()), (RENEW_ITEMS_MAX, 1));
+}
+
+#[test]
+fn the_shortest_lease_determines_the_timeout_of_a_batched_renewal() {
+    let mut harness = Harness::acquiring(0);
+    harness.ask(ClaimKey(2), 0);
+    let messages = harness.at(0);
+    // The slow responses raise the estimated timeout to 5 s.
+    harness.now = at(3_000);
+    for ((attempt, command), ms) in messages.into_iter().zip([TTL * 10, TTL]) {
+        let ttl = LeaseTtl::from_ms(ms).unwrap();
+        let answer = ClaimAnswer { ttl, ..claim(&command, held(attempt), ms) };
+        harness.answer(attempt, Reply::Acquired(answer));
+    }
+    assert_eq!(harness.claims.shortest_ttl_held(), Some(Duration::from_millis(TTL)));
+    harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
+    assert_eq!(harness.single_message_at(3_000).1, harness.single_message_at(5_000).1);
 }

@@ -5,7 +5,7 @@ mod claims;
 mod fenced;
 mod safety;
 mod session;
-mod support;
+pub(crate) mod support;
 mod unary;
 mod validity;
 mod watch;

@@ -180,6 +180,31 @@ async fn a_lease_set_applies_max_hold_and_stops_when_any_of_its_leases_ends() {
 }
 
 #[tokio::test]
+async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_lost() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.apply(&rival_acquire("b", 9, 0));
+    let all = client(cluster.endpoints(), &clock).acquire_all(["a", "b"]);
+    let mut all = all.ttl(TTL * 6).wait(ms(900_000)).into_future();
+    assert!((&mut all).now_or_never().is_none());
+    tokio::time::pause();
+    tokio::time::advance(ms(100)).await;
+    tokio::time::resume();
+    let all = tokio::spawn(all);
+    let wait_for_b = |command: &Command| match command {
+        Command::Acquire(ask) if ask.resource.as_str() == "b" => Some(ask.wait.as_ms()),
+        _ => None,
+    };
+    assert!(until("the second claim", || cluster.commands(wait_for_b).pop()).await <= 899_900);
+    for request in [cluster.acquires()[0], RequestId::from_bytes([9; 16])] {
+        cluster.apply(&Command::Cancel { request, work_stopped: true });
+    }
+    clock.advance(TTL * 2);
+    advance_clock_until("both leases", &clock, STEP, || some_if(all.is_finished())).await;
+    let set = all.await.unwrap().unwrap();
+    assert_eq!((set.check(), cluster.holder("a")), (Ok(()), Some(set[0].token().get())));
+}
+
+#[tokio::test]
 async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let campaign = client(cluster.endpoints(), &clock).campaign("r");

@@ -174,3 +174,19 @@ async fn a_worker_watches_from_its_listing_and_survives_compaction_and_token_rot
     assert!(within(shards.next()).await.unwrap().is_some());
     assert_eq!(requested_revisions(&cluster)[..3], [Some(7); 3]);
 }
+
+#[tokio::test]
+async fn an_observer_rereads_the_election_after_compaction() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 1, oldest: 7 });
+    cluster.next_watch(vec![message(&[], 1)]);
+    cluster.next_watch(vec![Err(compacted.into())]);
+    let events = vec![pb::Event { kind: pb::EventKind::NoteSet.into(), ..event(8) }];
+    // On a slow machine, a retry can consume a scripted watch.
+    for _ in 0..10 {
+        cluster.next_watch(vec![Ok(pb::WatchResponse { events: events.clone(), revision: 8 })]);
+    }
+    let mut observer = client(cluster.endpoints(), &clock).observe("r");
+    assert_eq!(within(observer.next()).await, Ok(None));
+    assert_eq!(within(observer.next()).await.unwrap().unwrap().token.get(), 5);
+}

@@ -283,4 +283,19 @@ mod tests {
             }
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unknown_outcome_is_reported_even_if_it_arrives_after_its_attempt_has_timed_out() {
+        let config = ClientConfig { endpoints: vec!["127.0.0.1:1".into()], ..Default::default() };
+        let (retrier, attempts) = (Retrier::new(config.try_into().unwrap()), AtomicUsize::new(0));
+        let ask = |_| async {
+            if attempts.fetch_add(1, Ordering::Relaxed) > 0 {
+                return Err::<(), _>(Fault::ShuttingDown.into());
+            }
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            Err(crate::error::outcome_unknown("lost").into())
+        };
+        let error = retrier.call(None, ask, |_| true).await.unwrap_err();
+        assert!(matches!(error, Error::Fault(Fault::OutcomeUnknown { .. })), "{error}");
+    }
 }

@@ -286,11 +286,13 @@ fn opening_fails_if_a_segment_is_truncated_before_its_data_area() {
 #[test]
 fn recovery_zeroes_every_byte_of_a_torn_write() {
     let first_block_behind = DATA_START + 4_096;
-    for at in [first_block_behind, first_block_behind + 4_095, first_block_behind + 4_096] {
+    // Recovery reads 256 KiB at a time, so the last case has a whole buffer of zeros in the middle.
+    for at in [0, 4_095, 4_096, 256 << 10, 600 << 10].map(|at| first_block_behind + at) {
         let disk = FakeDisk::new(1);
         append(&mut open(&disk).0, &["a"], false);
         let mut bytes = disk.contents(FIRST_SEGMENT).unwrap();
-        bytes.resize(bytes.len() + 8_192, 0);
+        bytes.resize(1 << 20, 0);
+        bytes[at as usize % (512 << 10)] = 1;
         bytes[at as usize] = 1;
         disk.overwrite(FIRST_SEGMENT, &bytes).unwrap();
         let (_, records, report) = open(&disk);

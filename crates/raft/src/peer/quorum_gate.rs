@@ -186,7 +186,10 @@ fn may_send(silence: Duration, timeout: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_sim_runtime::SimRuntime;
+
     use super::*;
+    use crate::library::types::{MemberRecord, Membership, StoredMembership, is_majority};
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -210,5 +213,31 @@ mod tests {
             time_since_quorum_contact(vec![ms(0), ms(900), ms(40), ms(70), ms(900)]),
             ms(70)
         );
+    }
+
+    #[test]
+    fn a_joint_configuration_needs_a_majority_of_both_voter_sets() {
+        let nodes = [1, 2, 3, 4, 5, 6].map(|id: u8| (NodeId(id.into()), MemberRecord::example(id)));
+        let sets = vec![[1, 2, 3].map(NodeId).into(), [1, 4, 5, 6].map(NodeId).into()];
+        let members = Membership::new(sets, BTreeMap::from(nodes)).expect("all voters are listed");
+        let mut metrics = Metrics::<SimRuntime>::new_initial(NodeId(1));
+        metrics.state = ServerState::Leader;
+        metrics.replication = Some((1..=6).map(|id| (NodeId(id), None)).collect());
+        metrics.membership_config = Arc::new(StoredMembership::new(None, members.clone()));
+        for (up, is_quorum) in [([1, 2, 3, 4], false), ([1, 4, 5, 6], false), ([1, 2, 4, 5], true)]
+        {
+            assert_eq!(is_majority(&members, |id| up.contains(&id.0)), is_quorum, "{up:?}");
+            SimRuntime::with_seed(1).block_on(async {
+                let gate = QuorumGate::new(Timing::quick());
+                for _ in 0..100 {
+                    SimRuntime::sleep(ms(50)).await;
+                    for id in up {
+                        gate.record_heartbeat_response(NodeId(id));
+                    }
+                    gate.tick(&metrics, Duration::ZERO, false);
+                }
+                assert_eq!(gate.is_open(metrics.current_term), is_quorum, "{up:?}");
+            });
+        }
     }
 }

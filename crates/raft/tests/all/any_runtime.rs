@@ -23,7 +23,7 @@ use leasehold_types::{Caller, Fault, FencingToken, Renew, RequestId, Source};
 
 pub(crate) struct SimCluster {
     pub(crate) net: Net,
-    disks: BTreeMap<u64, FakeDisk>,
+    pub(crate) disks: BTreeMap<u64, FakeDisk>,
     pub(crate) nodes: BTreeMap<u64, Node>,
     trace: String,
     boots: u8,
@@ -136,7 +136,7 @@ impl SimCluster {
 
     /// Waits until all nodes are up to date and have probed each other. Returns the leader's host,
     /// then the followers' hosts.
-    async fn settle(&self) -> [u64; 3] {
+    pub(crate) async fn settle(&self) -> [u64; 3] {
         self.leader().await;
         SimRuntime::sleep(self.options.timing.probe * 2).await;
         let leader = self.leader().await;

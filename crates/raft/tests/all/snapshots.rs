@@ -1,13 +1,21 @@
 //! Nodes take, send and install snapshots, and purge the log entries that a snapshot covers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, grant, until};
+use crate::any_runtime::SimCluster;
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, call, grant, until};
+use futures_util::{StreamExt, stream};
 use leasehold_core::{Command, LeaseState, Standing};
-use leasehold_disk::Disk;
+use leasehold_disk::{Disk, read_checked, replace_atomically};
 use leasehold_fake_disk::FakeDisk;
-use leasehold_raft::{Change, Node, NodeStatus, SnapshotPolicy, read_offline_state};
-use leasehold_types::FencingToken;
+use leasehold_raft::transport::rpc;
+use leasehold_raft::{
+    AsyncRuntime, Change, Node, NodeStatus, SnapshotPolicy, pb, read_offline_state,
+};
+use leasehold_sim_runtime::SimRuntime;
+use leasehold_types::{FencingToken, Source};
+use prost::Message;
 use tokio::time::timeout;
 
 fn frequent_snapshots() -> Options {
@@ -198,4 +206,60 @@ async fn the_state_of_a_stopped_node_can_be_read_from_its_disk() {
     let empty: Arc<dyn Disk> = FakeDisk::new(9).mount();
     assert!(read_offline_state(&empty).unwrap().is_none());
     cluster.shutdown().await;
+}
+
+/// Appends enough entries for a snapshot, and returns the leader's snapshot.
+async fn take_snapshot(sim: &SimCluster, leader: u64) -> Vec<u8> {
+    for _ in 0..50 {
+        sim.nodes[&leader].propose(Source::NODE, Command::Pulse).unwrap().await.unwrap();
+    }
+    SimRuntime::sleep(Duration::from_secs(2)).await;
+    read_checked(&*sim.disks[&leader].mount(), "snapshot").unwrap().expect("a snapshot")
+}
+
+/// A deposed leader may install its successor's snapshot just before a transfer reads the file.
+#[test]
+fn a_leader_does_not_send_a_snapshot_from_a_later_term() {
+    for terms_ahead in [0, 1] {
+        SimRuntime::with_seed(1).block_on(async {
+            let mut sim = SimCluster::start_with(1, frequent_snapshots()).await;
+            let [leader, behind, _] = sim.settle().await;
+            sim.kill(behind).await;
+            let mut bytes = take_snapshot(&sim, leader).await;
+            // `state_machine/snapshot.rs` describes the format.
+            let end = 10 + u32::from_le_bytes(bytes[6..10].try_into().unwrap()) as usize;
+            let mut head = pb::SnapshotHead::decode(&bytes[10..end]).unwrap();
+            head.last_log_id.as_mut().unwrap().term += terms_ahead;
+            bytes[10..end].copy_from_slice(&head.encode_to_vec());
+            let checksum = crc32c::crc32c(&bytes[4..]);
+            bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+            replace_atomically(&*sim.disks[&leader].mount(), "snapshot", &bytes).unwrap();
+            sim.start_node(behind).await;
+            SimRuntime::sleep(Duration::from_secs(3)).await;
+            assert_eq!(sim.net.snapshot_targets.lock().contains(&behind), terms_ahead == 0);
+        });
+    }
+}
+
+#[test]
+fn a_follower_seals_its_log_before_it_acknowledges_a_snapshot() {
+    SimRuntime::with_seed(1).block_on(async {
+        let sim = SimCluster::start_with(1, frequent_snapshots()).await;
+        let [leader, behind, _] = sim.settle().await;
+        (1..=3).for_each(|from| sim.net.cut(from, behind));
+        let data = take_snapshot(&sim, leader).await;
+        let seals = || {
+            let log = sim.disks[&behind].contents("segment-00000000000000000001").unwrap();
+            log.chunks(4_096).filter(|block| block.starts_with(b"LhRc\xff")).count()
+        };
+        let (before, from, to) = (seals(), &sim.nodes[&leader], &sim.nodes[&behind]);
+        // The follower has stored this vote already, so the vote causes no seal.
+        let vote = Some(pb::Vote { term: from.status().term, node_id: leader, committed: true });
+        let chunk =
+            pb::SnapshotChunk { vote, size: data.len() as u64, offset: 0, data: data.into() };
+        let install = rpc::InstallSnapshot(stream::iter([Ok(chunk)]).boxed());
+        to.peer_handler().answer(call(from, to.own()), install).await.expect("is installed");
+        sim.disks[&behind].crash_keeping(|_| false);
+        assert_eq!(seals(), before + 1);
+    });
 }

@@ -269,12 +269,37 @@ mod tests {
             within(room.keep_alive(Caller::NODE, waiting.clone()).await).await.expect("a verdict");
         let Verdict::Held { claim, deadline, .. } = verdict else { panic!("{verdict:?}") };
         assert!(token(&claim) > Some(held) && deadline >= LeaseTime(60_000));
+        let now = node.query(leasehold_core::LeaseState::now).await.expect("the node runs");
+        assert!(deadline <= now.plus_ms(60_000), "{deadline:?} is more than a ttl after {now:?}");
 
         let cancelled = node.propose(Source::NODE, cancel(waiting.request)).expect("room");
         within(cancelled).await.expect("cancelled");
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting).await).await.expect("a verdict");
         assert!(matches!(verdict, Verdict::Gone(Refusal::Ended { .. })), "{verdict:?}");
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn claims_of_several_callers_that_are_due_together_each_get_their_own_verdict() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = node(directory.path()).await;
+        let (_room, mut task) = WaitingRoom::new(node.clone(), Duration::from_secs(60));
+        let held = claim(&node, 1).await;
+        // Only the first of these claims exists.
+        let verdicts = [(1, 7), (2, 7), (3, 8)].map(|(number, caller)| {
+            let request = RequestId::from_bytes([number; 16]);
+            let claim = ClaimAnswer { request, valid_for_ms: 0, ..held.clone() };
+            let (verdict, receiver) = oneshot::channel();
+            task.on_arrival(Arrival { caller: Caller::principal(caller), claim, verdict });
+            receiver
+        });
+        tokio::spawn(task.run());
+        let verdicts = within(futures_util::future::try_join_all(verdicts)).await.expect("sent");
+        assert!(
+            matches!(verdicts[..], [Verdict::Held { .. }, Verdict::Gone(_), Verdict::Gone(_)]),
+            "{verdicts:?}"
+        );
         node.shutdown().await;
     }
 

@@ -38,6 +38,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+fn caller_of(request: RequestId) -> Caller {
+    Caller::principal(u64::from(request.as_bytes()[15] % 2))
+}
+
 /// A claim in the cluster, and the calls that wait for it on this node.
 struct Claim {
     ttl: Duration,
@@ -83,7 +87,7 @@ impl Model {
         claim.calls.insert(self.calls);
         let ttl = LeaseTtl::from_ms(claim.ttl.as_millis() as u64).expect("a ttl");
         let valid_for = claim.deadline.saturating_duration_since(now);
-        self.schedule.add(now, Caller::NODE, request, ttl, valid_for, self.calls);
+        self.schedule.add(now, caller_of(request), request, ttl, valid_for, self.calls);
     }
 
     fn leave(&mut self, index: &prop::sample::Index) {
@@ -104,8 +108,11 @@ impl Model {
             let wanted: BTreeSet<u32> =
                 self.claims.values().flat_map(|claim| &claim.calls).copied().collect();
             let due = self.schedule.take_due(self.now, 2, |call| wanted.contains(call));
-            for request in due.into_values().flatten() {
-                self.renew(request, is_up)?;
+            for (caller, requests) in due {
+                for request in requests {
+                    prop_assert_eq!(caller, caller_of(request));
+                    self.renew(request, is_up)?;
+                }
             }
         }
         self.now = end;

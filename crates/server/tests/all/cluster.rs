@@ -1,6 +1,8 @@
 //! Tests with three nodes: forwarding, retries through other nodes, stops and restarts.
 
 use crate::common::*;
+use leasehold_api::pb::admin::v1::BackupRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use tonic_health::pb::HealthCheckRequest;
@@ -277,6 +279,9 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     assert!(["NO_LEADER", "OUTCOME_UNKNOWN"].contains(&reason(&refused)), "{refused:?}");
     let refused = within(cluster.lease(0).get(pb::GetRequest { resource: "r".into() })).await;
     assert_eq!(reason(&refused.expect_err("no majority")), "NO_LEADER");
+    let mut admin = AdminServiceClient::new(cluster.channel(0));
+    let refused = within(admin.backup(BackupRequest { local: false })).await;
+    assert_eq!(reason(&refused.expect_err("the backup could be stale")), "NO_LEADER");
     let status = cluster.status(0).await.expect("status is always answered");
     assert_eq!((status.name.as_str(), status.members.len()), ("node-1", 3));
 }

@@ -9,6 +9,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem};
+use leasehold_limits::table::SUBSCRIPTIONS_PER_CLAIM;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -203,6 +204,30 @@ async fn renewing_a_claim_subscribes_the_session_to_it() {
     let other = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
     release(&mut client, &other).await;
     assert_eq!(session.next_pushed_event().await.resource, "s");
+}
+
+#[tokio::test]
+async fn a_session_that_lost_its_subscription_resubscribes_at_the_next_renewal() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let held = granted(&mut client, acquire_long("r")).await;
+    let renew = Command::Renew(pb::RenewRequest { tokens: vec![held.token], request_ids: vec![] });
+    // The last subscription evicts the first.
+    let mut sessions = Vec::new();
+    for _ in 0..=SUBSCRIPTIONS_PER_CLAIM.value {
+        let (mut session, _) = Session::open(&mut client).await;
+        assert!(matches!(session.ask(renew.clone()).await, Message::Renewed(_)));
+        sessions.push(session);
+    }
+    let [first, .., last] = &mut sessions[..] else { panic!("too few sessions") };
+    // The hub handles subscriptions in order, so this event arrives after the eviction.
+    let other = lease_of(last.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
+    release(&mut client, &other).await;
+    last.next_pushed_event().await;
+
+    assert!(matches!(first.ask(renew).await, Message::Renewed(_)));
+    release(&mut client, &held).await;
+    assert_eq!(first.next_pushed_event().await.token, held.token);
 }
 
 #[tokio::test]

@@ -220,3 +220,17 @@ async fn restored_resources_count_towards_the_quota_of_their_creator() {
     restore(&new, &mut input(&file), token(2), None).expect("restores");
     assert_eq!(usage::create_all(&mut opened(&new.data_dir), 1, 2), 375, "a quarter had values");
 }
+
+#[tokio::test]
+async fn a_backup_contains_the_highest_prefix_floor() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let ((_, mut store), file) = (new_store(), dir.path().join("backup"));
+    let long = "x".repeat(600_000);
+    let values = write("a", 1, 0, ["1", "2", "3"].map(|key| put(key, &long)));
+    for request in [values, prune("b", 30), prune("c", 20)] {
+        apply(&mut store, request).expect("accepted");
+    }
+    back_up(store, &file, write("a", 1, 0, [])).await;
+    let low = restore(&config(&dir.path().join("new")), &mut input(&file), token(29), None);
+    assert!(matches!(low, Err(RestoreError::Floor { highest: 29, .. })), "{low:?}");
+}

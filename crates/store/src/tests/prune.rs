@@ -82,3 +82,20 @@ fn a_prune_that_only_raises_a_prefix_floor_is_durable() {
     }
     assert_eq!(apply(&mut killed(&backend, &options()), raise("b", 4)), below_floor(4, 5));
 }
+
+#[test]
+fn a_partial_prune_frees_only_the_quota_of_the_deleted_resources() {
+    let options = Options { resources_per_client_max: 3, ..options() };
+    let mut store = open(&Backend::default(), &options).expect("opens");
+    let create = |store: &mut Storage, client, prefix| {
+        let accepted = (1..=4).filter(|token| {
+            let request = raise(&format!("{prefix}/{token}"), *token);
+            let outcome = store.transact(|txn| txn.apply(Caller::from_number(client), &request));
+            outcome.expect("the disk is healthy").is_ok()
+        });
+        accepted.count()
+    };
+    assert_eq!([create(&mut store, 1, "a"), create(&mut store, 2, "b")], [3, 3]);
+    assert_eq!(prune_all(&mut store, "a/", 3), (2, 1));
+    assert_eq!([create(&mut store, 1, "c"), create(&mut store, 2, "d")], [2, 0]);
+}

@@ -182,3 +182,36 @@ async fn supervise(
     drop(lease.end(has_finished));
     None
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::support::{client, fake_lease::FakeCluster, within};
+
+    #[tokio::test]
+    async fn a_worker_is_failing_only_if_all_shards_fail_and_stops_its_newest_shard_first() {
+        let (cluster, clock) = FakeCluster::start(1).await;
+        let client = client(cluster.endpoints(), &clock);
+        let acquire = async |name| within(client.acquire(name).slots(2)).await.unwrap();
+        // The fake cluster counts tokens per resource, and derives the slot from the token.
+        within(acquire("new").await.release()).await.unwrap();
+        let leases = [acquire("old").await, acquire("new").await].map(Arc::new);
+        let (granted, _shards) = mpsc::unbounded_channel();
+        let (failing_until, failing) = watch::channel(Instant::now());
+        let options = client.shards("orders", 2, "a");
+        let mut balancer = Balancer::new(&options, granted, &failing_until);
+        for lease in &leases {
+            balancer.start(lease.clone());
+        }
+        tokio::time::pause();
+        for (seconds, shard, is_failing) in
+            [(0, 0, false), (0, 0, false), (60, 1, false), (0, 0, true)]
+        {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            balancer.back_off(leases[shard].clone());
+            assert_eq!(failing.has_changed().unwrap(), is_failing, "{seconds} s, shard {shard}");
+        }
+        balancer.stop_excess_shards(1);
+        assert_eq!(leases.map(|lease| lease.should_stop()), [false, true]);
+    }
+}

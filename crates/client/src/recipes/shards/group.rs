@@ -121,6 +121,7 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_types::{Holder, LeaseKind, Note, Revision};
     use proptest::prelude::*;
 
     use super::*;
@@ -146,6 +147,40 @@ mod tests {
             let turns = (0..count).flat_map(|round| (0..limits.len()).map(move |it| (round, it)));
             let dealt = turns.filter(|&(round, rank)| round < limits[rank]).take(count as usize);
             prop_assert_eq!(group.share(Instant::now()), dealt.filter(|it| it.1 == own).count());
+        }
+    }
+
+    #[test]
+    fn a_worker_is_ignored_temporarily_only_if_its_own_lease_expired_twice_recently() {
+        let (start, ttl) = (Instant::now(), Duration::from_secs(1));
+        let [own, old, new] = [1, 2, 3].map(|token| FencingToken::new(token).unwrap());
+        let event = |worker: &str, kind| WatchEvent {
+            revision: Revision(1),
+            kind,
+            resource: ResourceName::new(worker).unwrap(),
+            holder: Holder::new(worker).unwrap(),
+            claim: 1,
+            lease_kind: LeaseKind::Exclusive,
+            slot: None,
+            note: Note::new("shards=2").unwrap(),
+            time_ms: 0,
+            is_forced: false,
+        };
+        let expired = WatchEventKind::Expired { token: Some(old) };
+        let released = WatchEventKind::Released { token: Some(old) };
+        for (worker, end, ttls_ago, share) in [
+            ("b", expired, 9, 2),
+            ("b", expired, 10, 1),
+            ("c", expired, 9, 1),
+            ("b", released, 9, 1),
+        ] {
+            let (mut group, now) = (Group::new(own, ttl), start + ttl * ttls_ago);
+            group.apply(event("a", WatchEventKind::Granted { token: own, ttl }), start);
+            group.apply(event(worker, end), start);
+            group.apply(event("b", expired), now);
+            group.apply(event("b", WatchEventKind::Granted { token: new, ttl }), now);
+            assert_eq!(group.share(now), share, "{worker} {end:?} {ttls_ago}");
+            assert_eq!(group.share(group.next_change(now).unwrap_or(now)), 1);
         }
     }
 }

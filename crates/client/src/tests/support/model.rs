@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::lease::message::{Command, Reply};
 use leasehold_api::Problem;
 use leasehold_types::{
-    Acquire, ClaimAnswer, EndReason, FencingToken, HeldBy, Refusal, RequestId, Standing,
+    Acquire, ClaimAnswer, EndReason, FencingToken, HeldBy, LeaseKind, Refusal, RequestId, Standing,
 };
 
 #[derive(Clone, Debug)]
@@ -147,8 +147,13 @@ impl Model {
             },
             valid_for_ms: claim.deadline - self.now,
             proof: None,
-            kind: Default::default(),
-            slot: None,
+            kind: claim.ask.terms.kind,
+            slot: match (claim.ask.terms.kind, claim.token) {
+                (LeaseKind::Slot { of }, Some(token)) => {
+                    u32::try_from(token.get() % u64::from(of.get())).ok()
+                }
+                _ => None,
+            },
             is_foreign: false,
         })
     }

@@ -26,6 +26,8 @@ pub struct Net {
     handlers: Arc<Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>>,
     cuts: watch::Sender<BTreeSet<(u64, u64)>>,
     answers: Arc<Mutex<BTreeMap<u64, u64>>>,
+    /// The hosts to which a snapshot was sent.
+    pub snapshot_targets: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl fmt::Debug for Net {
@@ -37,7 +39,12 @@ impl fmt::Debug for Net {
 impl Net {
     pub fn new() -> Self {
         let cuts = watch::channel(BTreeSet::new()).0;
-        Self { handlers: Arc::default(), cuts, answers: Arc::default() }
+        Self {
+            handlers: Arc::default(),
+            cuts,
+            answers: Arc::default(),
+            snapshot_targets: Arc::default(),
+        }
     }
 
     /// The transport of the node on host `from`.
@@ -210,6 +217,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
                 there,
             )),
             PeerRequest::InstallSnapshot(chunks) => {
+                self.net.snapshot_targets.lock().insert(there);
                 PeerRequest::InstallSnapshot(self.carry(chunks, here, there))
             }
             single => single,

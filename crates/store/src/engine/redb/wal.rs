@@ -109,3 +109,23 @@ impl Wal {
         (found == u32::from_le_bytes(*checksum)).then(|| (u64::from_le_bytes(*commit), rows))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+
+    #[test]
+    fn a_record_that_fits_the_end_of_the_log_exactly_is_the_largest_allowed() {
+        let file = DatabaseFile::on(InMemoryBackend::new(), std::sync::Arc::default());
+        let mut wal = Wal::new(&file.expect("opens"), 7);
+        let rows = vec![1; WAL_BYTES / 8 - HEADER_BYTES];
+        for commit in 1..=8 {
+            assert!(wal.has_room(&rows));
+            assert_eq!(wal.has_room(&vec![1; rows.len() + 1]), commit < 8);
+            wal.append(commit, &rows).expect("writes");
+        }
+        assert_eq!(wal.read(0).expect("reads"), vec![rows; 8]);
+    }
+}

@@ -1,0 +1,91 @@
+package leasehold
+
+// These tests check the client's decisions without a cluster.
+
+import (
+	"log/slog"
+	"testing"
+	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+func TestAFullBacklogDropsItsOldestResult(t *testing.T) {
+	var o observer
+	for token := range uint64(backlogMax + 1) {
+		o.push(observation{holder: Holder{Token: token}})
+	}
+	for token := range uint64(backlogMax) {
+		if got := o.next(t.Context()).holder.Token; got != token+1 {
+			t.Fatalf("got token %d, want %d", got, token+1)
+		}
+	}
+}
+
+func TestALeaseKeepsTheLongestValidityAndTheNewestProof(t *testing.T) {
+	l, now := Lease{ttl: time.Hour}, clock.Now()
+	l.extend(now, wireLease{ValidFor: duration(10 * time.Minute), Proof: []byte("first")}, now)
+	l.extend(now, wireLease{ValidFor: duration(30 * time.Minute), Proof: []byte("newest")}, now)
+	l.extend(now, wireLease{ValidFor: duration(time.Hour)}, now)
+	l.extend(now, wireLease{ValidFor: duration(20 * time.Minute), Proof: []byte("delayed")}, now)
+	if left := l.validUntil.Remaining(now); left < 59*time.Minute || string(l.Proof()) != "newest" {
+		t.Errorf("the lease is valid for %v with the proof %q", left, l.Proof())
+	}
+}
+
+func TestTheRenewerWakesForTheEarliestDeadlineOfAllLeases(t *testing.T) {
+	now := clock.Now()
+	soon, late := now.Add(time.Minute), now.Add(time.Hour)
+	idle := schedule{sendAt: late}
+	for deadline, urgent := range map[string]*Lease{
+		"renewal":  {validUntil: late, renewUntil: late, schedule: schedule{sendAt: soon}},
+		"notice":   {validUntil: late, renewUntil: late, schedule: idle, noticePeriod: 59 * time.Minute},
+		"max_hold": {validUntil: late, renewUntil: soon, schedule: idle},
+		"expiry":   {validUntil: soon, renewUntil: late, schedule: idle, notice: &Error{}},
+	} {
+		c := Client{leases: map[*Lease]struct{}{urgent: {}}}
+		for range 100 { // The order of a map is random.
+			c.leases[&Lease{validUntil: late, renewUntil: late, schedule: idle}] = struct{}{}
+		}
+		if wait := c.visit(now); wait != time.Minute {
+			t.Errorf("the %s is due in 1m, but the renewer sleeps for %v", deadline, wait)
+		}
+	}
+}
+
+func TestOnlyAgreeingEndpointsChooseTheCluster(t *testing.T) {
+	a, b := status{clusterID: "a", members: 3}, status{clusterID: "b", members: 1}
+	silent := status{isSilent: true, failure: &Error{}}
+	for title, want := range map[string]struct {
+		before, after     string
+		endpoints         []status
+		mayRead, mayClaim bool
+	}{
+		"no change":                 {"a", "a", []status{a, a}, true, true},
+		"all have moved":            {"a", "b", []status{b, b}, true, true},
+		"most have moved":           {"a", "a", []status{b, b, a}, true, false},
+		"all that answer moved":     {"a", "a", []status{b, b, silent}, true, false},
+		"one of three nodes":        {"", "a", []status{a, silent, silent}, true, true},
+		"a cluster of one node":     {"", "", []status{b, silent, silent}, false, false},
+		"two clusters at the start": {"", "", []status{a, b, silent}, false, false},
+	} {
+		foreign := &node{address: "learned", status: status{clusterID: "c"}}
+		c := cluster{
+			service: leaseService, logger: slog.New(slog.DiscardHandler), changed: make(chan struct{}),
+			id: want.before, isConfirmed: want.before != "", surveyedAt: time.Now().Add(time.Hour), // no survey
+			names: []*name{{}, {isLearned: true, nodes: []*node{foreign}}},
+		}
+		for _, status := range want.endpoints {
+			c.names[0].nodes = append(c.names[0].nodes, &node{status: status})
+		}
+		c.update()
+		_, read := c.decide(false)
+		_, claim := c.decide(true)
+		if c.id != want.after || (read == nil) != want.mayRead || (claim == nil) != want.mayClaim {
+			t.Errorf("%s: the cluster is %q, a read gets %v, and a claim gets %v", title, c.id, read, claim)
+		}
+		if len(c.ring) != len(want.endpoints) || c.addLease("a") != (c.id == "a") {
+			t.Errorf("%s: the client accepts a node or a grant of another cluster", title)
+		}
+	}
+}
