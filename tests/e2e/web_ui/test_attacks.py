@@ -189,9 +189,9 @@ def test_a_wrong_or_missing_origin_is_refused(ui, victim):
 
 
 def test_a_request_without_the_csrf_header_is_refused(cluster, victim):
-    victim.assert_refused({"Leasehold_Page": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
+    victim.assert_refused({"Leasehold_UI": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
     ui = cluster.start_shared_ui()
-    statuses = [victim.request("GET", "/api/health", ui, Leasehold_Page=value)[0].status for value in (None, "1")]
+    statuses = [victim.request("GET", "/api/health", ui, Leasehold_UI=value)[0].status for value in (None, "1")]
     assert statuses == [403, 200], "a web UI without a key needs the header, too"
 
 
@@ -210,7 +210,7 @@ def test_a_missing_or_wrong_access_key_is_refused(browser, ui, victim):
         assert browser.resources() + browser.texts("#servers .card") == []
     browser.command("/url", url=ui.url)
     browser.wait_for_resource(victim.resource)
-    victim.assert_refused(*({"Leasehold_Page": guess} for guess in ("1", "", wrong, key[:-1], key + "0")))
+    victim.assert_refused(*({"Leasehold_UI": guess} for guess in ("1", "", wrong, key[:-1], key + "0")))
 
 
 def test_dns_rebinding_is_blocked(browser, stack, cluster, ui, victim):
