@@ -52,7 +52,7 @@
 // # Clocks
 //
 // On Linux, the validity of a lease follows the clocks MONOTONIC, MONOTONIC_RAW and BOOTTIME. So it stays correct after
-// the machine was suspended, and while a time service slows the clock. On other systems, the client counts the faster
-// of Go's monotonic clock and the wall-clock time. There, setting the wall-clock time forward can end a lease early,
-// and setting it back can hide an equal amount of suspended time.
+// the machine was suspended, and while a time service slows the clock. On other systems, the client measures elapsed
+// time with both Go's monotonic clock and the wall clock, and uses the larger value. There, setting the wall clock
+// forward can end a lease early, and setting it back can hide an equal amount of suspended time.
 package leasehold

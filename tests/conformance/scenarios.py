@@ -192,7 +192,7 @@ def a_reset_neither_doubles_a_claim_nor_lets_it_follow_its_refusal(testbed):
     held, recording = testbed.rival.acquire("late-copy"), testbed.on_next_request(intercept, "late-copy")
     testbed.start_driver().start_acquire("late-copy", HOUR).fails("HELD")
     testbed.cluster.release(held)
-    expect(not testbed.rerun_events(recording(), "late-copy"), "an attempt was granted after the library had reported HELD")
+    expect(not testbed.replay_acquire(recording(), "late-copy"), "an attempt was granted after the library had reported HELD")
 
 
 @scenario(8)
@@ -383,7 +383,7 @@ def a_lease_that_the_cluster_has_ended_is_reported_as_lost(testbed):
     testbed.hold(REQUESTS)
     lease.expect_end()
     testbed.cluster.call("Release", resource="granted-twice", token=str(lease.token))
-    wait_for(lambda: testbed.rerun_events(recording(), "granted-twice"), "a second grant")
+    wait_for(lambda: testbed.replay_acquire(recording(), "granted-twice"), "a second grant")
     testbed.resume()
     expect_early_loss(lease)
 

@@ -144,7 +144,7 @@ class Testbed:
             relay.on_request = on_request
         return lambda: wait_for(lambda: results, "the client's next request")[0]
 
-    def rerun_events(self, recording, resource):
+    def replay_acquire(self, recording, resource):
         """Replays a recorded Acquire as a delayed duplicate. Returns whether it was granted."""
         answers = bytearray()
 

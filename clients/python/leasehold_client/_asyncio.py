@@ -11,7 +11,7 @@ from . import _decorator, _native, _shards
 from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
 from ._block import AsyncBlock
 from ._native import Call
-from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
+from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
 from ._waiting import complete
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-AnyOwner = TypeVar("AnyOwner", bound=Owner)
+AnyHandle = TypeVar("AnyHandle", bound=LeaseHandle)
 
 _current: ContextVar[AsyncLease] = ContextVar("lease")
 
@@ -126,7 +126,7 @@ class AsyncClient(BaseClient):
             await self.close()
 
 
-async def _take(call: Call[list[_native.Lease]], owner: type[AnyOwner]) -> AnyOwner:
+async def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle]) -> AnyHandle:
     try:
         return owner(await complete(call))
     except BaseException:
@@ -146,7 +146,7 @@ class _Observer(AsyncIterator[Holder | None]):
         return None if holder is None else Holder(*holder)
 
 
-class _AsyncOwner(Owner, AsyncBlock):
+class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
     async def wait_notice(self, timeout: Duration | None = None) -> bool:
         """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first."""
         return await complete(_native.wait_notice(self._natives, time_limit(timeout)))
@@ -167,7 +167,7 @@ class _AsyncOwner(Owner, AsyncBlock):
         return self
 
 
-class AsyncLease(BaseLease, _AsyncOwner):
+class AsyncLease(BaseLease, _AsyncLeaseHandle):
     """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
 
     A stop notice or lease loss does not cancel the task. Call `should_stop`, or await `wait_notice` concurrently.
@@ -178,7 +178,7 @@ class AsyncLease(BaseLease, _AsyncOwner):
         await complete(self._native.set_note(text("note", note)))
 
 
-class AsyncLeaseSet(BaseLeaseSet[AsyncLease], _AsyncOwner):
+class AsyncLeaseSet(BaseLeaseSet[AsyncLease], _AsyncLeaseHandle):
     """`LeaseSet` for asyncio."""
 
     _lease_class = AsyncLease
@@ -194,13 +194,13 @@ class AsyncShard(_shards.BaseShard[AsyncLease]):
         return await self.lease.wait_notice(timeout)
 
 
-class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyOwner]):
+class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyHandle]):
     """The result of `AsyncClient.acquire` and `acquire_all`: a coroutine that also works with `async with`."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, AnyOwner]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, AnyHandle]) -> None:
         self._coroutine = coroutine
 
-    def __await__(self) -> Generator[Any, None, AnyOwner]:
+    def __await__(self) -> Generator[Any, None, AnyHandle]:
         return self._coroutine.__await__()
 
     def send(self, value: Any, /) -> Any:
@@ -212,7 +212,7 @@ class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyOwner]):
     def close(self) -> None:
         self._coroutine.close()
 
-    async def __aenter__(self) -> AnyOwner:
+    async def __aenter__(self) -> AnyHandle:
         owner = await self._coroutine
         self._natives = owner._natives
         return owner

@@ -14,7 +14,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from . import _native
-from ._shared import Owner, logging_failure
+from ._shared import LeaseHandle, logging_failure
 from ._waiting import block_on, complete
 
 
@@ -29,7 +29,7 @@ class _Method:
 
 
 class _Exit(_native.Exit):
-    def __init__(self, owner: Owner, passing: type[BaseException] | None, *_: object) -> None:
+    def __init__(self, owner: LeaseHandle, passing: type[BaseException] | None, *_: object) -> None:
         self.logging_failure = logging_failure(", ".join(lease.resource for lease in owner._natives), passing)
         # The garbage collector closes generators and coroutines, and they must not wait then.
         self.waits = passing is not GeneratorExit

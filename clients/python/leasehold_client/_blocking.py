@@ -12,7 +12,7 @@ from . import _decorator, _native, _shards
 from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
 from ._block import Block
 from ._native import Call
-from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, Owner, logging_failure, statuses
+from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
 from ._waiting import block_on
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-AnyOwner = TypeVar("AnyOwner", bound=Owner)
+AnyHandle = TypeVar("AnyHandle", bound=LeaseHandle)
 
 _current: ContextVar[Lease] = ContextVar("lease")
 
@@ -209,7 +209,7 @@ class Client(BaseClient):
             self.close()
 
 
-def _take(call: Call[list[_native.Lease]], owner: type[AnyOwner]) -> AnyOwner:
+def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle]) -> AnyHandle:
     try:
         return owner(block_on(call))
     except BaseException:
@@ -227,7 +227,7 @@ class _Observer(Iterator[Holder | None]):
         return None if holder is None else Holder(*holder)
 
 
-class _BlockingOwner(Owner, Block):
+class _BlockingLeaseHandle(LeaseHandle, Block):
     def wait_notice(self, timeout: Duration | None = None) -> bool:
         """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first.
 
@@ -256,7 +256,7 @@ class _BlockingOwner(Owner, Block):
         block_on(_native.end(self._natives, work_stopped=False))
 
 
-class Lease(BaseLease, _BlockingOwner):
+class Lease(BaseLease, _BlockingLeaseHandle):
     """A lease from `Client.acquire`. Any thread can use it.
 
     Leaving `with` ends the lease:
@@ -280,7 +280,7 @@ class Lease(BaseLease, _BlockingOwner):
         block_on(self._native.set_note(text("note", note)))
 
 
-class LeaseSet(BaseLeaseSet[Lease], _BlockingOwner):
+class LeaseSet(BaseLeaseSet[Lease], _BlockingLeaseHandle):
     """The leases from `Client.acquire_all`: a mapping from each resource to its `Lease`, in byte order.
 
     A stop notice or loss of any lease applies to the whole set. `with`, `release` and `abandon` end all leases.

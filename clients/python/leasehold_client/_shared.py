@@ -91,7 +91,7 @@ class BaseClient:
         return self._native.acquire_all(texts("resources", resources, "a list of names"), Request(options))
 
 
-class Owner:
+class LeaseHandle:
     """The owner of one lease or several. A lease is renewed only while its native object exists."""
 
     def __init__(self, natives: list[NativeLease]) -> None:
@@ -109,7 +109,7 @@ class Owner:
         raise TypeError("a lease cannot be copied or sent to another process: pass `lease.grant()` instead")
 
 
-class BaseLease(Owner):
+class BaseLease(LeaseHandle):
     @property
     def _native(self) -> NativeLease:
         return self._natives[0]
@@ -184,7 +184,7 @@ class BaseLease(Owner):
 AnyLease = TypeVar("AnyLease", bound=BaseLease)
 
 
-class BaseLeaseSet(Owner, Mapping[str, AnyLease]):
+class BaseLeaseSet(LeaseHandle, Mapping[str, AnyLease]):
     _lease_class: type[AnyLease]
 
     def __init__(self, natives: list[NativeLease]) -> None:

@@ -199,8 +199,8 @@ impl PeerMemory {
         Ok(Admission::Remembered)
     }
 
-    /// Persists a node's boot record that an admitted peer has relayed. Ignores it if it
-    /// contradicts the stored record. Returns whether the record was new.
+    /// Persists a node's boot record that an admitted peer has relayed. Ignores a record that
+    /// contradicts the stored one. Returns whether the record was new.
     pub fn record_reported_start(
         &mut self,
         node_id: NodeId,

@@ -40,8 +40,8 @@ pub use audit::AuditGuard;
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
-    BadConfig, ConfigError, ConfigSources, config_text, data_directory, host_name, listen_address,
-    load_config, parse_config, public_address, required,
+    BadConfig, ConfigError, ConfigSources, advertised_address, config_text, data_directory,
+    host_name, listen_address, load_config, parse_config, required,
 };
 pub use context::Context;
 pub use files::{TooFewFiles, max_connections_for_file_limit, raise_open_files};

@@ -1,9 +1,9 @@
 //! Linearizable reads, by Raft's ReadIndex (Ongaro, PhD thesis, 6.4).
 //!
-//! Each read needs a read point: a log position that covers all requests that completed before the
-//! read. A leader may return a read point only after a majority has confirmed its leadership. A
-//! node can answer the read when it has applied the log up to the read point. Reads that wait at
-//! the same time share one read point.
+//! Each read needs a read index: a log position that covers all requests that completed before the
+//! read. A leader may return a read index only after a majority has confirmed its leadership. A
+//! node can answer the read when it has applied the log up to the read index. Reads that wait at
+//! the same time share one read index.
 //!
 //! Reads do not use leader leases, because they rely on the election timers of other machines.
 
@@ -36,14 +36,14 @@ pub(crate) type BarrierPassed = oneshot::Receiver<Result<(), Fault>>;
 /// The largest number of barriers that can wait at the same time.
 pub(crate) const WAITERS_MAX: usize = leasehold_limits::table::READS_WAITING.value;
 
-/// Gets read points: from this node if it is the leader, otherwise from the leader.
-pub(crate) struct ReadPoints<RT: AsyncRuntime> {
+/// Gets read indexes: from this node if it is the leader, otherwise from the leader.
+pub(crate) struct ReadIndexes<RT: AsyncRuntime> {
     pub(crate) replica: Arc<Replica<RT>>,
     pub(crate) queue: Arc<Queue<RT::Instant>>,
 }
 
-impl<RT: AsyncRuntime> ReadPoints<RT> {
-    /// Gets a read point from this node. Fails if this node is not the leader.
+impl<RT: AsyncRuntime> ReadIndexes<RT> {
+    /// Gets a read index from this node. Fails if this node is not the leader.
     pub(crate) async fn as_leader(&self) -> Result<LogId, Fault> {
         let wait = self.replica.timing.barrier_deadline + self.replica.latencies.allowance();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(wait);
@@ -54,7 +54,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    /// Gets a read point by committing a pulse, an entry without client commands.
+    /// Gets a read index by committing a pulse, an entry without client commands.
     pub(crate) async fn commit_pulse(&self) -> Result<LogId, Fault> {
         let (reply, proposal) = Proposal::with_reply();
         self.queue.submit(Command::Pulse, Source::NODE, Origin::Peer, Duration::ZERO, reply)?;
@@ -85,7 +85,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    async fn fetch_read_point(&self) -> Result<LogId, Fault> {
+    async fn fetch_read_index(&self) -> Result<LogId, Fault> {
         match self.replica.leader_view.now() {
             LeaderView::Leading { .. } => self.as_leader().await,
             LeaderView::Following { leader } => self.ask_leader(&leader).await,
@@ -93,7 +93,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    /// Serves barriers in rounds. All barriers that wait when a round starts share one read point.
+    /// Serves barriers in rounds. All barriers that wait when a round starts share one read index.
     /// Ends when every sender is dropped.
     pub(crate) async fn serve(self: Arc<Self>, mut waiting: mpsc::Receiver<BarrierWaiter>) {
         let mut round = Vec::new();
@@ -106,14 +106,14 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    /// Gets a read point, with retries until the deadline. Waits until the log is applied up to
+    /// Gets a read index, with retries until the deadline. Waits until the log is applied up to
     /// that point.
     async fn run_round(&self) -> Result<(), Fault> {
         let Replica { latencies, timing, progress, .. } = &*self.replica;
         let deadline = RT::Instant::now() + timing.barrier_deadline;
         let is_in_time = || RT::Instant::now() < deadline + latencies.allowance();
         let point = loop {
-            match self.fetch_read_point().await {
+            match self.fetch_read_index().await {
                 Err(Fault::NoLeader { .. }) if is_in_time() => {
                     RT::sleep(timing.heartbeat / 2).await
                 }

@@ -160,7 +160,7 @@ impl Admission {
     }
 
     /// Throttles the response to a multi-claim renewal if the client's address is over its work
-    /// budget. This is needed because the log renews claims faster than a node can send responses.
+    /// budget, because renewals are applied faster than a node can send their responses.
     /// `behind` is the number of claims in the renewals queued after this one.
     pub(crate) async fn wait_for_response_turn(
         context: &Context,

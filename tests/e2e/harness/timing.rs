@@ -12,9 +12,9 @@ use leasehold_client::{Client, LeaseGuard};
 
 use super::{Cluster, Options, TIMEOUT, wire};
 
-/// The ttl of a lease whose test waits for neither a renewal nor an expiry.
+/// The ttl for tests that wait for neither a renewal nor an expiry.
 pub const LONG_TTL: Duration = Duration::from_secs(3_600);
-/// The ttl of a lease whose test waits for a renewal.
+/// The ttl for tests that wait for a renewal.
 pub const RENEWED_TTL: Duration = Duration::from_secs(15);
 /// The ttl of a lease that must survive failovers and membership changes. See [`assert_held`].
 pub const FAILOVER_TTL: Duration = Duration::from_secs(45);

@@ -1,5 +1,5 @@
-//! S2: if a grant was answered before another was requested, its token is smaller. No token is
-//! known before its request.
+//! S2: if a grant was answered before another was requested, its token is smaller. No client
+//! observes a token before the acquire that obtained it was sent.
 //!
 //! Together with S1 this proves that the order of tokens agrees with real time. It is checked
 //! across all resources, because a cluster has only one sequence of tokens.

@@ -442,7 +442,7 @@ pub struct ReadIndexReply {
 pub mod read_index_reply {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Outcome {
-        /// The read point. A node may read its state once it has applied this entry.
+        /// The read index. A node may read its state once it has applied this entry.
         #[prost(message, tag = "1")]
         ReadLogId(super::LogId),
         #[prost(message, tag = "2")]
@@ -737,7 +737,7 @@ pub mod peer_service_client {
                 .insert(GrpcMethod::new("leasehold.peer.v1.PeerService", "Forward"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Asks the leader for a read point: the log index that a node must apply before a linearizable read.
+        /// Asks the leader for a read index: the log index that a node must apply before a linearizable read.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -837,7 +837,7 @@ pub mod peer_service_server {
             &self,
             request: tonic::Request<super::ForwardRequest>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
-        /// Asks the leader for a read point: the log index that a node must apply before a linearizable read.
+        /// Asks the leader for a read index: the log index that a node must apply before a linearizable read.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,

@@ -68,8 +68,8 @@ enum ClusterCommand {
     },
     /// Save the state that is needed to restore the cluster if all its disks are lost
     ///
-    /// The file contains the settings, the next token, and the longest leases. Its size does not
-    /// depend on the number of leases.
+    /// The file contains the settings, the next token, and a list of the leases with the longest
+    /// ttls. Its size does not depend on the number of leases.
     #[command(after_long_help = "\
 Examples:
   leasehold cluster backup cluster.backup

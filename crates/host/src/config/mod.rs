@@ -154,7 +154,7 @@ pub fn listen_address(field: &'static str, text: &str) -> Result<SocketAddr, Bad
 ///
 /// # Errors
 /// [`BadField`] if the address or the hostname is invalid.
-pub fn public_address(
+pub fn advertised_address(
     field: &'static str,
     configured: Option<&str>,
     listen: SocketAddr,

@@ -38,7 +38,7 @@ use openraft::{ChangeMembers, Instant, ServerState};
 use openraft_rt::AsyncRuntime;
 use rand::Rng;
 
-use crate::barrier::ReadPoints;
+use crate::barrier::ReadIndexes;
 use crate::config::{ClusterInit, Member};
 use crate::library::types::{
     ClusterKey, LogId, MemberRecord, Membership, Metrics, leavers, records,
@@ -101,7 +101,7 @@ impl CommittedMembers {
 /// Initialises the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) replica: Arc<Replica<RT>>,
-    pub(crate) read_points: Arc<ReadPoints<RT>>,
+    pub(crate) read_indexes: Arc<ReadIndexes<RT>>,
     pub(crate) cluster_name: Name,
     /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
@@ -261,7 +261,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// as soon as it is appended, but a newer leader may have dropped or replaced it.
     async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
         let caught_up = async {
-            let point = self.read_points.as_leader().await?;
+            let point = self.read_indexes.as_leader().await?;
             let mut newer = self.replica.raft.metrics();
             let applied = newer.wait_until(|now| now.last_applied >= Some(point)).await;
             applied.map(drop).map_err(|_| Fault::ShuttingDown)
@@ -342,7 +342,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Refuses a change that would lose the quorum. Checks this by replicating a new entry, because
     /// a member may have just died, or may respond while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
-        let pulse = Some(self.read_points.commit_pulse().await?);
+        let pulse = Some(self.read_indexes.commit_pulse().await?);
         let deadline = RT::Instant::now() + self.replica.timing.quorum_timeout;
         let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
         loop {

@@ -53,11 +53,11 @@ pub(crate) trait Consensus: Any + Send + Sync {
 #[tonic::async_trait]
 impl<RT: AsyncRuntime> Consensus for Members<RT> {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
-        self.read_points.queue.submit(command, source, Origin::Client, Duration::ZERO, reply)
+        self.read_indexes.queue.submit(command, source, Origin::Client, Duration::ZERO, reply)
     }
 
     fn wake_proposer(&self) {
-        self.read_points.queue.wake_proposer();
+        self.read_indexes.queue.wake_proposer();
     }
 
     fn latencies(&self) -> LatencyReport {
@@ -70,7 +70,7 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
             let matched = metrics.replication.as_ref()?.get(&id)?.map_or(0, |at| at.index);
             Some(metrics.last_log_index?.saturating_sub(matched))
         };
-        self.replica.latencies.measurements(self.read_points.queue.longest_lane_len(), lag_of)
+        self.replica.latencies.measurements(self.read_indexes.queue.longest_lane_len(), lag_of)
     }
 
     fn committed_members(&self) -> Option<CommittedMembers> {

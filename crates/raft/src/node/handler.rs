@@ -80,7 +80,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
     /// Handles the request of a verified peer.
     async fn dispatch(&self, from: NodeId, request: PeerRequest) -> Result<PeerReply, PeerFault> {
-        let (raft, read_points) = (&self.replica.raft, &self.members.read_points);
+        let (raft, read_indexes) = (&self.replica.raft, &self.members.read_indexes);
         Ok(match request {
             PeerRequest::Introduce(_) => PeerReply::Introduce(self.introduce()),
             PeerRequest::Append(request) => PeerReply::Append(self.append(request).await?),
@@ -106,11 +106,11 @@ impl<RT: AsyncRuntime> Handler<RT> {
                 PeerReply::TransferLeader(wire::transfer_reply_to_wire::<RT>(reply))
             }
             PeerRequest::Forward(request) => {
-                PeerReply::Forward(forwarded::propose(&read_points.queue, from, request)?)
+                PeerReply::Forward(forwarded::propose(&read_indexes.queue, from, request)?)
             }
             PeerRequest::ReadIndex(_) => {
                 use pb::read_index_reply::Outcome;
-                let outcome = match read_points.as_leader().await {
+                let outcome = match read_indexes.as_leader().await {
                     Ok(at) => Outcome::ReadLogId(wire::log_id_to_wire(at)),
                     Err(fault) => Outcome::Fault(wire::fault_to_wire(&fault)),
                 };

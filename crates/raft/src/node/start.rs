@@ -21,7 +21,7 @@ use tokio::sync::{broadcast, mpsc};
 use super::handler::Handler;
 use super::observer::Observer;
 use super::{Inner, Node};
-use crate::barrier::{ReadPoints, WAITERS_MAX};
+use crate::barrier::{ReadIndexes, WAITERS_MAX};
 use crate::config::timing::Timing;
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
 use crate::identity::ClusterIdentity;
@@ -221,11 +221,11 @@ async fn start<RT: AsyncRuntime>(
 
     // Start the tasks.
     let queue = Arc::new(Queue::new(limits.configured.clone()));
-    let read_points = Arc::new(ReadPoints { replica: replica.clone(), queue: queue.clone() });
+    let read_indexes = Arc::new(ReadIndexes { replica: replica.clone(), queue: queue.clone() });
     let elections = Arc::new(Elections::new(replica.clone()));
     let members = Arc::new(Members {
         replica: replica.clone(),
-        read_points: read_points.clone(),
+        read_indexes: read_indexes.clone(),
         cluster_name: config.cluster_name,
         settings: config.settings,
         changing: Default::default(),
@@ -235,7 +235,7 @@ async fn start<RT: AsyncRuntime>(
     let (barriers, waiting) = mpsc::channel(WAITERS_MAX);
     replica.raft.run();
     let proposer = spawn(&replica, "proposer", proposer.run());
-    drop(spawn(&replica, "barriers", read_points.serve(waiting)));
+    drop(spawn(&replica, "barriers", read_indexes.serve(waiting)));
     drop(spawn(&replica, "observer", observer.run()));
     drop(spawn(&replica, "elections", elections.clone().run()));
     drop(spawn(&replica, "prober", prober::run(replica.clone(), sealer.clone())));

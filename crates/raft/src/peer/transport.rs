@@ -33,7 +33,7 @@ pub trait Transport: Send + Sync + Debug + 'static {
 pub enum Lane {
     /// Log replication.
     Log,
-    /// Heartbeats, votes and read points: small and urgent.
+    /// Heartbeats, votes and read indexes: small and urgent.
     Urgent,
     /// Whole snapshots.
     Snapshot,
@@ -126,7 +126,7 @@ rpcs! {
     TransferLeader(pb::TransferLeaderRequest) -> pb::TransferLeaderReply;
     /// Passes client commands to the leader, which answers each when its outcome is known.
     Forward(pb::ForwardRequest) -> Replies<pb::ForwardReply>;
-    /// Asks the leader for a read point: the log position that a node must apply before a
+    /// Asks the leader for a read index: the log position that a node must apply before a
     /// linearizable read.
     ReadIndex(pb::ReadIndexRequest) -> pb::ReadIndexReply;
 }

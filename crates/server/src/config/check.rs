@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    check_files, data_directory, host_name, listen_address, public_address, required,
+    advertised_address, check_files, data_directory, host_name, listen_address, required,
 };
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
@@ -39,8 +39,12 @@ impl TryFrom<RawConfig> for Config {
             cluster_name: Name::new("cluster_name", &cluster_name)?,
             name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
             data_dir: data_directory(data_dir)?,
-            client_address: public_address("client_address", client_address, client_listen)?,
-            peer_address: public_address("peer_address", raw.peer_address.as_deref(), peer_listen)?,
+            client_address: advertised_address("client_address", client_address, client_listen)?,
+            peer_address: advertised_address(
+                "peer_address",
+                raw.peer_address.as_deref(),
+                peer_listen,
+            )?,
             access: raw.access,
             grant_keys: raw.grant_keys,
             monitor: raw.http.checked(raw.prefixes, &tls, &[client_listen, peer_listen])?,

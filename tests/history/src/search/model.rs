@@ -29,11 +29,11 @@ struct Waiter {
     claim: usize,
     valid_until_ns: u64,
     /// How the claim must leave the queue to match the responses of the calls that wait for it.
-    expects: Option<Expectation>,
+    expects: Option<ExpectedWaitOutcome>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Expectation {
+enum ExpectedWaitOutcome {
     Granted,
     Over,
 }
@@ -183,14 +183,14 @@ impl State {
             return true;
         }
         let first = self.queue.remove(0);
-        first.expects != Some(Expectation::Over)
+        first.expects != Some(ExpectedWaitOutcome::Over)
             && self.grant(first.claim, first.valid_until_ns, calls)
     }
 
     fn end_waiter(&mut self, at: usize) -> bool {
         let waiter = self.queue.remove(at);
         self.over |= 1 << waiter.claim;
-        waiter.expects != Some(Expectation::Granted)
+        waiter.expects != Some(ExpectedWaitOutcome::Granted)
     }
 
     fn prolong_lease(&mut self, token: Token, valid_until_ns: u64) -> bool {
@@ -250,10 +250,10 @@ impl Waiter {
 }
 
 /// What must happen to the claim before a call with this response ends.
-fn expectation(answer: AcquireResult) -> Option<Expectation> {
+fn expectation(answer: AcquireResult) -> Option<ExpectedWaitOutcome> {
     match answer {
-        AcquireResult::Token(_) => Some(Expectation::Granted),
-        AcquireResult::WaitOver | AcquireResult::Ended => Some(Expectation::Over),
+        AcquireResult::Token(_) => Some(ExpectedWaitOutcome::Granted),
+        AcquireResult::WaitOver | AcquireResult::Ended => Some(ExpectedWaitOutcome::Over),
         AcquireResult::Queued | AcquireResult::Held(_) | AcquireResult::Unknown => None,
     }
 }

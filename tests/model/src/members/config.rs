@@ -18,7 +18,7 @@ pub struct Config {
     /// Minimum number of voters after a membership change.
     pub voters_min: usize,
     /// The largest term.
-    pub terms: u8,
+    pub term_max: u8,
     /// Maximum number of entries in a log.
     pub entries: usize,
     /// Maximum number of membership entries in a log. A complete change needs two.
@@ -39,7 +39,7 @@ impl Config {
             nodes: 3,
             initial_members: 3,
             voters_min: 2,
-            terms: 2,
+            term_max: 2,
             entries: 4,
             changes: 0,
             starts: 0,
@@ -56,25 +56,25 @@ pub(crate) fn configurations() -> Vec<Config> {
             "three members, a new node, and two changes of the voters",
             |config| {
                 changing(config);
-                (config.terms, config.entries, config.changes) = (3, 6, 4);
+                (config.term_max, config.entries, config.changes) = (3, 6, 4);
             },
         ),
         build_config("members-grow", "a cluster that grows from one member", |config| {
             changing(config);
             (config.initial_members, config.voters_min) = (1, 1);
-            (config.terms, config.entries, config.changes) = (3, 6, 4);
+            (config.term_max, config.entries, config.changes) = (3, 6, 4);
         }),
         build_config("members-shrink", "a cluster that shrinks from four members", |config| {
             changing(config);
             config.initial_members = 4;
-            (config.terms, config.entries, config.changes) = (3, 6, 4);
+            (config.term_max, config.entries, config.changes) = (3, 6, 4);
         }),
         build_config("members-emptied", "a member that loses its disk, and a new node", |config| {
             changing(config);
             config.emptied = 1;
         }),
         build_config("members-copies", "a disk that is copied, and restored later", |config| {
-            (config.terms, config.entries, config.starts) = (3, 5, 3);
+            (config.term_max, config.entries, config.starts) = (3, 5, 3);
         }),
         build_config(
             "members-copies-change",

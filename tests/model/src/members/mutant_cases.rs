@@ -29,7 +29,7 @@ fn changes() -> Vec<MutantCase> {
             config.nodes = 4;
             config.initial_members = initial_members;
             config.changes = changes;
-            config.terms = terms;
+            config.term_max = terms;
             config.entries = 6;
         }
     };

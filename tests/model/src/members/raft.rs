@@ -92,7 +92,9 @@ impl Cluster {
         let before = actions.len();
         let elect = |voters| Action::Elect { candidate, voters };
         actions.extend(
-            sets.filter(is_smallest).filter(|set| self.next_term(*set) <= config.terms).map(elect),
+            sets.filter(is_smallest)
+                .filter(|set| self.next_term(*set) <= config.term_max)
+                .map(elect),
         );
         if actions.len() == before {
             actions.push(elect(0));

@@ -168,7 +168,7 @@ statements! {
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
                 select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
     /// Changes high-water marks ($1 to $5) and sets values ($6 to $10). A new token resets the
-    /// sequence of `fence`.
+    /// `sequence` column, which the SQL function `leasehold.fence()` uses.
     ///
     /// It changes existing rows by upserts. An update would need a join, and the planner can choose
     /// a slow one.

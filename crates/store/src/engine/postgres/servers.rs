@@ -90,7 +90,7 @@ fn choose_tls(
                    postgres.url; for plain text, use `sslmode=disable`";
     let bad_ca = |got: &str| BadField::new("postgres.ca", got, allowed);
     let file = ca.or(file).map(PathBuf::from).or_else(system_cas);
-    let file = file.ok_or_else(|| bad_ca("nothing, and this system has no CAs"))?;
+    let file = file.ok_or_else(|| bad_ca("no value (and no system CA bundle was found)"))?;
     Tls::load(&file, checks_name).map(Some).map_err(|error| bad_ca(&with_causes(&error)))
 }
 
