@@ -233,10 +233,11 @@ mod tests {
 
     #[test]
     fn only_rules_with_the_principal_and_the_permission_contribute_resources() {
-        let rules = Rules::read(FILE.as_bytes()).expect("valid");
+        let second = "[[rule]]\nprincipals = ['bearer:ci']\nresources = ['jobs/']\nmay = ['hold']";
+        let rules = Rules::read(format!("{FILE}{second}").as_bytes()).expect("valid");
         let of =
             |name| rules.resources_of(&Principal::new(name).expect("a name"), Permission::Hold);
-        assert_eq!(of("bearer:ci"), ["reports", "billing/"]);
+        assert_eq!(of("bearer:ci"), ["reports", "billing/", "jobs/"]);
         assert!(of("cn:operator").is_empty());
     }
 

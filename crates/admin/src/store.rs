@@ -152,13 +152,12 @@ impl Admin {
         // The first lease of a resource is its oldest, and has its smallest token.
         let leases = resources.into_iter().filter_map(|it| match it.lease {
             Some(ClaimAnswer { standing: Standing::Held { token }, resource, holder, .. }) => {
-                Some((token.get(), resource, holder))
+                Some((token.get(), (resource, holder)))
             }
             _ => None,
         });
-        let oldest = leases.filter(|it| it.0 < next_token).min_by_key(|it| it.0);
-        let floor = oldest.as_ref().map_or(next_token, |it| it.0);
-        let oldest_lease = oldest.map(|(_, resource, holder)| OldestLease {
+        let (floor, oldest) = prune_floor(leases, next_token);
+        let oldest_lease = oldest.map(|(resource, holder)| OldestLease {
             resource: resource.to_string(),
             holder: holder.to_string(),
         });
@@ -248,4 +247,24 @@ async fn call_any_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, St
         }
     };
     call_store(store, attempt).await?
+}
+
+/// The highest floor that refuses no live lease, and the lease that determines it.
+///
+/// The floor never exceeds the listing's `next_token`, because a listing of several pages can miss
+/// a lease that was granted after its first page.
+fn prune_floor<L>(leases: impl IntoIterator<Item = (u64, L)>, next_token: u64) -> (u64, Option<L>) {
+    let oldest = leases.into_iter().filter(|it| it.0 < next_token).min_by_key(|it| it.0);
+    oldest.map_or((next_token, None), |(token, lease)| (token, Some(lease)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::prune_floor;
+
+    #[test]
+    fn the_prune_floor_is_the_oldest_live_token_but_at_most_the_next_token() {
+        assert_eq!(prune_floor([(7, "a"), (5, "b"), (11, "c")], 10), (5, Some("b")));
+        assert_eq!(prune_floor([(11, "c")], 10), (10, None));
+    }
 }

@@ -202,6 +202,7 @@ async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_l
     advance_clock_until("both leases", &clock, STEP, || some_if(all.is_finished())).await;
     let set = all.await.unwrap().unwrap();
     assert_eq!((set.check(), cluster.holder("a")), (Ok(()), Some(set[0].token().get())));
+    assert!(cluster.commands(wait_for_b).pop().unwrap() <= 899_900);
 }
 
 #[tokio::test]

@@ -376,6 +376,8 @@ fn a_delayed_note_update_does_not_overwrite_a_newer_note() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[set_note_numbered("ann", "", 2)], &["ann held #1 for 10000"]),
+        // An update without a sequence number does not reset the sequence.
+        (0, &[set_note_numbered("ann", "", 0)], &["ann held #1 for 10000"]),
         (0, &[set_note_numbered("ann", "old", 1)], &["ann held #1 for 10000"]),
         (
             0,
