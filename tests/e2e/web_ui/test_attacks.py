@@ -189,7 +189,7 @@ def test_a_wrong_or_missing_origin_is_refused(ui, victim):
 
 
 def test_a_request_without_the_csrf_header_is_refused(cluster, victim):
-    victim.assert_refused({"Leasehold_UI": None}, {"Leasehold_Page": None, "method": "GET", "path": "/api/history"})
+    victim.assert_refused({"Leasehold_UI": None}, {"Leasehold_UI": None, "method": "GET", "path": "/api/history"})
     ui = cluster.start_shared_ui()
     statuses = [victim.request("GET", "/api/health", ui, Leasehold_UI=value)[0].status for value in (None, "1")]
     assert statuses == [403, 200], "a web UI without a key needs the header, too"
