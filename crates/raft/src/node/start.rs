@@ -309,8 +309,8 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         max_in_snapshot_log_to_keep: *keep,
         // Unused, because this crate never asks the library to wait for a learner.
         replication_lag_threshold: entries.saturating_mul(2).saturating_add(*keep),
-        // A restarted leader must win a new election, because its lease clock was lost with the
-        // process.
+        // A restarted leader starts as a follower. Otherwise the library would start an election
+        // without a pre-vote.
         enable_leader_restore: Some(false),
         // The first retry waits one heartbeat interval, later ones up to `election_max`.
         backoff: Some(format!("{}ms ...{}ms", ms(*heartbeat), ms(*election_max))),

@@ -388,7 +388,7 @@ mod tests {
         let (reply, proposal) = Proposal::with_reply();
         let whole = Renew {
             tokens: (1..=500).filter_map(FencingToken::new).collect(),
-            requests: (1..=500_u128).map(|id| RequestId::from_bytes(id.to_le_bytes())).collect(),
+            requests: (1..=20_000_u128).map(|id| RequestId::from_bytes(id.to_le_bytes())).collect(),
             caller: source(1).caller,
         };
         let large = QueuedCommand::new(
