@@ -226,7 +226,7 @@ fn a_leader_does_not_send_a_snapshot_from_a_later_term() {
             let [leader, behind, _] = sim.settle().await;
             sim.kill(behind).await;
             let mut bytes = take_snapshot(&sim, leader).await;
-            // `state_machine/snapshot.rs` describes the format.
+            // `crates/raft/src/state_machine/snapshot.rs` describes the format.
             let end = 10 + u32::from_le_bytes(bytes[6..10].try_into().unwrap()) as usize;
             let mut head = pb::SnapshotHead::decode(&bytes[10..end]).unwrap();
             head.last_log_id.as_mut().unwrap().term += terms_ahead;
