@@ -5,11 +5,12 @@
 //! waits for its blocking pool when it shuts down.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use std::{io, process};
 
 use leasehold_types::Address;
+use once_cell::race::OnceBox;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -27,12 +28,26 @@ const NAMES_MAX: usize = 1_024;
 /// Maximum number of addresses per name.
 const ADDRESSES_MAX: usize = 32;
 
-static NAMES: Mutex<BTreeMap<(u32, String), DnsEntry>> = Mutex::new(BTreeMap::new());
+/// The cache of one process. A forked child needs its own, because it inherits neither the lookup
+/// threads nor a thread that holds the lock.
+#[derive(Default)]
+struct Cache {
+    pid: u32,
+    names: Mutex<BTreeMap<String, DnsEntry>>,
+    after_fork: OnceBox<Cache>,
+}
 
-/// The cache key. It includes the process id, because a forked child does not inherit the lookup
-/// threads.
-fn key(host: &str) -> (u32, String) {
-    (std::process::id(), host.to_owned())
+impl Cache {
+    /// Finds or creates the cache without taking a lock.
+    fn of_process(pid: u32) -> &'static Self {
+        static FIRST: OnceBox<Cache> = OnceBox::new();
+        let create = || Box::new(Self { pid, ..Self::default() });
+        let mut cache = FIRST.get_or_init(create);
+        while cache.pid != pid {
+            cache = cache.after_fork.get_or_init(create);
+        }
+        cache
+    }
 }
 
 /// The cache entry of one host name.
@@ -53,11 +68,11 @@ struct State {
 
 impl DnsEntry {
     pub(crate) fn for_host(host: &str) -> Self {
-        let mut names = NAMES.lock();
-        if names.len() >= NAMES_MAX && !names.contains_key(&key(host)) {
+        let mut names = Cache::of_process(process::id()).names.lock();
+        if names.len() >= NAMES_MAX && !names.contains_key(host) {
             names.clear();
         }
-        names.entry(key(host)).or_default().clone()
+        names.entry(host.to_owned()).or_default().clone()
     }
 
     /// Starts a lookup, unless one is running or has just ended.
@@ -177,12 +192,25 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
 
 /// Describes the lookup of this address, with its duration, if it is or was slow.
 pub fn describe_slow_lookup(address: &Address) -> Option<String> {
-    let names = NAMES.lock();
-    names.get(&key(address.host()))?.0.borrow().describe_slowness(address.host())
+    let names = Cache::of_process(process::id()).names.lock();
+    names.get(address.host())?.0.borrow().describe_slowness(address.host())
 }
 
 /// The error text for an address that has not responded in time. Mentions a slow lookup.
 pub fn no_response_message(address: &Address) -> String {
     let cause = describe_slow_lookup(address).map(|slowness| format!(": {slowness}"));
     format!("{address} did not respond in time{}", cause.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forked_child_does_not_need_the_cache_lock_of_its_parent() {
+        let (parent, child) = (u32::MAX - 1, u32::MAX);
+        let _held = Cache::of_process(parent).names.lock();
+        assert!(Cache::of_process(parent).names.is_locked());
+        assert!(!Cache::of_process(child).names.is_locked());
+    }
 }
