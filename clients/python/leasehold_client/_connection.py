@@ -5,14 +5,28 @@ from __future__ import annotations
 import atexit
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 from weakref import WeakSet
 
 from . import _native
-from ._arguments import Duration, Settings
+from ._arguments import Duration, Request, Settings, ShardsRequest
+from ._values import Grant, Mutation, checked_grant
 
 Native = TypeVar("Native")
 
+
+def _warm_up() -> None:
+    """Runs each native conversion once, because a fork during its first use would deadlock the child."""
+    settings = Settings([], 1, ca="", cert="", key="")
+    samples = (settings, Request({}), ShardsRequest("", 1, "", None, {}), Mutation.delete(""))
+    _native.warm_up(samples, checked_grant(Grant(fenced_as="", token=1)))
+    # The error path has lazy statics too.
+    with suppress(TypeError):
+        _native.discard(0)  # type: ignore[arg-type]
+
+
+_warm_up()
 os.register_at_fork(after_in_child=_native.count_fork)
 atexit.register(_native.begin_exit)
 

@@ -55,7 +55,7 @@ impl Settings {
 
 /// The attributes of `Request` in Python.
 #[derive(FromPyObject)]
-struct Request {
+pub(crate) struct Request {
     ttl: Option<f64>,
     wait: f64,
     shared: bool,

@@ -8,14 +8,19 @@ use leasehold_client::types::{Refusal, StoreRefusal};
 use pyo3::PyErr;
 use pyo3::exceptions::PyValueError;
 
-mod python {
-    pyo3::import_exception!(leasehold_client._errors, Error);
-    pyo3::import_exception!(leasehold_client._errors, Held);
-    pyo3::import_exception!(leasehold_client._errors, LeaseLost);
-    pyo3::import_exception!(leasehold_client._errors, Refused);
-    pyo3::import_exception!(leasehold_client._errors, StaleToken);
-    pyo3::import_exception!(leasehold_client._errors, Unavailable);
-    pyo3::import_exception!(leasehold_client._errors, VersionMismatch);
+pub(crate) mod python {
+    macro_rules! exceptions {
+        ($($name:ident),*) => {
+            $(pyo3::import_exception!(leasehold_client._errors, $name);)*
+
+            /// Imports the classes now instead of at their first use.
+            pub(crate) fn import_all(py: pyo3::Python<'_>) {
+                $(py.get_type::<$name>();)*
+            }
+        };
+    }
+
+    exceptions!(Error, Held, LeaseLost, Refused, StaleToken, Unavailable, VersionMismatch);
 }
 
 type Arguments = (String, &'static str, HashMap<String, String>);

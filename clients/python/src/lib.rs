@@ -15,6 +15,7 @@ mod process;
 mod servers;
 mod shards;
 mod store;
+mod warm_up;
 
 #[pyo3::pymodule]
 mod _native {
@@ -34,6 +35,8 @@ mod _native {
     use crate::shards::{Shard, Shards};
     #[pymodule_export]
     use crate::store::{FencedStore, Store};
+    #[pymodule_export]
+    use crate::warm_up::warm_up;
 
     #[pymodule_init]
     fn init(_module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {

@@ -23,7 +23,7 @@ fn entry(entry: library::Entry) -> (String, Vec<u8>, u64, u64) {
 
 /// The attributes of `Mutation` in Python.
 #[derive(FromPyObject)]
-struct Mutation {
+pub(crate) struct Mutation {
     key: String,
     value: Option<Vec<u8>>,
     appends: bool,

@@ -103,10 +103,11 @@ def test_a_fork_is_safe_while_other_threads_are_in_calls(start):
                 for _ in range(15):
                     before = len(writes)
                     if not (child := os.fork()):
+                        signal.alarm(60)
                         write("child")
                         os._exit(0)
                     assert os.waitpid(child, 0)[1] == 0
-                    while len(writes) == before:
+                    while len(writes) == before and not any(worker.done() for worker in workers):
                         time.sleep(0.001)
             finally:
                 done.set()
@@ -114,6 +115,44 @@ def test_a_fork_is_safe_while_other_threads_are_in_calls(start):
             worker.result()
     """)
     program.finish()
+
+
+@pytest.mark.parametrize(
+    ("setup", "call"),
+    [
+        ("", "Store()"),
+        ("client = Client()", "raises(ValueError, lambda: client.acquire(''))"),
+        ("client = Client()", "raises(ValueError, lambda: client.run_shards('', 1, print, worker='a'))"),
+        ("client = Client()", "raises(UnicodeError, lambda: client.get(chr(0xD800)))"),
+        ("", "grant_from_environment()"),
+        ("fenced = Store().fenced(Client().acquire('fork/get').grant())", "fenced.get('key')"),
+        ("fenced = Store().fenced(Client().acquire('fork/put').grant()); fenced.get('key')", "fenced.put('key', '')"),
+        ("lease = Client().acquire('fork/check'); lease.release()", "raises(LeaseLost, lease.check)"),
+    ],
+)
+def test_a_fork_is_safe_during_the_first_use_of_a_call(start, setup, call):
+    source = f"""
+        import ctypes
+        {setup}
+        # The main thread gets the GIL exactly when the other thread releases it. They share one CPU, and the other
+        # thread has the lower priority.
+        sys.setswitchinterval(100)
+        os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+        sleep_with_gil = ctypes.PyDLL(None).usleep
+        def first_use():
+            os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+            sleep_with_gil(50_000)
+            {call}
+        threading.Thread(target=first_use).start()
+        sleep_with_gil(50_000)
+        if not (child := os.fork()):
+            signal.alarm(60)
+            {call}
+            os._exit(0)
+        status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        assert status == 0, status
+    """
+    start(source, LEASEHOLD_RESOURCE="a", LEASEHOLD_TOKEN="1").finish()
 
 
 def test_a_forked_child_does_not_receive_the_grant_that_its_parent_waits_for(cluster, client, resource, start):
