@@ -196,7 +196,7 @@ mod tests {
             data_dir = {directory:?}
             client_listen = "127.0.0.1:1"
             peer_listen = "127.0.0.1:2"
-            timing = {{ heartbeat = "30ms", election_min = "90ms", election_max = "150ms" }}
+            timing = {{ election_min = "5s", election_max = "6s" }}
             cluster = {{ ttl_min = "400ms" }}
             "#
         );
