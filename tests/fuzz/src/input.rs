@@ -32,3 +32,7 @@ pub(crate) fn is_text(text: &str, least: usize, most: usize) -> bool {
     });
     text.len() >= least && text.len() <= most && !HIDDEN.is_match(text)
 }
+
+pub(crate) fn is_request_id(raw: &[u8]) -> bool {
+    raw.len() == 16 && raw != [0; 16]
+}

@@ -15,7 +15,7 @@ use leasehold_client::fuzz::request;
 use leasehold_types::{BadField, Caller, FencingToken, ResourceName, Revision};
 use prost::Message;
 
-use crate::input::is_text;
+use crate::input::{is_request_id, is_text};
 
 const DAY_MS: i128 = 86_400_000;
 
@@ -89,7 +89,7 @@ pub(crate) fn invalid_acquire_fields(raw: &pb::AcquireRequest) -> Vec<String> {
         ("hold_at_least", is_wait(raw.hold_at_least.as_ref())),
         ("note", is_text(&raw.note, 0, 1_024)),
         ("holder", is_text(&raw.holder, 0, 256)),
-        ("request_id", raw.request_id.len() == 16),
+        ("request_id", is_request_id(&raw.request_id)),
         ("ttl", is_ttl(raw.ttl.as_ref())),
         ("wait", is_wait(raw.wait.as_ref())),
     ])
@@ -119,8 +119,8 @@ fn renew(raw: pb::RenewRequest) {
     }
     let zero = raw.tokens.iter().enumerate().filter(|(_, token)| **token == 0);
     wrong.extend(zero.map(|(at, _)| format!("tokens[{at}]")));
-    let short = raw.request_ids.iter().enumerate().filter(|(_, id)| id.len() != 16);
-    wrong.extend(short.map(|(at, _)| format!("request_ids[{at}]")));
+    let invalid = raw.request_ids.iter().enumerate().filter(|(_, id)| !is_request_id(id));
+    wrong.extend(invalid.map(|(at, _)| format!("request_ids[{at}]")));
     let Some(checked) = check_validation(renew_from_wire(raw.clone(), Caller::NODE), &wrong) else {
         return;
     };
@@ -143,7 +143,7 @@ fn release(raw: pb::ReleaseRequest) {
 }
 
 fn cancel(raw: pb::CancelRequest) {
-    let wrong = invalid_fields([("request_id", raw.request_id.len() == 16)]);
+    let wrong = invalid_fields([("request_id", is_request_id(&raw.request_id))]);
     let Some(checked) = check_validation(CheckedCancel::try_from(raw.clone()), &wrong) else {
         return;
     };
@@ -152,7 +152,7 @@ fn cancel(raw: pb::CancelRequest) {
 
 fn set_note(raw: pb::SetNoteRequest) {
     let wrong = invalid_fields([
-        ("request_id", raw.request_id.len() == 16),
+        ("request_id", is_request_id(&raw.request_id)),
         ("note", is_text(&raw.note, 0, 1_024)),
     ]);
     let Some(checked) = check_validation(CheckedSetNote::try_from(raw.clone()), &wrong) else {

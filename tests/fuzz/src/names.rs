@@ -8,7 +8,7 @@ use arbitrary::Arbitrary;
 use leasehold_core::{Acquire, Command, LeaseState, Settings};
 use leasehold_types::{Caller, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, WaitLimit};
 
-use crate::input::{is_text, value};
+use crate::input::{is_request_id, is_text, value};
 
 const NAMES_MAX: usize = 40;
 
@@ -53,7 +53,7 @@ fn list(asked: &Names<'_>) {
             Err(bad) => assert!(!is_text(name, 1, 256) && bad.field == "resource"),
         }
         let id = name.as_bytes();
-        assert_eq!(RequestId::from_slice(id).is_ok(), id.len() == 16);
+        assert_eq!(RequestId::from_slice(id).is_ok(), is_request_id(id));
     }
     let limit = usize::from(asked.page_size).max(1);
     let expected: Vec<&str> = taken
