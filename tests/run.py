@@ -129,7 +129,8 @@ def cpu_bound_suites(seed):
 
 def measuring_suites():
     """The suites that check latencies and wake-ups. No other suite with real processes runs beside them."""
-    attack = "target/release/leasehold-attack"
+    # In its own network namespace. With Docker or a firewall, the floods would fill the host's conntrack table, which drops packets.
+    attack = """unshare --net sh -c 'ip link set lo up && exec "$0" "$@"' target/release/leasehold-attack"""
     return [
         Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long", {"attacks": 17, "honest_grants": 20_000}),
         # At idle priority, this suite's node could exceed its startup timeout.
@@ -296,7 +297,9 @@ def main():
         print(f"to repeat this run: tests/run.py --long --seed {options.seed}", flush=True)
     first, second, idle = [concurrent.futures.ThreadPoolExecutor(workers) for workers in (1, 1, 2)]
     runs = [first.submit(run, *one, []) for one in chosen(measuring)]
-    second.submit(concurrent.futures.wait, list(runs))
+    # The long profile checks latencies, and even a process at idle priority raises them.
+    for pool in [second, idle, idle] if options.long else [second]:
+        pool.submit(concurrent.futures.wait, list(runs))
     runs += [first.submit(run, *one, []) for one in chosen(timed)]
     runs += [second.submit(run, *one, []) for one in chosen(waiting)]
     runs += [idle.submit(run, *one, ["chrt", "--idle", "0"]) for one in chosen(cpu_bound)]
