@@ -77,11 +77,16 @@ async fn a_healthy_cluster_gets_no_warning() {
         ready.then_some(())
     };
     eventually("a call on each link", is_ready).await;
-    let output = wait_for_findings(async || files.cli(&cluster, "bob", &DOCTOR).await, &[]).await;
-    assert_eq!(output.status.code(), Some(0));
-    for server in json(&text(&output))["servers"].as_array().unwrap() {
-        assert!(server["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0), "{server}");
-    }
+    // A server that stalls while `doctor` samples its clock has no rate in that report.
+    let has_all_rates = async || {
+        let doctor = async || files.cli(&cluster, "bob", &DOCTOR).await;
+        let output = wait_for_findings(doctor, &[]).await;
+        assert_eq!(output.status.code(), Some(0));
+        let report = json(&text(&output));
+        let mut servers = report["servers"].as_array().unwrap().iter();
+        servers.all(|it| it["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0)).then_some(())
+    };
+    eventually("the clock rate of each server", has_all_rates).await;
 }
 
 #[tokio::test]
