@@ -78,6 +78,12 @@ impl Context {
         self.check(permission, Scope::Resource(resource)).is_ok()
     }
 
+    /// Whether the client may see which principals use a resource. Checks `inspect` again, because
+    /// the rules may have changed since the request was authorised.
+    pub fn may_see_principals(&self, resource: &str) -> bool {
+        self.may(Permission::Force, resource) && self.may(Permission::Inspect, resource)
+    }
+
     /// The resources of the rules that give the client this permission. `None` without an access
     /// file.
     pub fn resources_with(&self, permission: Permission) -> Option<Vec<String>> {

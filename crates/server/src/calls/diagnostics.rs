@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_api::pb::lease::v1::StatusRequest;
@@ -94,7 +93,7 @@ impl Call for pb::HistoryRequest {
             _ => Some(read_live(pipeline, &request).await?),
         };
         let mut answer = history.coverage(&request);
-        let may_force = |resource: &str| context.may(Permission::Force, resource);
+        let may_force = |resource: &str| context.may_see_principals(resource);
         let hidden = answer.forced_releases.iter_mut().filter(|it| !may_force(&it.resource));
         hidden.for_each(|forced| forced.principal.clear());
         let Some((now, mut live)) = live else { return Ok(answer) };

@@ -154,7 +154,7 @@ fn taken_resource_to_wire(
     view: &ResourceView,
     resource_claims: &ResourceClaims,
 ) -> pb::ResourceState {
-    let may_force = context.may(Permission::Force, view.resource.as_str());
+    let may_force = context.may_see_principals(view.resource.as_str());
     let shown = |name: &PrincipalName| if may_force { name.as_str() } else { "" }.to_owned();
     let lease_to_wire = |lease: &LeaseView| {
         let (note, principal) = (lease.note.to_string(), shown(&lease.principal));

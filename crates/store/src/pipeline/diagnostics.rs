@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use leasehold_access::{Permission, rpcs};
+use leasehold_access::rpcs;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_host::{Context, Daemon, INCIDENT, Protection, Scrape, Timer};
@@ -219,7 +219,7 @@ impl Call for pb::HistoryRequest {
 
     fn encode(mut answer: Answer<Self>, context: &Context) -> Self::Response {
         for pb::StaleRefusal { resource, principal, .. } in &mut answer.refusals {
-            if !context.may(Permission::Force, resource_of_slot(resource).unwrap_or(resource)) {
+            if !context.may_see_principals(resource_of_slot(resource).unwrap_or(resource)) {
                 principal.clear();
             }
         }

@@ -293,9 +293,22 @@ impl Monitor {
             false => read,
         };
         let is_proven = request.fence.as_ref().is_none_or(|fence| self.proven.contains(fence));
+        // A server decides whether to show owners when it responds, possibly under newer rules.
+        let (mut owners, mut shown) = (Vec::new(), Vec::new());
+        for need in &reply.needs {
+            match need {
+                Requirement::Resource("force", name) => {
+                    owners.extend([need.clone(), Requirement::Resource("inspect", name.clone())]);
+                }
+                _ => shown.push(need.clone()),
+            }
+        }
+        let may_see_owners = self
+            .rules_since(call.server, since)
+            .any(|model| model.allows(&call.principal, &owners));
         let allows = |model: &AccessModel| {
             let allows = |needs: &[Requirement]| model.allows(&call.principal, needs);
-            is_proven && allows(&request.needs) && allows(&reply.needs)
+            is_proven && may_see_owners && allows(&request.needs) && allows(&shown)
         };
         let mut verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
         if let ([Requirement::HoldAny], [id]) = (&request.needs[..], &request.request_ids[..]) {
