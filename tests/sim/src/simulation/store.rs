@@ -67,9 +67,11 @@ pub(crate) async fn run(boot: ProcessConfig) {
         while cluster_id.get().is_none() {
             process::sleep(Duration::from_millis(10)).await;
         }
-        // Binding is idempotent. If it fails, the next start retries it.
+        // Binding is idempotent. It fails while the queue of the store is full.
         let id = cluster_id.get().cloned().expect("it is set");
-        let _ = unbound.adopt(id, FencingToken::new(1).expect("not 0")).await;
+        while unbound.adopt(id.clone(), FencingToken::new(1).expect("not 0")).await.is_err() {
+            process::sleep(Duration::from_millis(10)).await;
+        }
     }));
     let mut connection = 0;
     while let Some(incoming) = listener.recv().await {

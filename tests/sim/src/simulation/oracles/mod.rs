@@ -81,11 +81,14 @@ impl Oracles {
             Box::new(s11_replication::ReplicationOracle::default()),
         ];
         oracles.extend(rest);
-        oracles.push(Box::new(l8_latency::LatencyOracle::new(
-            plan.sync,
-            Duration::from_millis(plan.ttl_ms.1),
-            plan.keeps_events(),
-        )));
+        // With a limit of one request per session, a node throttles a busy client for seconds.
+        if plan.services.session_attempts_max > 1 {
+            oracles.push(Box::new(l8_latency::LatencyOracle::new(
+                plan.sync,
+                Duration::from_millis(plan.ttl_ms.1),
+                plan.keeps_events(),
+            )));
+        }
         Self { log: MergedLog::default(), oracles }
     }
 
