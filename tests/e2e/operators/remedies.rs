@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::doctor::sign;
 use super::{json, run_ok};
-use crate::harness::timing::{eventually, wait_for_rejoin, wait_for_status};
+use crate::harness::timing::{eventually, stable_cluster, wait_for_rejoin, wait_for_status};
 use crate::harness::{Cluster, Options, free_ports, text};
 use crate::security::SecurityFiles;
 
@@ -92,7 +92,8 @@ async fn suggested_fixes_repair_a_member_even_if_it_advertises_an_unreachable_ad
 
 #[tokio::test]
 async fn suggested_fixes_repair_membership_problems() {
-    let mut cluster = Cluster::start(2).await;
+    // With short timeouts, the link tests of four nodes keep failing on a busy machine.
+    let mut cluster = stable_cluster(2).await;
     let commands = remedy(&cluster, 1, "TOO_FEW_VOTERS").await;
     cluster.start_new_node();
     shell(&cluster, &commands[0]).await;

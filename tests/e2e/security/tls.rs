@@ -195,9 +195,11 @@ async fn unfinished_handshakes_time_out_and_block_no_other_client() {
 
 #[test]
 fn dev_with_tls_requires_a_client_certificate_and_gives_one_to_its_command() {
+    // `status` is retried, because it reports a stalled node as a broken link.
     let script = "\"$LEASEHOLD\" lock a -- \
          sh -c '\"$LEASEHOLD\" data put a k v --token $LEASEHOLD_TOKEN' && \
-         test \"$(\"$LEASEHOLD\" data get a k)\" = v && \"$LEASEHOLD\" status && \
+         test \"$(\"$LEASEHOLD\" data get a k)\" = v && \
+         for attempt in 1 2 3 4 5; do \"$LEASEHOLD\" status && break; done && \
          unset LEASEHOLD_CERT LEASEHOLD_KEY && ! \"$LEASEHOLD\" acquire b --timeout 2s";
     let output = Command::new(binary())
         .args(["dev", "--tls", "--", "sh", "-c", script])

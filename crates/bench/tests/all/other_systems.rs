@@ -85,9 +85,10 @@ fn settings() -> Settings {
 async fn run(workload: Workload, measure: &str) -> Report {
     for _ in 0..100 {
         let links = [InMemoryLock::default()];
-        let report = run_over(workload, "memory", &settings(), &links).await.expect("a report");
-        if count(&report, measure, "ok") > 0 {
-            return report;
+        match run_over(workload, "memory", &settings(), &links).await {
+            Ok(report) if count(&report, measure, "ok") > 0 => return report,
+            Ok(_) | Err(Error::Unavailable(_)) => {}
+            Err(error) => panic!("{error}"),
         }
     }
     panic!("no {measure} was counted");

@@ -66,7 +66,7 @@ async fn a_multi_chunk_snapshot_is_transferred_over_grpc() {
     until(cluster.node(leader), "a snapshot", |status| status.snapshot_index > Some(60)).await;
     cluster.restart(behind).await;
     until(cluster.node(behind), "the state", |status| status.claims == 100).await;
-    assert!(cluster.node(behind).status().snapshot_index > Some(40));
+    until(cluster.node(behind), "the snapshot", |status| status.snapshot_index > Some(40)).await;
     cluster.shutdown().await;
 }
 

@@ -413,6 +413,14 @@ async fn a_reverted_membership_change_does_not_cause_split_brain() {
     }
     until(cluster.node(4), "the log", |status| !status.members.is_empty()).await;
     cluster.settle().await;
+    // Until the leader has the new member's acknowledgement, a step proposes nothing.
+    let acknowledged = async {
+        let peers = || cluster.node(old_leader).measurements().peers.into_values();
+        while peers().filter(|peer| peer.lag == Some(0)).count() < 3 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, acknowledged).await.expect("all peers acknowledge the log");
     cluster.net.hold_entries(4);
     // The operator gives up between the two steps of the change.
     let all = ids(1..=4);

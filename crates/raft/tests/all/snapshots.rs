@@ -156,7 +156,7 @@ async fn a_snapshot_installed_from_the_leader_survives_a_power_cut() {
     let (mut cluster, behind, token) = cluster_with_lagging_follower().await;
     cluster.start_node(behind).await;
     cluster.settle().await;
-    assert!(cluster.node(behind).status().snapshot_index > Some(100), "it was sent one");
+    until(cluster.node(behind), "the snapshot", |status| status.snapshot_index > Some(100)).await;
 
     cluster.kill(behind).await;
     cluster.disks[&behind].crash();

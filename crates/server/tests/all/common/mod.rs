@@ -120,6 +120,8 @@ impl Cluster {
         text += "[cluster]\nttl_min = \"2400ms\"\nended_memory = \"7s\"\n";
         let mut config = Config::parse(&text).expect("a valid config");
         config.cluster.stamp_interval_ms = 100;
+        // Clients share a thread with the nodes, so under load they answer pings seconds late.
+        config.timing.client_keepalive = TIMEOUT;
         // Tests with custom limits can open too many watches for such frequent progress messages.
         if self.limits == config.limits {
             config.timing.watch_progress = Duration::from_millis(100);
