@@ -56,7 +56,10 @@ pub(crate) enum Guarantee {
     Failover,
     /// The leader does not change. Higher latency under this attack is a documented limitation.
     Leader,
-    /// If the attacker has its own address, honest requests succeed with low latency.
+    /// If the attacker has its own address, honest requests succeed. For attacks that saturate the
+    /// CPU or the disk with valid requests.
+    Responses,
+    /// Their latency also stays low.
     Everything,
 }
 
@@ -669,6 +672,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         minimum: &[("claims", 100_000)],
         harms_undefended: false,
         is_variant: true,
+        guarantee: Guarantee::Responses,
         run: |target| Box::pin(streams::hoard_leases(target, 0)),
         ..DEFAULT
     },
@@ -679,6 +683,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         minimum: &[("claims", 100_000)],
         harms_undefended: false,
         is_variant: true,
+        guarantee: Guarantee::Responses,
         run: |target| Box::pin(streams::hoard_leases(target, 1_024)),
         ..DEFAULT
     },

@@ -90,9 +90,11 @@ async fn run(
     let cluster = Arc::new(Cluster::prepare(attack.setup, directory, binary)?);
     cluster.start().await?;
     let is_strict =
-        attack.from != Origin::HonestAddress && attack.guarantee == Guarantee::Everything;
+        attack.from != Origin::HonestAddress && attack.guarantee >= Guarantee::Responses;
     let shortest_lease = match attack.guarantee {
-        Guarantee::Everything | Guarantee::Leader | Guarantee::Failover => Duration::from_secs(5),
+        Guarantee::Everything | Guarantee::Responses | Guarantee::Leader | Guarantee::Failover => {
+            Duration::from_secs(5)
+        }
         // Shorter leases can expire while there is no leader.
         Guarantee::Leases => Duration::from_secs(10),
         Guarantee::Processes => Duration::MAX,
@@ -134,7 +136,8 @@ async fn run(
             after => findings.harm("leader changed", &format!("from {before:?} to {after:?}")),
         }
     }
-    let is_checked = is_strict && profile == Profile::Long;
+    let is_checked =
+        is_strict && attack.guarantee == Guarantee::Everything && profile == Profile::Long;
     for (what, latencies) in [("acquire", &acquires), ("store write", &writes)] {
         compare_latencies(what, latencies, idle_began..began, began..ended, is_checked, &findings);
     }
