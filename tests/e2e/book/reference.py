@@ -1,5 +1,6 @@
 """Generates the pages in docs/reference from the sources. The CLI's own tests generate commands.md, and the monitoring tests metrics.md."""
 
+import collections
 import math
 import re
 
@@ -17,7 +18,8 @@ ERROR_TITLES = {
     "AccessRefusal": "Refusals of access control",
 }
 # A row of the macro `table!`.
-ERROR_ROW = re.compile(r'((?:^ {8}///.*\n)+) {8}#\[error(?s:.*?)=> "(\w+)", (\w+), (\w+), (\w+), (.+);', re.MULTILINE)
+ERROR_ROW = re.compile(r'((?:^ {8}///.*\n)+) {8}#\[error((?s:.*?))=> "(\w+)", (\w+), (\w+), (\w+), (.+);', re.MULTILINE)
+ErrorRow = collections.namedtuple("ErrorRow", "reason meaning remedy retry grpc_status exit_code metadata")
 
 
 def uncomment(text):
@@ -52,19 +54,38 @@ def retry_advice(status, applied, delay):
     return "Do not retry automatically. The request was not applied." if delay == "NEVER" else "Yes, after a backoff. It was not applied."
 
 
+def metadata_keys(variant):
+    """Each field of the variant is a key. A field that is a struct has one key for each of its own fields."""
+    structs = dict(re.findall(r"(\w+) \{ (.*) \}", TYPES_SOURCE.split("\nstruct_fields! {")[1].split("\n}")[0]))
+    fields = re.findall(r"(?m)^ {12}(\w+): (?:Option<)?(\w+)", variant)
+    return [key for name, kind in fields for key in structs.get(kind, name).split(", ")]
+
+
+def error_rows(enum):
+    rows = TYPES_SOURCE.split(f"pub enum {enum} {{")[1].split("\n}")[0]
+    for comment, variant, reason, status, exit_code, applied, delay in ERROR_ROW.findall(rows):
+        meaning, *remedy = uncomment(comment)
+        assert remedy, f"the comment of {reason} needs a second paragraph that says what to do"
+        yield ErrorRow(
+            reason=reason,
+            meaning=meaning,
+            remedy=" ".join(remedy),
+            retry=retry_advice(status, applied, delay),
+            grpc_status=re.sub(r"\B(?=[A-Z])", "_", status).upper(),
+            exit_code=re.search(rf"pub const {exit_code}: u8 = (\d+);", TYPES_SOURCE)[1],
+            metadata=metadata_keys(variant),
+        )
+
+
 def errors():
-    exit_codes = dict(re.findall(r"pub const (\w+): u8 = (\d+);", TYPES_SOURCE))
     for enum, title in ERROR_TITLES.items():
         yield f"## {title}"
-        rows = TYPES_SOURCE.split(f"pub enum {enum} {{")[1].split("\n}")[0]
-        for comment, reason, status, exit_code, applied, delay in ERROR_ROW.findall(rows):
-            meaning, *remedy = uncomment(comment)
-            assert remedy, f"the comment of {reason} needs a second paragraph that says what to do"
-            grpc_status = re.sub(r"\B(?=[A-Z])", "_", status).upper()
-            yield f"### {reason}\n\n{meaning}"
+        for row in error_rows(enum):
+            metadata = f" Metadata: `{'`, `'.join(row.metadata)}`." if row.metadata else ""
+            yield f"### {row.reason}\n\n{row.meaning}"
             yield (
-                f"- **What to do:** {' '.join(remedy)}\n- **Safe to retry?** {retry_advice(status, applied, delay)}\n"
-                f"- gRPC status `{grpc_status}`, exit code {exit_codes[exit_code]}."
+                f"- **What to do:** {row.remedy}\n- **Safe to retry?** {row.retry}\n"
+                f"- gRPC status `{row.grpc_status}`, exit code {row.exit_code}.{metadata}"
             )
 
 

@@ -44,6 +44,19 @@ def test_each_error_reason_is_documented(files):
     assert reasons <= set(re.findall(r"\w+", " ".join(entries)))
 
 
+@pytest.mark.parametrize(("package", "refusals"), [("lease", "Refusal"), ("store", "StoreRefusal")])
+def test_the_error_list_of_a_proto_file_matches_the_code(package, refusals):
+    header = (ROOT / f"proto/leasehold/{package}/v1/{package}.proto").read_text()
+    listed = re.findall(r"(?m)^//   ([A-Z_]+) +([A-Z_]+) (.*(?:\n// {4}.*)*)", header)
+    rows = {row.reason: row for enum in ("Fault", "AccessRefusal", "WatchRefusal", refusals) for row in reference.error_rows(enum)}
+    assert {row.reason for row in reference.error_rows(refusals)} <= {reason for reason, _, _ in listed}
+    for reason, grpc_status, text in listed:
+        # BAD_FIELD is not a row of a table.
+        if reason != "BAD_FIELD":
+            keys = re.findall(r"\w+", "".join(re.findall(r"\(metadata[^:]*:([^)=]*)", text)))
+            assert (grpc_status, set(keys) - set(rows[reason].metadata)) == (rows[reason].grpc_status, set()), reason
+
+
 def test_each_page_is_in_the_table_of_contents():
     listed = re.findall(r"\]\((.*)\)", (DOCS / "SUMMARY.md").read_text())
     assert {DOCS / page for page in ["SUMMARY.md", *listed]} == set(DOCS.rglob("*.md"))
